@@ -307,6 +307,14 @@ export class Serf implements AsyncDisposable {
   }
 
   /**
+   * Sends a payload to some members only, which receive the event `direct` unless the packet is lost. Stock Serf does not support
+   * this. Throws {@linkcode SerfError} if the payload fits into no packet.
+   */
+  sendDirect(names: readonly string[], payload: Uint8Array): void {
+    this.#driver.run(() => this.#core.sendDirect(names, payload));
+  }
+
+  /**
    * Sends a query, and collects responses until the timeout expires or the signal aborts. Throws {@linkcode SerfError}
    * if the query is invalid or too many queries are open.
    */

@@ -5,7 +5,7 @@ import type { Beacon } from "../trust/beacon/mod.ts";
 import type { ClusterEvents } from "../cluster/state/cluster_events.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
-import type { ClusterEffect, RequestPlan } from "../cluster/state/core/contract.ts";
+import type { ClusterEffect, MachineProbe, RequestPlan } from "../cluster/state/core/contract.ts";
 import type { CoreDriver } from "../cluster/state/core_driver.ts";
 import type { DurableState } from "../cluster/state/durable.ts";
 import { isMachineSilent } from "../cluster/state/machine_probe.ts";
@@ -73,13 +73,15 @@ export class ClusterEffects {
             error: reasonOf(error),
           });
         }
+      case "direct":
+        return membership.sendDirect(effect.nodeIds, effect.payload);
       case "fetch":
         return this.#background(() => this.#options.states.fetch(effect));
       case "fetch-all":
         return this.#background(() => this.#options.states.fetchAll(effect));
       case "probe-machine":
         this.#options.tunnel?.suspect(effect.nodeId);
-        return this.#background(() => this.#probeMachine(effect.nodeId));
+        return this.#background(() => this.#probeMachine(effect));
       case "ask-witness":
         return this.#background(() => this.#options.states.askWitness(effect));
       case "ask-mirrors":
@@ -119,12 +121,13 @@ export class ClusterEffects {
     }
   };
 
-  async #probeMachine(nodeId: string): Promise<void> {
+  async #probeMachine(probe: MachineProbe): Promise<void> {
+    const { nodeId, withinMs } = probe;
     const { config, core, membership, signal } = this.#options;
     // Between sites, interruptions of a few seconds are normal.
     const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
-    if (address === undefined || !await isMachineSilent(address, signal)) return;
-    this.#report((nowMs) => core.machineIsSilent(nowMs, nodeId));
+    if (address === undefined || !await isMachineSilent(address, { withinMs, signal })) return;
+    this.#report((nowMs) => core.machineIsSilent(nowMs, probe));
   }
 
   async #askMirrors({ nodeId, workloads: asked }: ClusterEffect & { kind: "ask-mirrors" }): Promise<void> {

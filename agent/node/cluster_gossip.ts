@@ -80,9 +80,11 @@ function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, 
       if (name.startsWith("hypercore_")) return;
       events.emit("", { case: "user", value: { name, payload: payload as Uint8Array<ArrayBuffer> } });
     },
+    direct: (payload) => driver.input((nowMs) => core.direct(nowMs, payload)),
     query(query) {
       switch (query.name) {
         case GOSSIP.heartbeat:
+        case GOSSIP.doubt:
         case GOSSIP.stateDelta:
           return driver.input((nowMs) => core.userEvent(nowMs, query.name, query.payload));
         case GOSSIP.record:

@@ -16,6 +16,8 @@ export const SerfType = {
   keyRequest: 7,
   keyResponse: 8,
   relay: 9,
+  /** Our extension: a payload for one member, which is not passed on. Stock Serf logs and drops it. */
+  direct: 128,
 } as const;
 
 /** Maximum value of Lamport times and query timeouts: the largest safe integer. */

@@ -76,6 +76,12 @@ export class Gossiper {
     this.#packet(to, this.#ctx.packets.seal(messages));
   }
 
+  /** Sends the same packet with one message to several nodes. */
+  sendToEach(targets: readonly Endpoint[], message: Uint8Array): void {
+    const packet = this.#ctx.packets.seal([message]);
+    for (const to of targets) this.#packet(to, packet);
+  }
+
   #packet(to: Endpoint, packet: Uint8Array): void {
     this.#ctx.counters.packetsSent++;
     this.#ctx.counters.bytesSent += packet.length;

@@ -290,6 +290,11 @@ export class Memberlist {
     this.#gossiper.send(to, withType(MessageType.user, message), { piggyback: false });
   }
 
+  /** Like {@linkcode sendUser} for several nodes. The packet is compressed and encrypted only once. */
+  sendUserToEach(to: readonly Endpoint[], message: Uint8Array): void {
+    this.#gossiper.sendToEach(to, withType(MessageType.user, message));
+  }
+
   /** Sends a Serf message by stream. */
   sendUserStream(to: Endpoint, message: Uint8Array, done: (error: string | undefined) => void): void {
     this.#streams.sendUser(to, message, done);

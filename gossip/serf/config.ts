@@ -43,6 +43,8 @@ export interface SerfConfig {
    * subject.
    */
   eventSubject?: EventSubject;
+  /** Names of user events that push/pulls do not repeat, because the application repairs their loss itself. */
+  transientEvents?: readonly string[];
 }
 
 /** Default configuration, with the values of the Serf library. */

@@ -26,6 +26,12 @@ export interface UserEvent {
   coalesce: boolean;
 }
 
+/** Payload that a member has sent to this one with `sendDirect`. */
+export interface DirectEvent {
+  kind: "direct";
+  payload: Uint8Array;
+}
+
 /** Query from a member, to be answered before its deadline. */
 export interface QueryEvent {
   kind: "query";
@@ -61,6 +67,7 @@ export type SerfEvent =
   | MemberEvent<"member-update">
   | MemberEvent<"member-reap">
   | UserEvent
+  | DirectEvent
   | QueryEvent
   | ProbeOutcome
   /** The key ring has changed and should be persisted. `keys` contains the raw keys, the primary first. */

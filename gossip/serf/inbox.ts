@@ -6,7 +6,7 @@ import { NO_BYTES } from "../codec/text.ts";
 import { asUser, type Broadcasts } from "./broadcasts.ts";
 import { type EventCache, receivedEvent, type TakenEvent, type UserEvents } from "./user_events.ts";
 import type { SerfCounters } from "./counters.ts";
-import type { UserEvent } from "./events.ts";
+import type { DirectEvent, UserEvent } from "./events.ts";
 import type { Members } from "./members.ts";
 import type { Queries } from "./queries.ts";
 import type { SeenMessages } from "./seen.ts";
@@ -23,7 +23,7 @@ export interface InboxOptions {
   /** Cache of short strings for the msgpack decoder. */
   strings: RememberedStrings;
   nowMs(): number;
-  emit(event: UserEvent): void;
+  emit(event: UserEvent | DirectEvent): void;
 }
 
 /** Dispatches received Serf messages to the components that handle them, and forwards new ones. */
@@ -66,6 +66,8 @@ export class Inbox {
         return queries.receiveResponse(reader);
       case codec.SerfType.relay:
         return queries.receiveRelay(reader);
+      case codec.SerfType.direct:
+        return this.#options.emit({ kind: "direct", payload: bytes.slice(start + 1, end) });
       default:
         throw new DecodeError("Serf message", `type ${bytes[start]} is unknown`);
     }

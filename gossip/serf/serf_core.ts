@@ -1,6 +1,7 @@
 import { AliveCache } from "../codec/alive_cache.ts";
 import * as codec from "../codec/serf_messages.ts";
 import { encodeTags, type Tags } from "../codec/tags.ts";
+import { concatBytes } from "../codec/text.ts";
 import type { Alive } from "../codec/types.ts";
 import { Endpoint } from "../endpoint.ts";
 import type { MemberlistConfig } from "../memberlist/config.ts";
@@ -66,7 +67,10 @@ export class SerfCore {
     this.#config = options.serf;
     const emit = (event: SerfEvent) => this.#emit(event);
     this.coordinates = new CoordinateClient(random);
-    this.#userEvents = new UserEvents(this.#config.eventBuffer, options.events);
+    this.#userEvents = new UserEvents(this.#config.eventBuffer, {
+      common: options.events,
+      transient: this.#config.transientEvents,
+    });
     const { name } = options.memberlist;
     const keys = this.keys = new KeyManager({
       keyring: options.keyring,
@@ -293,6 +297,21 @@ export class SerfCore {
     if (encoded.length > limit) throw refuse(encoded.length);
     this.#userEvents.clock.tick();
     this.#inbox.takeUserEvent({ message, queued: asUser(encoded) });
+  }
+
+  /**
+   * Sends a payload to each of these members in one packet, which may be lost or duplicated. Skips unknown names. Throws
+   * {@linkcode SerfError} if the payload fits into no packet.
+   */
+  sendDirect(names: readonly string[], payload: Uint8Array): void {
+    const limit = this.packetMessageBytes - 1;
+    if (payload.length > limit) {
+      throw new SerfError(
+        `Cannot send a direct message: ${payload.length} bytes exceed the limit of ${limit}`,
+      );
+    }
+    const message = concatBytes([Uint8Array.of(codec.SerfType.direct), payload]);
+    this.memberlist.sendUserToEach(names.flatMap((name) => this.members.get(name)?.endpoint ?? []), message);
   }
 
   /** Queries all members, or those that match the filters. See {@linkcode Queries.ask}. */

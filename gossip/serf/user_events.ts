@@ -24,7 +24,7 @@ interface Slot extends EventSlot {
    * nodes that start at the same time.
    */
   hashes: number[];
-  /** Digests of events beyond {@linkcode MAX_EVENTS_PER_TIME}. */
+  /** Digests of transient events, and of those beyond {@linkcode MAX_EVENTS_PER_TIME}. */
   digests?: Set<number>;
 }
 
@@ -35,11 +35,19 @@ export class UserEvents {
   minTime = 0;
   readonly #slots: (Slot | undefined)[];
   readonly #common: Pick<EventCache, "bytes"> | undefined;
+  readonly #transient: readonly string[];
   #digests = 0;
 
-  /** `common`: optional interning cache for byte strings, shared by several gossip nodes in one process. */
-  constructor(slots: number, common?: Pick<EventCache, "bytes">) {
+  /**
+   * `common`: optional interning cache for byte strings, shared by several gossip nodes in one process. `transient`: names of the
+   * events that {@linkcode slots} omits.
+   */
+  constructor(
+    slots: number,
+    { common, transient = [] }: { common?: Pick<EventCache, "bytes">; transient?: readonly string[] } = {},
+  ) {
     this.#common = common;
+    this.#transient = transient;
     this.#slots = new Array(slots).fill(undefined);
   }
 
@@ -63,7 +71,7 @@ export class UserEvents {
       const known = events[at];
       if (known.name === message.name && equalBytes(known.payload ?? NO_BYTES, payload)) return "known";
     }
-    if (events.length >= MAX_EVENTS_PER_TIME) {
+    if (events.length >= MAX_EVENTS_PER_TIME || this.#transient.includes(message.name)) {
       return this.#acceptDigest(slot, digestOf(message.name, payload));
     }
     slot.encoded = undefined;
@@ -83,7 +91,7 @@ export class UserEvents {
 
   /** Returns the events for a push/pull, grouped by Lamport time. Caches each encoded group until it changes. */
   slots(): EventSlot[] {
-    const slots = this.#slots.filter((slot) => slot !== undefined);
+    const slots = this.#slots.filter((slot): slot is Slot => Boolean(slot?.events.length));
     for (const slot of slots) {
       if (slot.encoded !== undefined) continue;
       const encoded = encodeSlot(inOrder(slot)).slice();
@@ -102,7 +110,7 @@ export class UserEvents {
     let at = 0;
     return {
       skip(reader: MsgpackReader): boolean {
-        while (at < slots.length && slots[at] === undefined) at++;
+        while (at < slots.length && !slots[at]?.events.length) at++;
         const encoded = slots[at]?.encoded;
         if (encoded === undefined || reader.at + encoded.length > reader.end) return false;
         if (!sameBytes(encoded, reader.bytes, reader.at, reader.at + encoded.length)) return false;

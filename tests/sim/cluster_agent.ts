@@ -23,6 +23,9 @@ const PEER_MS = 5_000;
 /** Returns the tags of a simulated node. */
 export function clusterTags(name: string): Map<string, string> {
   return new Map([[TAG.protocol, PROTOCOL_VERSION], [TAG.id, idOf(name)], [TAG.respawn, "1"], [
+    TAG.watchers,
+    "1",
+  ], [
     TAG.arch,
     "amd64",
   ]]);
@@ -112,7 +115,8 @@ export class SimAgent {
     if (event.kind === "user") {
       const { name, payload } = event;
       this.#feed((nowMs) => this.core.userEvent(nowMs, name, payload));
-    } else if ("members" in event) {
+    } else if (event.kind === "direct") this.#feed((nowMs) => this.core.direct(nowMs, event.payload));
+    else if ("members" in event) {
       this.#members.changed(event.members.map(({ name }) => name));
       this.#membersChanged();
     }
@@ -273,6 +277,8 @@ export class SimAgent {
     switch (effect.kind) {
       case "event":
         return world.sendEvent(node, effect);
+      case "direct":
+        return world.sendDirect(node, effect);
       case "fetch":
         return this.call<StateUpdate>(
           effect.nodeId,
@@ -294,8 +300,8 @@ export class SimAgent {
           },
         );
       case "probe-machine":
-        return world.probeMachine(this, effect.nodeId, () => {
-          if (this.core === core) this.#feed((nowMs) => core.machineIsSilent(nowMs, effect.nodeId));
+        return world.probeMachine(this, effect, () => {
+          if (this.core === core) this.#feed((nowMs) => core.machineIsSilent(nowMs, effect));
         });
       case "ask-witness":
         return this.call<string[]>(

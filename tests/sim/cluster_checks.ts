@@ -1,4 +1,3 @@
-import { heartbeatMs } from "../../agent/cluster/state/core/announcer.ts";
 import {
   MAX_FETCHES,
   MAX_RESCHEDULES,
@@ -176,10 +175,5 @@ export class ClusterChecks {
       }
     }
     return instances;
-  }
-
-  /** Time within which a missing heartbeat is detected, milliseconds. */
-  get silenceMs(): number {
-    return 4 * heartbeatMs(this.#world.agents.length);
   }
 }

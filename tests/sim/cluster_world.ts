@@ -1,11 +1,8 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { clusterEventSubject } from "../../agent/cluster/state/core/announcer.ts";
-import type { Derive } from "../../agent/cluster/state/core/contract.ts";
-import {
-  MACHINE_PROBE_MS,
-  MACHINE_RETRY_MS,
-  MAX_EVENT_BYTES,
-} from "../../agent/cluster/state/core/limits.ts";
+import type { Derive, MachineProbe } from "../../agent/cluster/state/core/contract.ts";
+import { MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/state/core/limits.ts";
+import { TRANSIENT_EVENTS } from "../../agent/cluster/state/core/tags.ts";
 import { SharedRequests } from "../../agent/cluster/state/core/testing.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import type { Random } from "../../gossip/random.ts";
@@ -86,6 +83,7 @@ export class ClusterWorld {
       serf: {
         userEventSizeLimit: MAX_EVENT_BYTES,
         eventSubject: (event) => clusterEventSubject(event, derive),
+        transientEvents: TRANSIENT_EVENTS,
       },
       tags: clusterTags,
     });
@@ -163,6 +161,11 @@ export class ClusterWorld {
     });
   }
 
+  sendDirect(node: SimNode, { nodeIds, payload }: { nodeIds: readonly string[]; payload: Uint8Array }): void {
+    const names = nodeIds.map((id) => this.#byId.get(id)!.node.name);
+    this.gossip.run(node, () => node.core.sendDirect(names, payload));
+  }
+
   /** Counts a placement of a workload. */
   placed(_on: SimAgent, { id }: Record): void {
     this.placements.set(id, (this.placements.get(id) ?? 0) + 1);
@@ -210,7 +213,7 @@ export class ClusterWorld {
   }
 
   /** Simulates attempts to connect to the machine of another agent. Calls `onSilence` if it answers none. */
-  probeMachine(from: SimAgent, nodeId: string, onSilence: () => void): void {
+  probeMachine(from: SimAgent, { nodeId, withinMs }: MachineProbe, onSilence: () => void): void {
     const { profile, probesMachines = profile !== "wan" } = this.options;
     const to = this.#byId.get(nodeId);
     if (!probesMachines || to === undefined) return;
@@ -222,7 +225,7 @@ export class ClusterWorld {
       const pauseMs = Math.min(leftMs, MACHINE_RETRY_MS);
       this.after(pauseMs, () => this.whenAwake(from.node, () => attempt(leftMs - pauseMs)));
     };
-    attempt(MACHINE_PROBE_MS);
+    attempt(withinMs);
   }
 
   /** Encodes and decodes an update, as its receiver gets it. */

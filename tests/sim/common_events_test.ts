@@ -22,7 +22,11 @@ Deno.test("events from push/pulls and messages share their payload", () => {
 
 Deno.test("cores of one process share equal events", () => {
   const common = new CommonEvents();
-  const [one, other, apart] = [new UserEvents(8, common), new UserEvents(8, common), new UserEvents(8)];
+  const [one, other, apart] = [
+    new UserEvents(8, { common }),
+    new UserEvents(8, { common }),
+    new UserEvents(8),
+  ];
   for (const events of [one, other, apart]) {
     for (const ltime of [1, 2]) {
       events.accept({ ltime, name: "e", payload: utf8(`${ltime}`), coalesce: false });

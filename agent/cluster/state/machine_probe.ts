@@ -2,18 +2,21 @@ import net from "node:net";
 import { setTimeout } from "node:timers/promises";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { HostPort } from "../../config.ts";
-import { MACHINE_PROBE_MS, MACHINE_RETRY_MS } from "./core/limits.ts";
+import { MACHINE_RETRY_MS } from "./core/limits.ts";
 
 /** Errors of connect(2) that a machine without power or cable causes. */
 const SILENCE = ["EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ETIMEDOUT"];
 
 /**
- * Reports whether a machine neither accepts nor refuses any TCP connection within {@linkcode MACHINE_PROBE_MS}. Reports false if that is
+ * Reports whether a machine neither accepts nor refuses any TCP connection within `withinMs`. Reports false if that is
  * unknown: after an error of this machine, or if `signal` aborts. Sends no data.
  */
-export async function isMachineSilent({ host, port }: HostPort, signal: AbortSignal): Promise<boolean> {
+export async function isMachineSilent(
+  { host, port }: HostPort,
+  { withinMs, signal }: { withinMs: number; signal: AbortSignal },
+): Promise<boolean> {
   using stack = new DisposableStack();
-  const scope = stack.use(new AbortScope([signal], { timeoutMs: MACHINE_PROBE_MS, ignoresStalls: true }));
+  const scope = stack.use(new AbortScope([signal], { timeoutMs: withinMs, ignoresStalls: true }));
   if (signal.aborted) return false;
   const { promise, resolve } = Promise.withResolvers<boolean>();
   scope.signal.addEventListener("abort", () => resolve(!signal.aborted));

@@ -179,6 +179,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       [TAG.minCopies]: "1",
       [TAG.routes]: "1",
       [TAG.furtherSubnets]: "1",
+      [TAG.watchers]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

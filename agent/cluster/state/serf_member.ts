@@ -21,7 +21,7 @@ import type { HostPort } from "../../config.ts";
 import type { PeerLocation } from "../peer/mod.ts";
 import { clusterEventSubject } from "./core/announcer.ts";
 import type { ClusterMember } from "./core/contract.ts";
-import { GOSSIP, PROTOCOL_VERSION, TAG } from "./core/tags.ts";
+import { GOSSIP, PROTOCOL_VERSION, TAG, TRANSIENT_EVENTS } from "./core/tags.ts";
 
 /** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
 export const USER_EVENT_LIMIT = 2_048;
@@ -67,6 +67,7 @@ export interface SerfMemberListener {
   /** Called after each change of {@linkcode SerfMember.members}. This is how the cluster core learns that a node has failed. */
   members?(): void;
   userEvent?(name: string, payload: Uint8Array): void;
+  direct?(payload: Uint8Array): void;
   query?(query: Query): void;
   /** Called once when this node has lost a name conflict: the name belongs to another node now, so this agent must stop. */
   nameLost?(): void;
@@ -125,7 +126,11 @@ export class SerfMember implements AsyncDisposable {
       snapshotFile: options.snapshotFile,
       knownAddresses: options.knownAddresses,
       rejoinAfterLeave: true,
-      serf: { userEventSizeLimit: USER_EVENT_LIMIT, eventSubject: clusterEventSubject },
+      serf: {
+        userEventSizeLimit: USER_EVENT_LIMIT,
+        eventSubject: clusterEventSubject,
+        transientEvents: TRANSIENT_EVENTS,
+      },
       transport: options.transport,
       metrics: options.metrics,
       log: options.log,
@@ -237,6 +242,14 @@ export class SerfMember implements AsyncDisposable {
     this.#orInvalid(() => this.#serf.userEvent(name, payload, { coalesce: options.coalesce ?? false }));
   }
 
+  /** Sends a packet to some members, by node id. Throws `invalid` if it is too long. */
+  sendDirect(nodeIds: readonly string[], payload: Uint8Array): void {
+    const members = this.members();
+    this.#orInvalid(() =>
+      this.#serf.sendDirect(nodeIds.flatMap((id) => members.get(id)?.name ?? []), payload)
+    );
+  }
+
   /**
    * Sends a message to all Hypercore agents, but not to nodes that run the Go original. The message is a Serf query with a tag
    * filter and expects no responses. Throws `invalid` if it is too long.
@@ -332,6 +345,9 @@ export class SerfMember implements AsyncDisposable {
     switch (event.kind) {
       case "user":
         for (const listener of this.#listeners) listener.userEvent?.(event.name, event.payload);
+        return;
+      case "direct":
+        for (const listener of this.#listeners) listener.direct?.(event.payload);
         return;
       case "query":
         for (const listener of this.#listeners) listener.query?.(event);

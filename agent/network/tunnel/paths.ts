@@ -7,9 +7,9 @@ import type { Life } from "../../cluster/state/core/state_table.ts";
 /** Maximum number of probes that one tick starts. */
 export const MAX_PROBES_PER_TICK = 8;
 /** Interval between the probes of a path, milliseconds: at least the first, and the second for each peer. */
-const INTERVAL_MS = 30_000, INTERVAL_PER_PEER_MS = 1_000;
-/** How many times as often a path is probed while it is silent or its agent is away. */
-const DOUBT_FACTOR = 15;
+const INTERVAL_MS = 30_000, INTERVAL_PER_PEER_MS = 6_000;
+/** The same while the path is silent or its agent is away. */
+const DOUBT_MS = 2_000, DOUBT_PER_PEER_MS = 67;
 /** Time for which an unanswered probe shows that a machine is silent, milliseconds. */
 const EVIDENCE_MS = 4_000;
 /** Number of unanswered probes after which a machine counts as dead that has outlived its agent. */
@@ -117,10 +117,12 @@ export class Paths {
     }).then(() => {
       path.probing = undefined;
       if (this.#paths.get(id) !== path || this.#options.signal.aborted) return;
-      const intervalMs = Math.max(INTERVAL_MS, this.#paths.size * INTERVAL_PER_PEER_MS);
       const isInDoubt = path.life === "live" ? path.misses > 0 || path.mtu === undefined : !path.isDead;
       const isDying = path.life !== "live" && isInDoubt && path.misses > 0;
-      path.dueMs = nowMs() + (isDying ? 0 : intervalMs / (isInDoubt ? DOUBT_FACTOR : 1));
+      const [leastMs, perPeerMs] = isInDoubt
+        ? [DOUBT_MS, DOUBT_PER_PEER_MS]
+        : [INTERVAL_MS, INTERVAL_PER_PEER_MS];
+      path.dueMs = nowMs() + (isDying ? 0 : Math.max(leastMs, this.#paths.size * perPeerMs));
       this.#judge(id, path);
     }));
   }

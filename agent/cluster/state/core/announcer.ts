@@ -1,6 +1,7 @@
-import { fromBinary, toBinary } from "@bufbuild/protobuf";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { Random } from "../../../../gossip/random.ts";
 import {
+  DoubtSchema,
   HeartbeatSchema,
   type StateUpdate,
   StateUpdateSchema,
@@ -9,13 +10,13 @@ import { type ClusterEffect, deriveAgain, type StateVersion } from "./contract.t
 import {
   DELTA_REFILL_MS,
   EVENT_OVERHEAD_BYTES,
-  FOLLOW_UP_MS,
   HEARTBEAT_FULL_RATE_NODES,
   HEARTBEAT_MS,
   HEARTBEATS_PER_DIGEST,
   MAX_DELTAS,
   MAX_EVENT_BYTES,
   MAX_FILTERED_EVENT_BYTES,
+  REFUTE_MS,
 } from "./limits.ts";
 import type { OwnState } from "./own_state.ts";
 import { GOSSIP } from "./tags.ts";
@@ -25,14 +26,15 @@ type Event = ClusterEffect & { kind: "event" };
 /** Tolerance for rounding errors in the fill level of the token bucket, in tokens. */
 const ROUNDING = 1e-6;
 
-/** Returns the heartbeat interval of a node in a cluster of this size, milliseconds. */
-export function heartbeatMs(nodes: number): number {
+/** Returns the interval at which version 0.1.0 gossips and expects heartbeats in a cluster of this size, milliseconds. */
+export function gossipedHeartbeatMs(nodes: number): number {
   return HEARTBEAT_MS * Math.max(1, nodes / HEARTBEAT_FULL_RATE_NODES);
 }
 
 /**
- * Announces this node's state by gossip: state changes, and heartbeats in between. A token bucket limits the rate. Changes are sent
- * immediately while the bucket has tokens; otherwise, they are coalesced into one later event.
+ * Announces this node's state by gossip: state changes, and one heartbeat after the last of them, for nodes that missed it. A token
+ * bucket limits the rate. Changes are sent immediately while the bucket has tokens; otherwise, they are coalesced into one later event.
+ * Periodic heartbeats are gossiped only while a member needs them.
  */
 export class Announcer {
   readonly #own: OwnState;
@@ -40,13 +42,12 @@ export class Announcer {
   #announced: StateVersion;
   #tokens = MAX_DELTAS;
   #tokensAtMs = 0;
-  #beatMs = 0;
-  /**
-   * Delay before the next follow-up heartbeat, in milliseconds, without jitter. After a change, follow-up heartbeats are sent with
-   * exponential backoff, up to the regular interval.
-   */
-  #followUpMs = Infinity;
-  /** Number of heartbeats sent, including those that replace a state change too large for an event. */
+  /** Time of the next heartbeat that follows a change or refutes a doubt. */
+  #beatMs = Infinity;
+  #refuteMs = -Infinity;
+  /** Time of the last event, and the share of the period after which the next one is due. */
+  #last = { atMs: 0, share: 1 };
+  /** Number of heartbeats gossiped, including those that replace a state change too large for an event. */
   skipped = 0;
 
   /** Whether this node has written records that it could not broadcast. The next event announces them by their digest. */
@@ -56,15 +57,23 @@ export class Announcer {
   /** Number of events sent since the last one that contained the digest. */
   #eventsSinceDigest = 0;
   readonly #isMixed: () => boolean;
+  readonly #periodMs: () => number;
   readonly #records: () => bigint;
 
   /**
    * `isMixed` reports whether events must be hidden from nodes that run the Go original. `records` returns the digest of this
-   * node's records.
+   * node's records. `periodMs` returns the interval of periodic heartbeats; infinity if no member needs them.
    */
   constructor(
-    options: { own: OwnState; random: Random; isMixed: () => boolean; records: () => bigint },
+    options: {
+      own: OwnState;
+      random: Random;
+      isMixed: () => boolean;
+      records: () => bigint;
+      periodMs: () => number;
+    },
   ) {
+    this.#periodMs = options.periodMs;
     this.#own = options.own;
     this.#records = options.records;
     this.#isMixed = options.isMixed;
@@ -76,15 +85,14 @@ export class Announcer {
    * Returns the events to send after a state change. `updates` contains one delta per new version, or nothing if the change is too
    * large to be sent as events.
    */
-  changed(updates: readonly StateUpdate[], options: { nowMs: number; nodes: number }): Event[] {
-    const { nowMs } = options;
+  changed(updates: readonly StateUpdate[], nowMs: number): Event[] {
     this.#refill(nowMs);
     const isNext = updates.length > 0 && updates[0].baseVersion === this.#announced.version;
-    if (!isNext || updates.length > this.#tokens + ROUNDING) return this.tick(options);
+    if (!isNext || updates.length > this.#tokens + ROUNDING) return this.tick(nowMs);
     const events = updates.map((update) => this.#deltaEvent(update));
-    if (!events.every((event) => event !== undefined)) return this.tick(options);
+    if (!events.every((event) => event !== undefined)) return this.tick(nowMs);
     this.#tokens -= events.length;
-    this.#said({ ...options, isNews: true });
+    this.#said({ nowMs, isNews: true });
     return events;
   }
 
@@ -92,44 +100,55 @@ export class Announcer {
    * Returns the events to send after this node has written a record. If the record is too large or exceeds the rate limit, it is
    * not broadcast. Instead, a heartbeat announces the digest of all records, and the other nodes fetch the new record.
    */
-  recordWritten(payload: Uint8Array, options: { nowMs: number; nodes: number }): Event[] {
-    const { nowMs } = options;
+  recordWritten(payload: Uint8Array, nowMs: number): Event[] {
     this.#refill(nowMs);
     // Sent as a Serf query, because Serf's push/pull syncs would resend a user event. Nodes that miss the record find it by
     // comparing digests, at lower cost.
     const event = this.#event(GOSSIP.record, payload, true);
     if (event === undefined || this.#tokens < 1 - ROUNDING) {
       this.#hasNewRecords = true;
-      return this.tick(options);
+      return this.tick(nowMs);
     }
     this.#tokens -= 1;
-    this.#beatMs = Math.min(this.#beatMs, nowMs + FOLLOW_UP_MS * (1 + this.#random.float()));
+    this.#beatMs = Math.min(this.#beatMs, nowMs + HEARTBEAT_MS);
     return [event];
+  }
+
+  /** Schedules a heartbeat, because another node doubts that this one is alive. */
+  refute(nowMs: number): void {
+    // One that is scheduled already answers this doubt too.
+    if (this.#refuteMs <= nowMs) this.#refuteMs = Math.max(nowMs, this.#refuteMs + REFUTE_MS);
+    this.#beatMs = Math.min(this.#beatMs, this.#refuteMs);
+  }
+
+  /** Returns the event that tells all nodes of a doubt about another one. */
+  doubt(nodeId: string, silentMs: number): Event {
+    const payload = toBinary(DoubtSchema, create(DoubtSchema, { nodeId, silentMs }));
+    return { kind: "event", name: GOSSIP.doubt, payload, agentsOnly: this.#isMixed() };
   }
 
   /**
    * Returns an event with all unannounced changes, or a heartbeat if one is due. Returns no events if neither applies, or if the
    * rate limit is reached.
    */
-  tick(options: { nowMs: number; nodes: number }): Event[] {
-    const { nowMs } = options;
+  tick(nowMs: number): Event[] {
     const { version } = this.#own.at;
     if (version === 0n) return [];
     this.#refill(nowMs);
     const isBehind = !isSame(this.#announced, this.#own.at);
     const isNews = isBehind || this.#hasNewRecords;
-    if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#beatMs) return [];
+    if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#nextBeatMs) return [];
     const event = isBehind ? this.#deltaEvent(this.#own.since(this.#announced)) : undefined;
     if (event === undefined) this.skipped++;
     this.#tokens = Math.max(0, this.#tokens - 1);
-    this.#said({ ...options, isNews });
+    this.#said({ nowMs, isNews });
     return [event ?? this.#heartbeatEvent()];
   }
 
   /** Returns when {@linkcode tick} must be called next, in milliseconds of the monotonic `SteadyClock`. */
   nextMs(): number {
     if (this.#own.at.version === 0n) return Infinity;
-    if (isSame(this.#announced, this.#own.at) && !this.#hasNewRecords) return this.#beatMs;
+    if (isSame(this.#announced, this.#own.at) && !this.#hasNewRecords) return this.#nextBeatMs;
     return this.#tokensAtMs + Math.max(0, 1 - this.#tokens) * DELTA_REFILL_MS;
   }
 
@@ -138,12 +157,16 @@ export class Announcer {
     this.#tokensAtMs = nowMs;
   }
 
-  #said({ nowMs, nodes, isNews }: { nowMs: number; nodes: number; isNews: boolean }): void {
+  get #nextBeatMs(): number {
+    return Math.min(this.#beatMs, this.#last.atMs + this.#last.share * this.#periodMs());
+  }
+
+  #said({ nowMs, isNews }: { nowMs: number; isNews: boolean }): void {
     this.#announced = this.#own.at;
     this.#hasNewRecords = false;
-    const beatMs = heartbeatMs(nodes) * (0.9 + 0.1 * this.#random.float());
-    this.#followUpMs = isNews ? FOLLOW_UP_MS : 2 * this.#followUpMs;
-    this.#beatMs = nowMs + Math.min(beatMs, this.#followUpMs * (1 + this.#random.float()));
+    const share = 0.9 + 0.1 * this.#random.float();
+    this.#last = { atMs: nowMs, share };
+    this.#beatMs = isNews ? nowMs + share * HEARTBEAT_MS : Infinity;
   }
 
   /** Returns the event that announces a state change; undefined if the change is too large for an event. */

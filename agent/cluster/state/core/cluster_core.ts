@@ -1,10 +1,12 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
 import {
+  DirectMessageSchema,
+  DoubtSchema,
   HeartbeatSchema,
   type StateUpdate,
   StateUpdateSchema,
 } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { Announcer } from "./announcer.ts";
+import { Announcer, gossipedHeartbeatMs } from "./announcer.ts";
 import { type ClusterCoreOptions, CoreContext } from "./context.ts";
 import {
   type ClusterEffect,
@@ -13,10 +15,13 @@ import {
   deriveAgain,
   type HolderReport,
   type LocalState,
+  type MachineProbe,
   type StateVersion,
 } from "./contract.ts";
 import { DuplicateWatch } from "./instances.ts";
 import { Failover } from "./failover.ts";
+import { FailureDetector } from "./liveness/failure_detector.ts";
+import { Heartbeats } from "./liveness/heartbeats.ts";
 import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
 import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
@@ -40,6 +45,8 @@ export class ClusterCore {
   readonly #context: CoreContext;
   readonly #announcer: Announcer;
   readonly #sync: StateTracker;
+  readonly #detector: FailureDetector;
+  readonly #heartbeats: Heartbeats;
   readonly #stopped: TombstoneWatch;
   readonly #duplicates: DuplicateWatch;
   readonly #names: NameWatch;
@@ -62,14 +69,27 @@ export class ClusterCore {
     const { selfId, own, instances } = context;
     const records = this.#recordsDigest = options.recordsDigest ?? (() => 0n);
     this.#derive = options.derive ?? deriveAgain;
-    this.#announcer = new Announcer({ own, random, isMixed: () => context.isMixed, records });
+    this.#announcer = new Announcer({
+      own,
+      random,
+      isMixed: () => context.isMixed,
+      records,
+      periodMs: () => context.ring.gossiping.length > 0 ? gossipedHeartbeatMs(context.size) : Infinity,
+    });
     this.#stopped = new TombstoneWatch(context, (tombstone) => {
       this.#announce(own.bury(tombstone, context.wallMs));
     });
     this.#sync = new StateTracker(context, {
       tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
-      life: (view) => this.#lifeChanged(view),
+      heard: (view, channel) => this.#detector.heard(view, channel),
     });
+    this.#detector = new FailureDetector(context, {
+      ask: (nodeIds) => this.#heartbeats.ask(nodeIds),
+      isUnresponsive: (nodeId) => this.#sync.isUnresponsive(nodeId),
+      gossipDoubt: (nodeId, silentMs) => context.emit(this.#announcer.doubt(nodeId, silentMs)),
+      lifeChanged: (view) => this.#lifeChanged(view),
+    });
+    this.#heartbeats = new Heartbeats(context, { tracker: this.#sync, detector: this.#detector, records });
     this.#duplicates = new DuplicateWatch({ selfId, instances });
     this.#names = new NameWatch({ selfId, instances });
     this.#failover = new Failover(context, options.respawnQuorum);
@@ -107,6 +127,8 @@ export class ClusterCore {
       this.#selfMember = members.find(({ id }) => id === this.#context.selfId);
       const change = applyMembers(this.#context, members, this.#members);
       this.#members = change.known;
+      if (change.isRingChanged) this.#context.ring.changed();
+      this.#detector.membersChanged();
       for (const view of change.appeared) {
         this.#sync.appeared(view);
         this.#failover.witnesses.forget(view.id);
@@ -132,8 +154,26 @@ export class ClusterCore {
         if (name === GOSSIP.stateDelta) {
           this.#sync.event(derive(payload, undefined, () => fromBinary(StateUpdateSchema, payload)));
         } else if (name === GOSSIP.heartbeat) {
-          this.#sync.heartbeat(derive(payload, undefined, () => fromBinary(HeartbeatSchema, payload)));
+          this.#sync.heartbeat(
+            derive(payload, undefined, () => fromBinary(HeartbeatSchema, payload)),
+            "gossip",
+          );
+        } else if (name === GOSSIP.doubt) {
+          const doubt = derive(payload, undefined, () => fromBinary(DoubtSchema, payload));
+          if (doubt.nodeId === this.#context.selfId) this.#announcer.refute(this.#context.nowMs);
+          else this.#detector.doubted(doubt);
         } else if (name === GOSSIP.stateBroadcast) this.#originals.receive(payload);
+      } catch {
+        this.#sync.refused++;
+      }
+    });
+  }
+
+  /** Handles the payload of another node's effect `direct`. */
+  direct(nowMs: number, payload: Uint8Array): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      try {
+        this.#heartbeats.received(fromBinary(DirectMessageSchema, payload));
       } catch {
         this.#sync.refused++;
       }
@@ -156,8 +196,8 @@ export class ClusterCore {
   }
 
   /** Handles the result of the effect `probe-machine`. */
-  machineIsSilent(nowMs: number, nodeId: string): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#sync.machineIsSilent(nodeId));
+  machineIsSilent(nowMs: number, probe: MachineProbe): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#detector.machineIsSilent(probe));
   }
 
   /** Handles one of the states received from the node `from` by the effect `fetch-all`. */
@@ -213,8 +253,7 @@ export class ClusterCore {
   /** Broadcasts a record that this node has written. */
   recordWritten(nowMs: number, message: Uint8Array): ClusterEffect[] {
     return this.#input(nowMs, () => {
-      const { nowMs, size } = this.#context;
-      this.#context.emit(...this.#announcer.recordWritten(message, { nowMs, nodes: size }));
+      this.#context.emit(...this.#announcer.recordWritten(message, this.#context.nowMs));
     });
   }
 
@@ -247,6 +286,8 @@ export class ClusterCore {
     const { clock } = this.#context;
     const steadyMs = Math.min(
       this.#announcer.nextMs(),
+      this.#heartbeats.nextMs(),
+      this.#detector.nextMs(),
       this.#sync.nextMs(),
       this.#stopped.nextMs(),
       this.#duplicates.nextMs(),
@@ -386,6 +427,7 @@ export class ClusterCore {
       duplicates: this.#duplicates.size,
       names: this.#names.size,
       refused: this.#sync.refused + this.#originals.refused,
+      watchedNodes: this.#detector.size,
       ...this.#sync.sizes,
       ...this.#stopped.sizes,
       ...this.#failover.sizes,
@@ -394,7 +436,7 @@ export class ClusterCore {
 
   /** Event counters for the metrics. */
   get counters() {
-    return { broadcastsSkipped: this.#announcer.skipped, ...this.#context.counters };
+    return { broadcastsSkipped: this.#announcer.skipped + this.#heartbeats.sent, ...this.#context.counters };
   }
 
   // ---- Processing of an input.
@@ -409,7 +451,8 @@ export class ClusterCore {
 
   /** Ends each input: re-evaluates the workloads that it has touched, and lets each state machine emit the effects that are due. */
   #settle(): void {
-    const { nowMs, touched, size, rank } = this.#context;
+    const { nowMs, touched, rank } = this.#context;
+    this.#detector.tick();
     this.#checkTouched();
     const isSettled = rank.settle(nowMs);
     if (isSettled || nowMs >= (this.#context.own.quietDueMs ?? Infinity)) this.#updateOwn();
@@ -422,7 +465,8 @@ export class ClusterCore {
       this.#context.emit({ kind: "end-duplicate", generation, ...lost });
     }
     for (const lost of this.#names.due(nowMs)) this.#context.emit({ kind: "lose-name", ...lost });
-    this.#context.emit(...this.#announcer.tick({ nowMs, nodes: size }));
+    this.#context.emit(...this.#announcer.tick(nowMs));
+    this.#heartbeats.tick();
     if (touched.size > 0) this.#checkTouched();
     if (this.#routes.update()) this.#context.emit({ kind: "routes" });
     if (this.#networks.update()) this.#context.emit({ kind: "networks" });
@@ -453,8 +497,7 @@ export class ClusterCore {
   }
 
   #announce(updates: readonly StateUpdate[]): void {
-    const { nowMs, size } = this.#context;
-    this.#context.emit(...this.#announcer.changed(updates, { nowMs, nodes: size }));
+    this.#context.emit(...this.#announcer.changed(updates, this.#context.nowMs));
   }
 
   #lifeChanged(view: NodeView): void {

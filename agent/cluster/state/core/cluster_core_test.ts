@@ -5,6 +5,7 @@ import {
   MountSchema,
   ReplicaSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MACHINE_PROBE_MS } from "./limits.ts";
 import { Bench, local, member, spawnRequest, START_MS, workload } from "./testing.ts";
 
 Deno.test("rule 2b: a change reaches every other node immediately", () => {
@@ -274,12 +275,17 @@ Deno.test("rule 2f: an unresponsive node is marked stale soon after three heartb
 
 Deno.test("rule 2f: a node whose machine is silent is stale after one late heartbeat", () => {
   const { bench, b } = cutOff({ refuses: false });
-  assert.deepEqual(bench.seen("b", "probe-machine"), [{ kind: "probe-machine", nodeId: "a" }]);
-  b.machineIsSilent(bench.nowMs, "a");
+  const probes = () => bench.seen("b", "probe-machine");
+  assert.deepEqual(probes().map(({ nodeId }) => nodeId), ["a"]);
+  bench.feed("b", b.machineIsSilent(bench.nowMs, probes()[0]));
+  assert.equal(probes()[0].withinMs + probes()[1].withinMs, MACHINE_PROBE_MS);
+  b.machineIsSilent(bench.nowMs, probes()[0]);
+  assert.equal(b.nodes()[1].life, "live", "only the second probe decides");
+  b.machineIsSilent(bench.nowMs, probes()[1]);
   assert.equal(b.nodes()[1].life, "stale");
   bench.cut.delete("a");
   bench.advance(6_000);
-  b.machineIsSilent(bench.nowMs, "a");
+  b.machineIsSilent(bench.nowMs, probes()[1]);
   assert.equal(b.nodes()[1].life, "live", "a later heartbeat outweighs the probe");
 });
 

@@ -11,13 +11,14 @@ import type {
   StoredRequests,
 } from "./contract.ts";
 import { InstanceIndex, ReplicaIndex } from "./instances.ts";
-import { MAX_CLOCK_STEP_MS } from "./limits.ts";
+import { MAX_CLOCK_STEP_MS, QUIET_CHANGE_MS, QUIET_CHANGE_PER_NODE_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
 import { type Headcount, OwnRank, rankOf } from "./rank.ts";
-import { Rendezvous } from "./rendezvous.ts";
+import { hashText, Rendezvous } from "./rendezvous.ts";
 import { type NodeView, StateTable } from "./state_table.ts";
 import { TAG } from "./tags.ts";
 import { Tombstones } from "./tombstones.ts";
+import { WatchRing } from "./liveness/watch_ring.ts";
 import { changeOf } from "./workload_change.ts";
 
 export interface ClusterCoreOptions {
@@ -56,6 +57,7 @@ export class CoreContext {
   readonly random: Random;
   readonly own: OwnState;
   readonly table: StateTable;
+  readonly ring: WatchRing;
   readonly requests: StoredRequests;
   /** Whether this node also reschedules standalone workloads of failed nodes. */
   readonly respawn: boolean;
@@ -73,6 +75,8 @@ export class CoreContext {
   readonly touched = new Set<string>();
   /** Fetches the latest state of another node. Set by `StateTracker`. */
   refresh: (nodeId: string) => void = () => {};
+  /** Asks the live nodes that were not heard from after `sinceMs` for a heartbeat. Set by `Heartbeats`. */
+  callRoll: (sinceMs: number) => void = () => {};
   #effects: ClusterEffect[] = [];
   readonly #counts = new Map<ClusterEffect["kind"], number>();
   #rankings: { all?: Rendezvous; standalone?: Rendezvous } = {};
@@ -80,8 +84,12 @@ export class CoreContext {
   constructor(options: ClusterCoreOptions) {
     const { node, incarnation, isJoining = false, isOnlyMember, verifier, derive } = options;
     const selfId = this.selfId = node.id;
-    const own = this.own = new OwnState(options);
+    // Nodes that have started together should not publish together.
+    const perNodeMs = Math.round(QUIET_CHANGE_PER_NODE_MS * (0.5 + (hashText(selfId)[0] >>> 0) / 2 ** 32));
+    const quietMs = () => QUIET_CHANGE_MS + Math.max(0, this.size - 3) * perNodeMs;
+    const own = this.own = new OwnState({ ...options, quietMs });
     const table = this.table = new StateTable({ selfId, verifier, derive });
+    this.ring = new WatchRing({ selfId, table });
     this.random = options.random;
     this.requests = options.requests;
     this.respawn = options.respawn;

@@ -47,15 +47,17 @@ export type ClusterEffect =
    * because they would parse it as a state.
    */
   | { kind: "event"; name: string; payload: Uint8Array; agentsOnly?: boolean }
+  /** Sends a `DirectMessage` to these members. Each passes it to `direct`, unless the packet is lost. */
+  | { kind: "direct"; nodeIds: readonly string[]; payload: Uint8Array }
   /** Fetches the state of a node from that node: the changes since a version, or the whole state. Result: `fetched`. */
   | { kind: "fetch"; nodeId: string; since?: StateVersion }
   /** Fetches the states of all nodes from one peer. Results: `learned` for each state, then `learnedAll`. */
   | { kind: "fetch-all"; nodeId: string }
   /**
    * Finds out whether a node's machine answers a TCP connection, by accepting or refusing it. Its kernel does so even if the agent is
-   * stalled or has crashed. Result, if it does not: `machineIsSilent`.
+   * stalled or has crashed. Result, if it does not within `withinMs`: `machineIsSilent`.
    */
-  | { kind: "probe-machine"; nodeId: string }
+  | { kind: "probe-machine" } & MachineProbe
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
   | { kind: "lose-name"; id: string; winner: string }
   /**
@@ -104,6 +106,15 @@ export type ClusterEffect =
   | { kind: "refused"; nodeId: string; via: "event" | "owner" | "relay" }
   /** Emits a message to the event stream and the log. */
   | { kind: "note"; nodeId: string; text: string };
+
+/** A probe of a node's machine. */
+export interface MachineProbe {
+  nodeId: string;
+  /** Duration, milliseconds. */
+  withinMs: number;
+  /** Its planned end on the core's monotonic clock, which tells it from other probes of that machine. */
+  endMs: number;
+}
 
 /** Result of the effect `ask-mirrors`. */
 export interface HolderReport {

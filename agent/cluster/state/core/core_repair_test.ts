@@ -112,7 +112,7 @@ function failing(...failed: string[]) {
   for (const id of failed) bench.cut.add(id);
   for (const id of failed) {
     bench.setStatus(id, "failed");
-    bench.advance(4_000);
+    bench.advance(3_000);
   }
   const started = () => bench.log.filter(({ effect }) => effect.kind === "reschedule").length;
   return { bench, started };

@@ -234,8 +234,11 @@ export class Failover implements RescheduleView {
     if (isAbsent && !this.#context.knowsLiveNodes) return false;
     if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
     const count = this.#context.headcount(deadMs);
-    return rank.isSteady(nowMs) && isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count)) &&
-      this.witnesses.agree(from, { deadMs, nowMs, known: count.known });
+    if (!rank.isSteady(nowMs)) return false;
+    const hasQuorum = isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count));
+    if (!hasQuorum) this.#context.callRoll(deadMs);
+    // Witnesses are asked while the roll call is under way.
+    return this.witnesses.agree(from, { deadMs, nowMs, known: count.known }) && hasQuorum;
   }
 
   /**

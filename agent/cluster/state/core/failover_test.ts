@@ -79,7 +79,7 @@ Deno.test("a failed takeover is repeated if the old node returns and gives the w
   for (const keepsIt of [false, true]) {
     const spawned = { ...withSecret({ mounts }), mirrored: true }, bench = cluster([spawned]);
     fail(bench, "a");
-    bench.advance(8_000);
+    bench.advance(4_000);
     const [{ nodeId }] = bench.log.filter(({ effect }) => effect.kind === "reschedule");
     const result = { id: ID, generation: 2n, error: new Error("too few copies") };
     bench.feed(nodeId, bench.cores.get(nodeId)!.rescheduled(bench.nowMs, result));

@@ -1,17 +1,16 @@
 /** Limits, intervals and timeouts of `ClusterCore`. */
 
-/** Heartbeat interval with up to {@linkcode HEARTBEAT_FULL_RATE_NODES} nodes, milliseconds. */
+/** Heartbeat interval, milliseconds. Jitter shortens it by up to a tenth. */
 export const HEARTBEAT_MS = 5_000;
+/** Number of nodes that receive each heartbeat of a node, and notice if one is missing. */
+export const WATCHERS = 3;
+/** Number of nodes that a node watches if all those that it usually watches are silent. It may be cut off from most of the cluster. */
+export const MAX_WATCHED = 64;
 /**
- * Number of nodes up to which the heartbeat interval is constant. In larger clusters it grows linearly with the
- * number of nodes.
+ * Number of nodes up to which the interval of gossiped heartbeats is constant, as in version 0.1.0. In larger clusters it grows
+ * linearly with the number of nodes.
  */
 export const HEARTBEAT_FULL_RATE_NODES = 50;
-/**
- * Base delay of follow-up heartbeats after a state change, in milliseconds. They help nodes that missed the change to detect it
- * soon, even in a large cluster. The delay grows exponentially, with jitter, up to the regular heartbeat interval.
- */
-export const FOLLOW_UP_MS = 10_000;
 /**
  * Number of gossip events (heartbeats and state changes) after which a node announces the digest of its records again, even if the
  * digest has not changed.
@@ -19,17 +18,30 @@ export const FOLLOW_UP_MS = 10_000;
 export const HEARTBEATS_PER_DIGEST = 8;
 /** Number of missed heartbeats after which a node becomes stale, unless it still responds to a fetch of its state. */
 export const MISSED_HEARTBEATS = 3;
+/** Further time for which the workloads of such a node are not rescheduled, milliseconds. Its machine may still run them. */
+export const STALE_AGENT_MS = 2_600;
 /** Time by which a heartbeat may be late before the node's machine is probed, milliseconds. */
 export const HEARTBEAT_LATE_MS = 500;
 /** Time for which a machine may ignore attempts to connect to it before its node becomes stale, milliseconds. */
 export const MACHINE_PROBE_MS = 2_000;
+/** The part of that time after which a watcher gossips its doubt, so that all nodes probe the machine for the rest; milliseconds. */
+export const DOUBT_AFTER_MS = 700;
+/** Maximum number of machines that a node probes at a time. */
+export const MAX_MACHINE_PROBES = 256;
+/** Number of doubts that a node may gossip without receiving a direct message. It keeps a deaf node from doubting all others. */
+export const MAX_DOUBTS = 8;
+/** Minimum interval between the heartbeats with which a node refutes doubts, milliseconds. */
+export const REFUTE_MS = 1_000;
+/** Time for which a watcher leaves a node to the other watchers if only gossip gets through from it, milliseconds. */
+export const BROKEN_LINK_MS = 60_000;
 /** Interval between these attempts, milliseconds. Shorter than TCP's first retransmission, so that a few lost packets do not matter. */
 export const MACHINE_RETRY_MS = 300;
-/**
- * Number of nodes up to which the others are asked for their states as soon as one has failed. Rescheduling needs to have heard from a
- * majority since then. In larger clusters, the next heartbeats take little longer.
- */
-export const MAX_ROLL_CALL_NODES = 16;
+/** Maximum number of nodes that are asked for a heartbeat in one round of a roll call. Their replies fit into a socket's buffer. */
+export const ROLL_CALL_BATCH = 256;
+/** Number of nodes up to which a roll call also fetches the states of those that do not reply to packets. */
+export const MAX_ROLL_CALL_FETCHES = 16;
+/** Maximum number of nodes in the reply to a comparison of versions. The next comparison covers others. */
+export const MAX_COMPARED_NODES = 64;
 /** Interval of state broadcasts for nodes that run the Go original, milliseconds. */
 export const FRAGMENTS_MS = 5_000;
 
@@ -76,6 +88,8 @@ export const MAX_CACHED_UPDATES = 16;
  * of these frequent changes.
  */
 export const QUIET_CHANGE_MS = 60_000;
+/** Mean time by which each node beyond the third extends that interval, so that the cluster's total rate is constant; milliseconds. */
+export const QUIET_CHANGE_PER_NODE_MS = 60_000;
 
 /** Maximum number of stored tombstones; beyond it the oldest are evicted. */
 export const MAX_TOMBSTONES = 65_536;

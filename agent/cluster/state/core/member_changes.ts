@@ -14,6 +14,8 @@ export interface MembershipChange {
   forgotten: NodeView[];
   /** Whether the ranking of the nodes that reschedule workloads may have changed. */
   isRankingChanged: boolean;
+  /** Whether nodes were added or removed, or have changed the way in which they send heartbeats. */
+  isRingChanged: boolean;
 }
 
 /** The previous member list, for comparison with the next one. */
@@ -48,7 +50,7 @@ export function applyMembers(
       if (tombstones.miss(id)) context.emit({ kind: "save-tombstones" });
     }
     change.forgotten.push(view);
-    change.isRankingChanged = true;
+    change.isRankingChanged = change.isRingChanged = true;
   }
   const others = members.filter(({ id }) => id !== selfId).length;
   return { ...change, known: { members, areDistinct: others === seen.size } };
@@ -68,11 +70,18 @@ function changedOf(known: KnownMembers, members: readonly ClusterMember[]): Clus
 
 function applyEach(context: CoreContext, members: Iterable<ClusterMember>): MembershipChange {
   const { nowMs, tombstones, table, selfId } = context;
-  const change: MembershipChange = { appeared: [], disappeared: [], forgotten: [], isRankingChanged: false };
+  const change: MembershipChange = {
+    appeared: [],
+    disappeared: [],
+    forgotten: [],
+    isRankingChanged: false,
+    isRingChanged: false,
+  };
   for (const member of members) {
     if (member.id === selfId) continue;
     const before = table.get(member.id);
     const respawnBefore = before?.member.tags[TAG.respawn];
+    const watchersBefore = before?.member.tags[TAG.watchers];
     const kindBefore = before?.kind;
     const view = table.member(member, nowMs);
     if (view === undefined) {
@@ -98,6 +107,7 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     ) {
       change.isRankingChanged = true;
     }
+    if (kindBefore !== view.kind || watchersBefore !== member.tags[TAG.watchers]) change.isRingChanged = true;
     if (isMoved) context.touch(view);
   }
   return change;

@@ -36,6 +36,8 @@ export interface OwnStateOptions {
   incarnation: bigint;
   /** Signs the states; without a signer they are unsigned. */
   signer?: StateSigner;
+  /** Returns the minimum interval between changes of beacon data, observations and proofs; by default {@linkcode QUIET_CHANGE_MS}. */
+  quietMs?: () => number;
 }
 
 /** One of the changes that make up a new version of the state. */
@@ -121,7 +123,11 @@ export class OwnState {
    * Undefined if no changes are deferred.
    */
   get quietDueMs(): number | undefined {
-    return this.#isQuietPending ? this.#quietSinceMs + QUIET_CHANGE_MS : undefined;
+    return this.#isQuietPending ? this.#quietSinceMs + this.#quietMs : undefined;
+  }
+
+  get #quietMs(): number {
+    return this.#options.quietMs?.() ?? QUIET_CHANGE_MS;
   }
 
   get tombstones(): Iterable<Tombstone> {
@@ -133,7 +139,7 @@ export class OwnState {
    * published as the time of the change.
    */
   update(local: LocalState, time: { steadyMs: number; wallMs: number }): StateUpdate[] {
-    const isLoud = time.steadyMs - this.#quietSinceMs >= QUIET_CHANGE_MS;
+    const isLoud = time.steadyMs - this.#quietSinceMs >= this.#quietMs;
     this.#isQuietPending = false;
     const steps: Step[] = [];
     const header = this.#changedHeader(local, isLoud);
@@ -365,7 +371,7 @@ export class OwnState {
 
   /**
    * Reports whether a change of the header must be published now. If only beacon data and observations have changed, the change is
-   * deferred until {@linkcode QUIET_CHANGE_MS} after their last publication. `isLoud` means that this time has passed.
+   * deferred until `quietMs` after their last publication. `isLoud` means that this time has passed.
    */
   #changedHeader(local: LocalState, isLoud: boolean): boolean {
     const next = this.#newHeader(local);

@@ -26,6 +26,7 @@ import {
 } from "./limits.ts";
 import { headerDigest, headerOf, rootHash, signedBytes, stateRoot, workloadDigest } from "./state_digest.ts";
 import { isForeign } from "./tags.ts";
+import { VersionSummary } from "./liveness/version_summary.ts";
 
 /** Reachability of a node as seen by this one. A `stale` node is alive according to membership, but sends no heartbeats. */
 export type Life = "live" | "stale" | "failed" | "left";
@@ -37,14 +38,16 @@ export interface NodeView {
   /** "foreign" is a node that runs the Go original, or a stock Serf agent. */
   kind: "hypercore" | "foreign";
   life: Life;
-  /** Monotonic time of the last message from the node, in milliseconds. */
+  /** Monotonic time of the last message from the node, in milliseconds. It can be long ago unless this node watches that one. */
   heardMs: number;
-  /** Time at which the node was detected as failed or stale; undefined while it is live, and after a graceful leave. */
+  /** Time from which the node counts as failed, at or shortly after its detection; undefined while it is live, and after a graceful leave. */
   deadMs: number | undefined;
   /** Last known state; absent if unknown. */
   state: KnownState | undefined;
   /** Whether `state` is the node's latest state. False after a change of `life`, until the node has confirmed the version. */
   isCurrent: boolean;
+  /** What the node contributes to the table's {@linkcode VersionSummary}. */
+  summand: number;
 }
 
 /** Source of a state update: a gossip event, the node that owns the state, or a relay by another node. */
@@ -70,6 +73,7 @@ export class StateTable {
   readonly #derive: Derive;
   readonly #nodes = new Map<string, NodeView>();
   readonly #sharing = new Interner();
+  readonly summary = new VersionSummary();
   #liveCount: number | undefined;
 
   constructor(options: { selfId: string; verifier?: StateVerifier; derive?: Derive }) {
@@ -102,8 +106,11 @@ export class StateTable {
     if (life === "live") {
       view.heardMs = nowMs;
       view.deadMs = undefined;
-    } else if (life === "left") view.deadMs = undefined;
-    else view.deadMs ??= nowMs;
+    } else if (life === "left") {
+      if (view.kind === "hypercore") view.heardMs = nowMs;
+      view.deadMs = undefined;
+    } else view.deadMs ??= nowMs;
+    this.summary.update(view);
     this.#liveCount = undefined;
     return true;
   }
@@ -119,6 +126,7 @@ export class StateTable {
       known.member = member;
       if (known.kind !== kind) {
         known.kind = kind;
+        this.summary.update(known);
         this.#liveCount = undefined;
       }
       return known;
@@ -133,6 +141,7 @@ export class StateTable {
       deadMs: undefined,
       state: undefined,
       isCurrent: false,
+      summand: 0,
     };
     this.#nodes.set(member.id, view);
     this.#liveCount = undefined;
@@ -141,7 +150,8 @@ export class StateTable {
 
   /** Removes a node that was removed from the member list. Returns the ids of its workloads. */
   forget(nodeId: string): Iterable<string> {
-    const ids = this.#nodes.get(nodeId)?.state?.workloads.keys() ?? [];
+    const view = this.#nodes.get(nodeId), ids = view?.state?.workloads.keys() ?? [];
+    if (view !== undefined) this.summary.remove(view);
     this.#nodes.delete(nodeId);
     this.#liveCount = undefined;
     return ids;
@@ -197,6 +207,7 @@ export class StateTable {
       return { kind: "missing", since: undefined };
     }
     view.state = verdict === "verified" ? { ...state, isVerified: true } : state;
+    this.summary.update(view);
     return { kind: "applied", ids, tombstones: given.tombstones };
   }
 

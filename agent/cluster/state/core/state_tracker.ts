@@ -3,7 +3,6 @@ import { type Timer, TimerHeap } from "../../../../gossip/timers.ts";
 import type { Tombstone } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Heartbeat, StateUpdate } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { backoffMs } from "../../../../runtime/lib/backoff.ts";
-import { heartbeatMs } from "./announcer.ts";
 import type { CoreContext } from "./context.ts";
 import type { StateVersion } from "./contract.ts";
 import {
@@ -16,19 +15,13 @@ import {
   FETCH_SPREAD_MAX_MS,
   FETCH_SPREAD_MS,
   FETCH_TIMEOUT_MS,
-  HEARTBEAT_FULL_RATE_NODES,
-  HEARTBEAT_LATE_MS,
-  HEARTBEAT_MS,
   MAX_FETCHES,
-  MAX_ROLL_CALL_NODES,
-  MISSED_HEARTBEATS,
   SILENT_FETCH_MS,
 } from "./limits.ts";
+import type { Channel } from "./liveness/failure_detector.ts";
 import { rankOf } from "./rank.ts";
 import { isOlder, type NodeView, type Outcome, versionOf, type Via } from "./state_table.ts";
 
-/** Interval between checks for nodes with missing heartbeats, in milliseconds. */
-const SWEEP_MS = 1_000;
 /** Minimum interval between event messages about rejected states of the same node, in milliseconds. */
 const NOTE_MS = 60_000;
 /**
@@ -42,18 +35,16 @@ const JOIN_SETTLE_MS = 100;
  */
 const JOIN_ATTEMPTS = 3;
 
-/** Keeps the states of other nodes up to date: applies updates, fetches missed ones, and detects stale nodes. */
+/** Keeps the states of other nodes up to date: applies updates, and fetches missed ones. */
 export class StateTracker {
   readonly #context: CoreContext;
   readonly #fetches: FetchPlan;
   readonly #onTombstones: (tombstones: readonly Tombstone[], from: string) => void;
-  readonly #onLife: (view: NodeView) => void;
+  readonly #heard: (view: NodeView, channel: Channel) => void;
   /** Ids of nodes whose next fetch must request the complete state instead of only the changes. */
   readonly #whole = new Set<string>();
   /** Latest announced state version that this node still has to fetch, by node id. */
   readonly #missed = new Map<string, StateVersion>();
-  /** Time of the latest probe of each node's machine, by node id. */
-  readonly #probedMs = new Map<string, number>();
   readonly #notedMs = new Map<string, number>();
   /**
    * Current or scheduled fetch of all nodes' states from a single peer. Needed when this node joins the cluster, and when the owner
@@ -66,14 +57,13 @@ export class StateTracker {
   /** Random number that selects the first peer for a fetch of all states. Each retry uses the next peer. */
   readonly #firstAsked: number;
   #hasJoined = false;
-  #sweepMs = 0;
   /** Number of rejected updates and heartbeats. */
   refused = 0;
 
   constructor(context: CoreContext, on: {
     tombstones: (tombstones: readonly Tombstone[], from: string) => void;
-    /** Called when a node becomes stale or sends heartbeats again. */
-    life: (view: NodeView) => void;
+    /** Called for each message that shows that a node is alive. */
+    heard: (view: NodeView, channel: Channel) => void;
   }) {
     this.#context = context;
     this.#fetches = new FetchPlan(context.random);
@@ -82,7 +72,7 @@ export class StateTracker {
     };
     this.#firstAsked = context.random.int(2 ** 31);
     this.#onTombstones = on.tombstones;
-    this.#onLife = on.life;
+    this.#heard = on.heard;
   }
 
   /** Whether this node has joined other members and knows the state of every live Hypercore node. */
@@ -109,7 +99,6 @@ export class StateTracker {
     this.#fetches.drop(nodeId);
     this.#whole.delete(nodeId);
     this.#missed.delete(nodeId);
-    this.#probedMs.delete(nodeId);
   }
 
   /** Removes all data about a node that was removed from the membership. */
@@ -124,7 +113,7 @@ export class StateTracker {
     this.#compareRecords(update.state?.node?.id ?? "", update.records);
   }
 
-  heartbeat(beat: Heartbeat): void {
+  heartbeat(beat: Heartbeat, channel: Channel): void {
     const { table, selfId } = this.#context;
     if (beat.nodeId === selfId) return;
     const view = table.get(beat.nodeId);
@@ -132,9 +121,15 @@ export class StateTracker {
     this.#compareRecords(beat.nodeId, beat.records);
     const missing = table.compare(beat);
     if (!isOlder(beat, view.state)) {
-      this.#heard(view);
+      this.#heard(view, channel);
       view.isCurrent = missing === undefined;
     }
+    this.versionExists(beat);
+  }
+
+  /** Fetches a node's state if it is older than a version that the node or another one has named. */
+  versionExists(beat: Heartbeat): void {
+    const missing = this.#context.table.compare(beat);
     if (missing === undefined) return;
     if (missing.since === undefined) this.#whole.add(beat.nodeId);
     this.#miss(beat.nodeId, beat);
@@ -151,20 +146,6 @@ export class StateTracker {
     if (outcome?.kind === "missing") this.#whole.add(nodeId);
     this.#fetches.done(nodeId, { ok: ok && outcome.kind !== "missing", nowMs });
     if (!ok && this.#fetches.failures(nodeId) === FETCH_FAILURES_BEFORE_RELAY) this.#askAnother();
-  }
-
-  /** Handles a probe that a node's machine has not answered. The node becomes stale, unless it was heard from meanwhile. */
-  machineIsSilent(nodeId: string): void {
-    const { nowMs, size, table } = this.#context;
-    const view = table.get(nodeId);
-    if (view?.life !== "live" || view.heardMs >= (this.#probedMs.get(nodeId) ?? -Infinity)) return;
-    table.setLife(view, "stale", nowMs);
-    this.#onLife(view);
-    if (size <= MAX_ROLL_CALL_NODES) {
-      for (const id of this.#context.liveNodes()) {
-        this.#context.refresh(id);
-      }
-    }
   }
 
   /** Handles a state relayed by the node `from`. */
@@ -196,10 +177,16 @@ export class StateTracker {
     }
   }
 
-  /** Detects stale nodes and emits the fetches that are due. */
+  /** Fetches a node's state unless that is under way. Reports whether a fetch has failed or is overdue. */
+  isUnresponsive(nodeId: string): boolean {
+    if (!this.#fetches.has(nodeId)) this.#need(nodeId, true);
+    return this.#fetches.failures(nodeId) > 0 ||
+      this.#fetches.waitedMs(nodeId, this.#context.nowMs) >= SILENT_FETCH_MS;
+  }
+
+  /** Emits the fetches that are due. */
   tick(): void {
     const { nowMs, table } = this.#context;
-    if (nowMs >= this.#sweepMs) this.#sweep();
     this.#fetchAll();
     for (const nodeId of this.#fetches.due(nowMs)) {
       const state = this.#whole.has(nodeId) ? undefined : table.get(nodeId)?.state;
@@ -210,7 +197,7 @@ export class StateTracker {
   nextMs(): number {
     const { askedMs, dueMs } = this.#all;
     const allMs = askedMs === undefined ? dueMs : askedMs + FETCH_TIMEOUT_MS;
-    return Math.min(this.#sweepMs, allMs, this.#fetches.nextMs());
+    return Math.min(allMs, this.#fetches.nextMs());
   }
 
   #compareRecords(nodeId: string, digest: bigint): void {
@@ -262,16 +249,16 @@ export class StateTracker {
         }
         this.#whole.delete(nodeId);
         this.#onTombstones(outcome.tombstones, nodeId);
-        if (via !== "relay") this.#heard(view!);
+        if (via !== "relay") this.#heard(view!, via === "owner" ? "call" : "gossip");
         break;
       case "old":
         if (via === "owner" && view) {
-          this.#heard(view);
+          this.#heard(view, "call");
           view.isCurrent = true;
         }
         break;
       case "missing":
-        if (view && via === "event") this.#heard(view);
+        if (view && via === "event") this.#heard(view, "gossip");
         if (view) view.isCurrent = false;
         if (outcome.since === undefined) this.#whole.add(nodeId);
         this.#miss(nodeId, update.state!);
@@ -283,14 +270,6 @@ export class StateTracker {
     return outcome;
   }
 
-  #heard(view: NodeView): void {
-    const { nowMs, table } = this.#context;
-    view.heardMs = nowMs;
-    if (view.life === "stale" && view.member.status === "alive" && table.setLife(view, "live", nowMs)) {
-      this.#onLife(view);
-    }
-  }
-
   #refuse(nodeId: string, { reason, via }: { reason: string; via: Via }): void {
     this.refused++;
     this.#context.emit({ kind: "refused", nodeId, via });
@@ -299,37 +278,6 @@ export class StateTracker {
     if (nowMs - (this.#notedMs.get(nodeId) ?? -Infinity) < NOTE_MS) return;
     this.#notedMs.set(nodeId, nowMs);
     this.#context.note(nodeId, `Cannot accept the node's state: ${reason}`);
-  }
-
-  /**
-   * Fetches the states of nodes with missing heartbeats, to check whether they are alive. Nodes that do not respond become stale.
-   */
-  #sweep(): void {
-    const { nowMs, size, table } = this.#context;
-    this.#sweepMs = nowMs + SWEEP_MS;
-    const periodMs = heartbeatMs(size);
-    for (const view of table.nodes.values()) {
-      if (view.kind !== "hypercore" || view.life !== "live" || view.member.status !== "alive") continue;
-      if (table.nodes.size < HEARTBEAT_FULL_RATE_NODES) this.#probeIfLate(view);
-      const silentMs = nowMs - view.heardMs;
-      if (silentMs < (MISSED_HEARTBEATS - 1) * periodMs) continue;
-      if (!this.#fetches.has(view.id)) this.#need(view.id, true);
-      const hasFailed = this.#fetches.failures(view.id) > 0 ||
-        this.#fetches.waitedMs(view.id, nowMs) >= SILENT_FETCH_MS ||
-        silentMs > MISSED_HEARTBEATS * periodMs + FETCH_TIMEOUT_MS;
-      if (silentMs >= MISSED_HEARTBEATS * periodMs && hasFailed && table.setLife(view, "stale", nowMs)) {
-        this.#onLife(view);
-      }
-    }
-  }
-
-  /** Probes the machine of a node for each heartbeat that is late. */
-  #probeIfLate({ id, heardMs }: NodeView): void {
-    const { nowMs } = this.#context;
-    const dueMs = Math.max(heardMs, this.#probedMs.get(id) ?? -Infinity) + HEARTBEAT_MS + HEARTBEAT_LATE_MS;
-    if (nowMs < dueMs) return void (this.#sweepMs = Math.min(this.#sweepMs, dueMs));
-    this.#probedMs.set(id, nowMs);
-    this.#context.emit({ kind: "probe-machine", nodeId: id });
   }
 
   #askAnother(): void {

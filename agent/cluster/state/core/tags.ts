@@ -22,6 +22,8 @@ export const TAG = {
   routes: "hc.rt",
   /** "1" if the agent routes the further subnets of other nodes. Version 0.1.0 knows only their first. */
   furtherSubnets: "hc.sn",
+  /** "1" if the agent sends its heartbeats to its watchers. Version 0.1.0 gossips them, and expects that of all others. */
+  watchers: "hc.w",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -45,9 +47,19 @@ export const GOSSIP = {
   findLog: "hypercore_find_log",
   /** A `hypercore.v1.Heartbeat`. */
   heartbeat: "hypercore_heartbeat",
+  /** A `hypercore.v1.Doubt`. */
+  doubt: "hypercore_doubt",
   /** A record that a node has written, encrypted for members; see `agent/cluster/records/record_sync.ts`. */
   record: "hypercore_record",
 } as const;
+
+/** User events that Serf's push/pull need not repeat. Nodes find what they have missed by comparing digests, at lower cost. */
+export const TRANSIENT_EVENTS = [GOSSIP.stateDelta, GOSSIP.heartbeat, GOSSIP.doubt];
+
+/** Reports whether a member with these tags runs an agent that gossips all its heartbeats, and needs those of all others. */
+export function gossipsHeartbeats(tags: Readonly<Record<string, string>>): boolean {
+  return !isForeign({ tags }) && tags[TAG.watchers] === undefined;
+}
 
 /**
  * Reports whether a member runs the Go original or is a stock Serf agent. Such members support gossip queries, but not the calls

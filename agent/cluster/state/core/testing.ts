@@ -58,7 +58,7 @@ export function member(id: string, init: Partial<ClusterMember> = {}): ClusterMe
     name: `name-${id}`,
     status: "alive",
     address: { host: "10.0.0.1", port: 7946 },
-    tags: { [TAG.protocol]: PROTOCOL_VERSION, [TAG.id]: id, [TAG.respawn]: "1" },
+    tags: { [TAG.protocol]: PROTOCOL_VERSION, [TAG.id]: id, [TAG.respawn]: "1", [TAG.watchers]: "1" },
     ...init,
   };
 }
@@ -138,7 +138,7 @@ export class Bench {
   readonly requests = new SharedRequests();
   /** Complete requests by workload id; by default those in the states. */
   readonly wholeRequests = new Map<string, VmSpawnRequest>();
-  /** All effects emitted so far, except events and changes of `requests`, with the id of the node that emitted each. */
+  /** All effects emitted so far, except events, direct messages and changes of `requests`, with the id of the node that emitted each. */
   readonly log: { nodeId: string; effect: ClusterEffect }[] = [];
   /** Ids of disconnected nodes. */
   readonly cut = new Set<string>();
@@ -224,6 +224,12 @@ export class Bench {
         this.eventBytes += effect.payload.length;
         for (const [id, each] of this.cores) {
           if (!this.cut.has(id)) this.feed(id, each.userEvent(this.nowMs, effect.name, effect.payload));
+        }
+        return;
+      case "direct":
+        for (const id of effect.nodeIds) {
+          const to = this.cut.has(id) ? undefined : this.cores.get(id);
+          if (to !== undefined) this.feed(id, to.direct(this.nowMs, effect.payload));
         }
         return;
       case "fetch": {

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkicgoOUHJldmlld1JlcXVlc3QSNgoIcmVxdWVzdHMYASADKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIUCgxyZXBsYWNlZF9pZHMYAiADKAkSEgoKZW5kaW5nX2lkcxgDIAMoCSLOAQoPUHJldmlld1Jlc3BvbnNlEicKCHZlcmRpY3RzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlZlcmRpY3QSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhYKDmZyZWVfd29ya2xvYWRzGAQgASgNEhsKDmZyZWVfYWRkcmVzc2VzGAUgASgNSACIAQESFgoOYWRkcmVzc19yZW1lZHkYBiABKAlCEQoPX2ZyZWVfYWRkcmVzc2VzIhwKC1NvdXJjZVBhdGhzEg0KBXBhdGhzGAEgAygJIjAKB1ZlcmRpY3QSDwoHcmVmdXNhbBgBIAEoCRIUCgxwb3J0X3JlZnVzYWwYAiABKAkiZAoSSW5zdGFsbEtleXNSZXF1ZXN0EicKBGtleXMYASABKAsyGS5oeXBlcmNvcmUudjEuQ2x1c3RlcktleXMSJQoHcmVjb3JkcxgCIAMoCzIULmh5cGVyY29yZS52MS5SZWNvcmQiFQoTSW5zdGFsbEtleXNSZXNwb25zZSIlChFDaGVja05vZGVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSIyChJDaGVja05vZGVzUmVzcG9uc2USHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYASADKAkiOQoRRmV0Y2hTdGF0ZVJlcXVlc3QSEwoLaW5jYXJuYXRpb24YASABKAQSDwoHdmVyc2lvbhgCIAEoBCIUChJGZXRjaFN0YXRlc1JlcXVlc3Qi2wEKC1N0YXRlVXBkYXRlEjYKBXN0YXRlGAEgASgLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2USFAoMYmFzZV92ZXJzaW9uGAIgASgEEg8KB3JlbW92ZWQYAyADKAkSDAoEaGFzaBgEIAEoBhITCgtzYW1lX2hlYWRlchgFIAEoCBI5ChBrbm93bl90b21ic3RvbmVzGAYgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEg8KB3JlY29yZHMYByABKAYiYQoJSGVhcnRiZWF0Eg8KB25vZGVfaWQYASABKAkSEwoLaW5jYXJuYXRpb24YAiABKAQSDwoHdmVyc2lvbhgDIAEoBBIMCgRoYXNoGAQgASgGEg8KB3JlY29yZHMYBSABKAYi/gIKDFBsYWNlUmVxdWVzdBI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSCgoCaWQYAiABKAkSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEhAKCHJlc3RhcnRzGAUgASgNEhEKCWRhdGFfZnJvbRgGIAEoCRIUCgxsb3N0X25vZGVfaWQYByABKAkSLAoHcmVjb3JkcxgIIAMoCzIbLmh5cGVyY29yZS52MS5SZWNvcmRWZXJzaW9uEhUKDW1pbl91cHRpbWVfbXMYFCABKA0SEQoJcmV0dXJuaW5nGBUgASgIEiwKCHNpYmxpbmdzGBYgASgLMhouaHlwZXJjb3JlLnYxLlNpYmxpbmdMaW1pdBIrCgpjb21wYW5pb25zGB4gAygLMhcuaHlwZXJjb3JlLnYxLkNvbXBhbmlvbhISCgpzZXRfbWVtYmVyGB8gASgIIkAKCUNvbXBhbmlvbhIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkSFAoMaW1hZ2VfZGlnZXN0GAMgASgJIigKDFNpYmxpbmdMaW1pdBILCgNpZHMYASADKAkSCwoDbWF4GAIgASgNImIKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCUoECAMQBFIHcmVjb3JkcyIgCg9TdGFuZEJ5UmVzcG9uc2VKBAgBEAJSB2NyZWF0ZWQifQoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAkSGQoRcmVtYWluaW5nX25vZGVfaWQYBSABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIiChRDaGVja0luc3RhbmNlUmVxdWVzdBIKCgJpZBgBIAEoCSIpChVDaGVja0luc3RhbmNlUmVzcG9uc2USEAoIcHJlc2VuY2UYASABKAkiJAoRU3luY1JvdXRlc1JlcXVlc3QSDwoHbm9kZV9pZBgBIAEoCSIUChJTeW5jUm91dGVzUmVzcG9uc2UiIQoTRmV0Y2hSZXF1ZXN0UmVxdWVzdBIKCgJpZBgBIAEoCSJNChRGZXRjaFJlcXVlc3RSZXNwb25zZRI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QiwAEKDVJlcXVlc3RSZWNvcmQSCgoCaWQYASABKAkSNQoHcmVxdWVzdBgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxILCgN1cmwYBSABKAkSEQoJbm9kZV9uYW1lGAYgASgJEhAKCG1pcnJvcmVkGBQgASgIEg8KB2FkZHJlc3MYFSABKAkiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJcCgtMb2NrUmVxdWVzdBILCgNrZXkYASABKAkSDQoFdG9rZW4YAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQAoMTG9ja1Jlc3BvbnNlEg8KB2dyYW50ZWQYASABKAgSDgoGaG9sZGVyGAIgASgJEg8KB25vZGVfaWQYAyABKAkyzwkKC1BlZXJTZXJ2aWNlEkgKCkZldGNoU3RhdGUSHy5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUSTAoLRmV0Y2hTdGF0ZXMSIC5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlMAESVAoFT2ZmZXISJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgdQcmV2aWV3EhwuaHlwZXJjb3JlLnYxLlByZXZpZXdSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlByZXZpZXdSZXNwb25zZRJDCgtGaW5kU291cmNlcxIZLmh5cGVyY29yZS52MS5Tb3VyY2VQYXRocxoZLmh5cGVyY29yZS52MS5Tb3VyY2VQYXRocxI/CgVQbGFjZRIaLmh5cGVyY29yZS52MS5QbGFjZVJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB1N0YW5kQnkSHC5oeXBlcmNvcmUudjEuU3RhbmRCeVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3RhbmRCeVJlc3BvbnNlEk8KCkZldGNoSW1hZ2USHy5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlc3BvbnNlEkAKBUV2aWN0EhouaHlwZXJjb3JlLnYxLkV2aWN0UmVxdWVzdBobLmh5cGVyY29yZS52MS5FdmljdFJlc3BvbnNlElgKDUNoZWNrSW5zdGFuY2USIi5oeXBlcmNvcmUudjEuQ2hlY2tJbnN0YW5jZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ2hlY2tJbnN0YW5jZVJlc3BvbnNlEk8KClN5bmNSb3V0ZXMSHy5oeXBlcmNvcmUudjEuU3luY1JvdXRlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuU3luY1JvdXRlc1Jlc3BvbnNlElUKDEZldGNoUmVxdWVzdBIhLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlc3BvbnNlEkMKBkNvcmRvbhIbLmh5cGVyY29yZS52MS5Db3Jkb25SZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNvcmRvblJlc3BvbnNlEj0KBExvY2sSGS5oeXBlcmNvcmUudjEuTG9ja1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuTG9ja1Jlc3BvbnNlEk8KCkNoZWNrTm9kZXMSHy5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1Jlc3BvbnNlElIKC0luc3RhbGxLZXlzEiAuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1Jlc3BvbnNlMl8KD0luc3RhbmNlU2VydmljZRJMCglDaGFsbGVuZ2USHi5oeXBlcmNvcmUudjEuQ2hhbGxlbmdlUmVxdWVzdBofLmh5cGVyY29yZS52MS5DaGFsbGVuZ2VSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkicgoOUHJldmlld1JlcXVlc3QSNgoIcmVxdWVzdHMYASADKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIUCgxyZXBsYWNlZF9pZHMYAiADKAkSEgoKZW5kaW5nX2lkcxgDIAMoCSLOAQoPUHJldmlld1Jlc3BvbnNlEicKCHZlcmRpY3RzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlZlcmRpY3QSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhYKDmZyZWVfd29ya2xvYWRzGAQgASgNEhsKDmZyZWVfYWRkcmVzc2VzGAUgASgNSACIAQESFgoOYWRkcmVzc19yZW1lZHkYBiABKAlCEQoPX2ZyZWVfYWRkcmVzc2VzIhwKC1NvdXJjZVBhdGhzEg0KBXBhdGhzGAEgAygJIjAKB1ZlcmRpY3QSDwoHcmVmdXNhbBgBIAEoCRIUCgxwb3J0X3JlZnVzYWwYAiABKAkiZAoSSW5zdGFsbEtleXNSZXF1ZXN0EicKBGtleXMYASABKAsyGS5oeXBlcmNvcmUudjEuQ2x1c3RlcktleXMSJQoHcmVjb3JkcxgCIAMoCzIULmh5cGVyY29yZS52MS5SZWNvcmQiFQoTSW5zdGFsbEtleXNSZXNwb25zZSIlChFDaGVja05vZGVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSIyChJDaGVja05vZGVzUmVzcG9uc2USHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYASADKAkiOQoRRmV0Y2hTdGF0ZVJlcXVlc3QSEwoLaW5jYXJuYXRpb24YASABKAQSDwoHdmVyc2lvbhgCIAEoBCIUChJGZXRjaFN0YXRlc1JlcXVlc3Qi2wEKC1N0YXRlVXBkYXRlEjYKBXN0YXRlGAEgASgLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2USFAoMYmFzZV92ZXJzaW9uGAIgASgEEg8KB3JlbW92ZWQYAyADKAkSDAoEaGFzaBgEIAEoBhITCgtzYW1lX2hlYWRlchgFIAEoCBI5ChBrbm93bl90b21ic3RvbmVzGAYgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEg8KB3JlY29yZHMYByABKAYiYQoJSGVhcnRiZWF0Eg8KB25vZGVfaWQYASABKAkSEwoLaW5jYXJuYXRpb24YAiABKAQSDwoHdmVyc2lvbhgDIAEoBBIMCgRoYXNoGAQgASgGEg8KB3JlY29yZHMYBSABKAYiyAEKDURpcmVjdE1lc3NhZ2USKgoJaGVhcnRiZWF0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkhlYXJ0YmVhdBITCgt3YW50c19yZXBseRgCIAEoCBIUCgdzdW1tYXJ5GAMgASgHSACIAQESDwoHYnVja2V0cxgEIAMoBxIlCgRsaXZlGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhlYXJ0YmVhdBIcChR1bnJlYWNoYWJsZV9ub2RlX2lkcxgGIAMoCUIKCghfc3VtbWFyeSIrCgVEb3VidBIPCgdub2RlX2lkGAEgASgJEhEKCXNpbGVudF9tcxgCIAEoDSL+AgoMUGxhY2VSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEAoIcmVzdGFydHMYBSABKA0SEQoJZGF0YV9mcm9tGAYgASgJEhQKDGxvc3Rfbm9kZV9pZBgHIAEoCRIsCgdyZWNvcmRzGAggAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24SFQoNbWluX3VwdGltZV9tcxgUIAEoDRIRCglyZXR1cm5pbmcYFSABKAgSLAoIc2libGluZ3MYFiABKAsyGi5oeXBlcmNvcmUudjEuU2libGluZ0xpbWl0EisKCmNvbXBhbmlvbnMYHiADKAsyFy5oeXBlcmNvcmUudjEuQ29tcGFuaW9uEhIKCnNldF9tZW1iZXIYHyABKAgiQAoJQ29tcGFuaW9uEgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCRIUCgxpbWFnZV9kaWdlc3QYAyABKAkiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0iYgoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJSgQIAxAEUgdyZWNvcmRzIiAKD1N0YW5kQnlSZXNwb25zZUoECAEQAlIHY3JlYXRlZCJ9CgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCRIZChFyZW1haW5pbmdfbm9kZV9pZBgFIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiIKFENoZWNrSW5zdGFuY2VSZXF1ZXN0EgoKAmlkGAEgASgJIikKFUNoZWNrSW5zdGFuY2VSZXNwb25zZRIQCghwcmVzZW5jZRgBIAEoCSIkChFTeW5jUm91dGVzUmVxdWVzdBIPCgdub2RlX2lkGAEgASgJIhQKElN5bmNSb3V0ZXNSZXNwb25zZSIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCLAAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkSEAoIbWlycm9yZWQYFCABKAgSDwoHYWRkcmVzcxgVIAEoCSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlIlwKC0xvY2tSZXF1ZXN0EgsKA2tleRgBIAEoCRINCgV0b2tlbhgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJACgxMb2NrUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTLPCQoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKB1ByZXZpZXcSHC5oeXBlcmNvcmUudjEuUHJldmlld1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuUHJldmlld1Jlc3BvbnNlEkMKC0ZpbmRTb3VyY2VzEhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzGhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USWAoNQ2hlY2tJbnN0YW5jZRIiLmh5cGVyY29yZS52MS5DaGVja0luc3RhbmNlUmVxdWVzdBojLmh5cGVyY29yZS52MS5DaGVja0luc3RhbmNlUmVzcG9uc2USTwoKU3luY1JvdXRlcxIfLmh5cGVyY29yZS52MS5TeW5jUm91dGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5TeW5jUm91dGVzUmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USPQoETG9jaxIZLmh5cGVyY29yZS52MS5Mb2NrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Mb2NrUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2UyXwoPSW5zdGFuY2VTZXJ2aWNlEkwKCUNoYWxsZW5nZRIeLmh5cGVyY29yZS52MS5DaGFsbGVuZ2VSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkNoYWxsZW5nZVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.ChallengeRequest
@@ -357,7 +357,7 @@ export const StateUpdateSchema: GenMessage<StateUpdate> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 12);
 
 /**
- * Sent by each node every few seconds, so that members detect a missed version.
+ * Version of a node's state. In gossip it follows a change or refutes a Doubt; while version 0.1.0 is a member, it is gossiped every few seconds.
  *
  * @generated from message hypercore.v1.Heartbeat
  */
@@ -396,6 +396,86 @@ export type Heartbeat = Message<"hypercore.v1.Heartbeat"> & {
  */
 export const HeartbeatSchema: GenMessage<Heartbeat> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 13);
+
+/**
+ * A packet for a few members with the tag "hc.w", which is not passed on.
+ *
+ * @generated from message hypercore.v1.DirectMessage
+ */
+export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
+  /**
+   * The sender's own.
+   *
+   * @generated from field: hypercore.v1.Heartbeat heartbeat = 1;
+   */
+  heartbeat?: Heartbeat | undefined;
+
+  /**
+   * Asks for a heartbeat in return.
+   *
+   * @generated from field: bool wants_reply = 2;
+   */
+  wantsReply: boolean;
+
+  /**
+   * In periodic heartbeats: XOR of the sender's buckets. A receiver with another value replies with its buckets.
+   *
+   * @generated from field: optional fixed32 summary = 3;
+   */
+  summary?: number | undefined;
+
+  /**
+   * 128 values. Each is the XOR of the lowest 30 bits of the hashes of some live nodes' states; see version_summary.ts.
+   *
+   * @generated from field: repeated fixed32 buckets = 4;
+   */
+  buckets: number[];
+
+  /**
+   * Reply to buckets: the versions of the live nodes in those that differ, and the ids of the unreachable ones.
+   *
+   * @generated from field: repeated hypercore.v1.Heartbeat live = 5;
+   */
+  live: Heartbeat[];
+
+  /**
+   * @generated from field: repeated string unreachable_node_ids = 6;
+   */
+  unreachableNodeIds: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.DirectMessage.
+ * Use `create(DirectMessageSchema)` to create a new message.
+ */
+export const DirectMessageSchema: GenMessage<DirectMessage> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 14);
+
+/**
+ * Gossiped by a node's watcher: each member checks that node itself, and the node refutes it with a heartbeat.
+ *
+ * @generated from message hypercore.v1.Doubt
+ */
+export type Doubt = Message<"hypercore.v1.Doubt"> & {
+  /**
+   * @generated from field: string node_id = 1;
+   */
+  nodeId: string;
+
+  /**
+   * Time for which the watcher has heard nothing from the node, milliseconds.
+   *
+   * @generated from field: uint32 silent_ms = 2;
+   */
+  silentMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.Doubt.
+ * Use `create(DoubtSchema)` to create a new message.
+ */
+export const DoubtSchema: GenMessage<Doubt> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * @generated from message hypercore.v1.PlaceRequest
@@ -488,7 +568,7 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
  * Use `create(PlaceRequestSchema)` to create a new message.
  */
 export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.Companion
@@ -515,7 +595,7 @@ export type Companion = Message<"hypercore.v1.Companion"> & {
  * Use `create(CompanionSchema)` to create a new message.
  */
 export const CompanionSchema: GenMessage<Companion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.SiblingLimit
@@ -539,7 +619,7 @@ export type SiblingLimit = Message<"hypercore.v1.SiblingLimit"> & {
  * Use `create(SiblingLimitSchema)` to create a new message.
  */
 export const SiblingLimitSchema: GenMessage<SiblingLimit> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.StandByRequest
@@ -561,7 +641,7 @@ export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
  * Use `create(StandByRequestSchema)` to create a new message.
  */
 export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.StandByResponse
@@ -574,7 +654,7 @@ export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
  * Use `create(StandByResponseSchema)` to create a new message.
  */
 export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * @generated from message hypercore.v1.EvictRequest
@@ -617,7 +697,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -636,7 +716,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * @generated from message hypercore.v1.CheckInstanceRequest
@@ -653,7 +733,7 @@ export type CheckInstanceRequest = Message<"hypercore.v1.CheckInstanceRequest"> 
  * Use `create(CheckInstanceRequestSchema)` to create a new message.
  */
 export const CheckInstanceRequestSchema: GenMessage<CheckInstanceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 23);
 
 /**
  * @generated from message hypercore.v1.CheckInstanceResponse
@@ -672,7 +752,7 @@ export type CheckInstanceResponse = Message<"hypercore.v1.CheckInstanceResponse"
  * Use `create(CheckInstanceResponseSchema)` to create a new message.
  */
 export const CheckInstanceResponseSchema: GenMessage<CheckInstanceResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 24);
 
 /**
  * @generated from message hypercore.v1.SyncRoutesRequest
@@ -689,7 +769,7 @@ export type SyncRoutesRequest = Message<"hypercore.v1.SyncRoutesRequest"> & {
  * Use `create(SyncRoutesRequestSchema)` to create a new message.
  */
 export const SyncRoutesRequestSchema: GenMessage<SyncRoutesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 23);
+  messageDesc(file_hypercore_v1_peer, 25);
 
 /**
  * @generated from message hypercore.v1.SyncRoutesResponse
@@ -702,7 +782,7 @@ export type SyncRoutesResponse = Message<"hypercore.v1.SyncRoutesResponse"> & {
  * Use `create(SyncRoutesResponseSchema)` to create a new message.
  */
 export const SyncRoutesResponseSchema: GenMessage<SyncRoutesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 24);
+  messageDesc(file_hypercore_v1_peer, 26);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -719,7 +799,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 25);
+  messageDesc(file_hypercore_v1_peer, 27);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -736,7 +816,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 26);
+  messageDesc(file_hypercore_v1_peer, 28);
 
 /**
  * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
@@ -794,7 +874,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 27);
+  messageDesc(file_hypercore_v1_peer, 29);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -818,7 +898,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 28);
+  messageDesc(file_hypercore_v1_peer, 30);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -831,7 +911,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 29);
+  messageDesc(file_hypercore_v1_peer, 31);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -848,7 +928,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 30);
+  messageDesc(file_hypercore_v1_peer, 32);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -861,7 +941,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 31);
+  messageDesc(file_hypercore_v1_peer, 33);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -910,7 +990,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
  * Use `create(LockRequestSchema)` to create a new message.
  */
 export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 32);
+  messageDesc(file_hypercore_v1_peer, 34);
 
 /**
  * @generated from message hypercore.v1.LockResponse
@@ -941,7 +1021,7 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
  * Use `create(LockResponseSchema)` to create a new message.
  */
 export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 33);
+  messageDesc(file_hypercore_v1_peer, 35);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also

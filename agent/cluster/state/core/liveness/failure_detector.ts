@@ -1,0 +1,313 @@
+import { gossipedHeartbeatMs } from "../announcer.ts";
+import type { CoreContext } from "../context.ts";
+import type { MachineProbe } from "../contract.ts";
+import {
+  BROKEN_LINK_MS,
+  DOUBT_AFTER_MS,
+  FETCH_TIMEOUT_MS,
+  HEARTBEAT_FULL_RATE_NODES,
+  HEARTBEAT_LATE_MS,
+  HEARTBEAT_MS,
+  MACHINE_PROBE_MS,
+  MAX_DOUBTS,
+  MAX_MACHINE_PROBES,
+  MAX_WATCHED,
+  MISSED_HEARTBEATS,
+  STALE_AGENT_MS,
+  WATCHERS,
+} from "../limits.ts";
+import type { NodeView } from "../state_table.ts";
+import { gossipsHeartbeats } from "../tags.ts";
+
+/** Time by which a heartbeat may be late before its sender is asked for another one, milliseconds. */
+const ASK_LATE_MS = 100;
+/** Interval at which the fetch from a silent node is looked at, milliseconds. */
+const LOOK_MS = 1_000;
+/** Silence of an agent after which its watchers gossip a doubt even if its machine answers, milliseconds. */
+const DOUBT_AGENT_MS = (MISSED_HEARTBEATS - 1) * HEARTBEAT_MS;
+
+/** The way by which a node has shown that it is alive. */
+export type Channel = "direct" | "gossip" | "call";
+
+export interface FailureDetectorOptions {
+  /** Asks nodes for a heartbeat. */
+  ask(nodeIds: readonly string[]): void;
+  /** Fetches a node's state, and reports whether that has failed. */
+  isUnresponsive(nodeId: string): boolean;
+  gossipDoubt(nodeId: string, silentMs: number): void;
+  /** Called when a node becomes stale or sends heartbeats again. */
+  lifeChanged(view: NodeView): void;
+}
+
+/** A live node from which this one expects to hear. Times are monotonic milliseconds. */
+interface Watch {
+  view: NodeView;
+  /** `watcher`: this node tells all others of its doubts. `own`: it only judges for itself. `once`: the watch ends when the node is heard. */
+  role: "watcher" | "own" | "once";
+  /** Start of the node's silence. */
+  sinceMs: number;
+  /** What happens next if the node stays silent, and when. */
+  step: "ask" | "probe" | "confirm";
+  stepMs: number;
+  /** Next look at the agent, which may be silent on a machine that answers. */
+  lookMs: number;
+  /** The latest probe of its machine. */
+  probe?: MachineProbe;
+  /** Whether this node or another one has doubted it during this silence. */
+  isDoubted: boolean;
+  /** Number of doubts that this node has gossiped since the node's last direct message. */
+  doubts: number;
+}
+
+/**
+ * Detects stale nodes. A node watches only its predecessors on the ring. If one is silent, it gossips a doubt, and then every node
+ * watches that one. So no node becomes stale on another node's word. See docs/decisions/failure-detection.md.
+ */
+export class FailureDetector {
+  readonly #context: CoreContext;
+  readonly #options: FailureDetectorOptions;
+  readonly #watches = new Map<string, Watch>();
+  /** Stale nodes, with the earliest time at which this node gossips another doubt about each. */
+  readonly #stale = new Map<NodeView, number>();
+  /** Ends of the recent probes of machines. */
+  #probeEnds: number[] = [];
+  #doubtsLeft = MAX_DOUBTS;
+  #mustChoose = false;
+  #nextMs = Infinity;
+
+  constructor(context: CoreContext, options: FailureDetectorOptions) {
+    this.#context = context;
+    this.#options = options;
+  }
+
+  /** Number of watched nodes. */
+  get size(): number {
+    return this.#watches.size;
+  }
+
+  /** Returns the nodes that membership considers alive, but that this node does not hear. */
+  stale(): NodeView[] {
+    return [...this.#stale.keys()];
+  }
+
+  membersChanged(): void {
+    const { table } = this.#context;
+    for (const view of this.#stale.keys()) {
+      if (view.life !== "stale" || table.get(view.id) !== view) this.#stale.delete(view);
+    }
+    for (const [id, { view }] of this.#watches) {
+      if (view.life !== "live" || view.kind !== "hypercore" || table.get(id) !== view) {
+        this.#watches.delete(id);
+      }
+    }
+    this.#mustChoose = true;
+  }
+
+  /** Handles a message that shows that a node is alive. */
+  heard(view: NodeView, channel: Channel): void {
+    const { nowMs, table } = this.#context;
+    view.heardMs = nowMs;
+    if (channel === "direct") this.#doubtsLeft = Math.min(MAX_DOUBTS, this.#doubtsLeft + 1);
+    if (view.life === "stale" && view.member.status === "alive" && table.setLife(view, "live", nowMs)) {
+      this.#stale.delete(view);
+      this.#mustChoose = true;
+      this.#options.lifeChanged(view);
+    }
+    const watch = this.#watches.get(view.id);
+    if (watch === undefined) return;
+    if (watch.isDoubted) this.#mustChoose = true;
+    if (channel === "direct") watch.doubts = 0;
+    // Otherwise, one broken link would make the whole cluster probe the node every few seconds.
+    const isLinkBroken = channel === "gossip" && watch.doubts > 1;
+    if (watch.role === "once") this.#watches.delete(view.id);
+    else this.#expect(watch, isLinkBroken ? nowMs + BROKEN_LINK_MS : nowMs);
+  }
+
+  /** Handles a watcher's doubt, including this node's own. */
+  doubted({ nodeId, silentMs }: { nodeId: string; silentMs: number }): void {
+    const { nowMs, table } = this.#context;
+    const view = table.get(nodeId), sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
+    if (view?.kind !== "hypercore" || view.life !== "live") return;
+    // The refutation can overtake the doubt.
+    if (view.heardMs > nowMs - MACHINE_PROBE_MS) return;
+    const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
+    if (watch.isDoubted) return;
+    watch.sinceMs = Math.min(watch.sinceMs, Math.max(sinceMs, view.heardMs));
+    watch.lookMs = Math.min(watch.lookMs, watch.sinceMs + DOUBT_AGENT_MS);
+    this.#options.ask([nodeId]);
+    this.#confirm(watch);
+  }
+
+  /** Handles the report of another node that it reaches a node that this one does not, or the reverse. */
+  othersDiffer(view: NodeView): void {
+    const { nowMs } = this.#context;
+    if (view.life === "live" && !this.#watches.has(view.id)) this.#add(view, "once");
+    if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
+    // The link between the two may be broken. The refutation then arrives through other nodes.
+    this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);
+    this.#gossipDoubt(view.id, 0);
+  }
+
+  /** Handles a probe that a node's machine has not answered. Ignores it if the node was heard from meanwhile. */
+  machineIsSilent({ nodeId, withinMs, endMs }: MachineProbe): void {
+    const watch = this.#watches.get(nodeId);
+    if (watch?.probe?.endMs !== endMs || watch.probe.withinMs !== withinMs) return;
+    if (withinMs !== DOUBT_AFTER_MS) return this.#markStale(watch.view, this.#context.nowMs);
+    this.#report(watch);
+    this.#confirm(watch);
+  }
+
+  tick(): void {
+    const { nowMs } = this.#context;
+    if (nowMs >= this.#nextMs) {
+      this.#probeEnds = this.#probeEnds.filter((endMs) => endMs > nowMs);
+      const asked: string[] = [];
+      for (const watch of this.#watches.values()) {
+        if (nowMs >= watch.stepMs) this.#step(watch, asked);
+        if (nowMs >= watch.lookMs) this.#look(watch);
+      }
+      this.#options.ask(asked);
+      this.#plan();
+    }
+    if (this.#mustChoose) this.#choose();
+  }
+
+  nextMs(): number {
+    return this.#nextMs;
+  }
+
+  /** Chooses the nodes to watch. Doubted nodes do not count, so that the nodes that they have watched are not left without watchers. */
+  #choose(): void {
+    const { ring } = this.#context;
+    this.#mustChoose = false;
+    const roles = new Map<NodeView, Watch["role"]>();
+    let [silent, trusted] = [0, 0];
+    for (const view of ring.predecessors()) {
+      if (trusted >= (silent < WATCHERS ? WATCHERS : MAX_WATCHED)) break;
+      if (view.life === "live") roles.set(view, trusted < WATCHERS ? "watcher" : "own");
+      if (view.life === "live" && !this.#watches.get(view.id)?.isDoubted) trusted++;
+      else if (trusted === 0) silent++;
+    }
+    for (const view of ring.gossiping) if (view.life === "live") roles.set(view, "own");
+    for (const [view, role] of roles) (this.#watches.get(view.id) ?? this.#add(view, role)).role = role;
+    for (const [id, watch] of this.#watches) {
+      if (roles.has(watch.view) || watch.role === "once") continue;
+      if (watch.isDoubted) watch.role = "once";
+      else this.#watches.delete(id);
+    }
+    this.#plan();
+  }
+
+  /** Begins to watch a node. It may have failed a while ago, so it is asked at once unless it was heard from recently. */
+  #add(view: NodeView, role: Watch["role"]): Watch {
+    const { nowMs } = this.#context;
+    const watch: Watch = {
+      view,
+      role,
+      sinceMs: 0,
+      step: "ask",
+      stepMs: 0,
+      lookMs: 0,
+      isDoubted: false,
+      doubts: 0,
+    };
+    this.#expect(watch, nowMs);
+    watch.stepMs = role === "once" ? nowMs : Math.max(nowMs, watch.stepMs - (nowMs - view.heardMs));
+    this.#watches.set(view.id, watch);
+    this.#nextMs = Math.min(this.#nextMs, watch.stepMs);
+    return watch;
+  }
+
+  /** Expects the next heartbeat within one interval after `sinceMs`. */
+  #expect(watch: Watch, sinceMs: number): void {
+    const periodMs = this.#periodMs(watch), wasNext = watch.stepMs <= this.#nextMs;
+    watch.sinceMs = sinceMs;
+    watch.step = "ask";
+    watch.stepMs = sinceMs + periodMs + ASK_LATE_MS;
+    watch.lookMs = sinceMs + (MISSED_HEARTBEATS - 1) * periodMs;
+    watch.probe = undefined;
+    watch.isDoubted = false;
+    // Saves a wake-up for each heartbeat that is on time.
+    if (wasNext && this.#watches.size <= MAX_WATCHED) this.#plan();
+    else this.#nextMs = Math.min(this.#nextMs, watch.stepMs);
+  }
+
+  #plan(): void {
+    this.#nextMs = Infinity;
+    for (const { stepMs, lookMs } of this.#watches.values()) {
+      this.#nextMs = Math.min(this.#nextMs, stepMs, lookMs);
+    }
+  }
+
+  #periodMs({ view }: Watch): number {
+    return gossipsHeartbeats(view.member.tags) ? gossipedHeartbeatMs(this.#context.size) : HEARTBEAT_MS;
+  }
+
+  /** Asks a silent node for a heartbeat, or probes its machine. Adds the ids of the nodes to ask to `asked`. */
+  #step(watch: Watch, asked: string[]): void {
+    const { nowMs, table } = this.#context, { id, member } = watch.view;
+    const isGossiping = gossipsHeartbeats(member.tags);
+    if (watch.step === "ask") {
+      // While this node was stalled, it could not have heard the other one.
+      watch.lookMs += nowMs - watch.stepMs;
+      watch.sinceMs += nowMs - watch.stepMs;
+      if (!isGossiping) asked.push(id);
+      watch.step = "probe";
+      watch.stepMs = nowMs + HEARTBEAT_LATE_MS - ASK_LATE_MS;
+      return;
+    }
+    if (this.#probeEnds.length >= MAX_MACHINE_PROBES) {
+      return void (watch.stepMs = Math.min(...this.#probeEnds));
+    }
+    const withinMs = watch.step === "probe" ? DOUBT_AFTER_MS : MACHINE_PROBE_MS - DOUBT_AFTER_MS;
+    watch.step = "ask";
+    watch.stepMs = nowMs + this.#periodMs(watch) + ASK_LATE_MS;
+    // In large clusters, gossiped heartbeats are often late.
+    if (isGossiping && table.nodes.size >= HEARTBEAT_FULL_RATE_NODES) return;
+    watch.probe = { nodeId: id, withinMs, endMs: nowMs + withinMs };
+    this.#probeEnds.push(watch.probe.endMs);
+    this.#context.emit({ kind: "probe-machine", ...watch.probe });
+  }
+
+  /** Fetches the state of a node with missing heartbeats. It becomes stale if it does not respond to that either. */
+  #look(watch: Watch): void {
+    const { nowMs } = this.#context;
+    this.#report(watch);
+    const staleMs = watch.sinceMs + MISSED_HEARTBEATS * this.#periodMs(watch);
+    const hasFailed = this.#options.isUnresponsive(watch.view.id) || nowMs > staleMs + FETCH_TIMEOUT_MS;
+    watch.lookMs = Math.max(nowMs + LOOK_MS, staleMs);
+    if (hasFailed && nowMs >= staleMs) this.#markStale(watch.view, nowMs + STALE_AGENT_MS);
+  }
+
+  /** Gossips a doubt, if this node is a watcher and nobody has done so during this silence. */
+  #report(watch: Watch): void {
+    if (watch.role !== "watcher" || watch.isDoubted) return;
+    watch.isDoubted = this.#mustChoose = true;
+    watch.doubts++;
+    this.#gossipDoubt(watch.view.id, this.#context.nowMs - watch.sinceMs);
+  }
+
+  #gossipDoubt(nodeId: string, silentMs: number): void {
+    if (this.#doubtsLeft === 0) return;
+    this.#doubtsLeft--;
+    this.#options.gossipDoubt(nodeId, Math.round(silentMs));
+  }
+
+  /** Schedules the probe after which a doubted node is stale. */
+  #confirm(watch: Watch): void {
+    watch.isDoubted = this.#mustChoose = true;
+    watch.probe = undefined;
+    watch.step = "confirm";
+    watch.stepMs = this.#nextMs = this.#context.nowMs;
+  }
+
+  /** `deadMs` is the time from which the node counts as failed. */
+  #markStale(view: NodeView, deadMs: number): void {
+    const { nowMs, table } = this.#context;
+    this.#watches.delete(view.id);
+    this.#stale.set(view, nowMs + DOUBT_AGENT_MS);
+    this.#mustChoose = true;
+    table.setLife(view, "stale", deadMs);
+    this.#options.lifeChanged(view);
+  }
+}
