@@ -10,7 +10,7 @@ import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { ignoresFurtherSubnets } from "../cluster/state/core/tags.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
-import type { RouteSet } from "../cluster/state/route_set.ts";
+import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { NodeContext } from "../wing.ts";
@@ -19,7 +19,7 @@ import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
-import { withBypasses } from "./entry/core/bypass.ts";
+import { Bypasses } from "./entry/core/bypass.ts";
 import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
@@ -72,7 +72,7 @@ export interface NetworkWing {
   tunnel: NodeTunnel | undefined;
   discovery: PrivateNetworks;
   /** Returns the routes to the workloads of all nodes, with HTTPS where there is a certificate, given those of this node. */
-  routes(own: RouteSet): RouteSet;
+  routes(own: OwnRoutes): RouteUpdate;
   /** Keeps the published ports in step with this machine's addresses and the subnets of all nodes. Call it after the join. */
   followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
   /** Lets names and routes lead to the workloads of all nodes. Call it after the features have started. */
@@ -146,16 +146,23 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
   );
   // Requests would leave the TLS of the hop, so only an encrypted tunnel may take them.
   const hasBypasses = tunnel !== undefined && config.cluster.tunnel !== "vxlan";
-  const isAddressOf = (nodeId: string, address: string) => subnets.isAddressOf(nodeId, address);
-  let ownRoutes: RouteSet["routes"] = [];
+  const bypasses = new Bypasses({
+    core,
+    isAddressOf: (nodeId, address) => subnets.isAddressOf(nodeId, address),
+  });
+  let ownRoutes: OwnRoutes["routes"] = [];
   return {
     entry,
     tunnel,
     discovery,
     routes(own) {
-      ownRoutes = own.routes;
-      const all = cluster.routes.table(own);
-      return certificates.complete(hasBypasses ? withBypasses(all, { core, isAddressOf }) : all);
+      const { routes, ...published } = own, served = core.routePlan.published();
+      const changes = cluster.routes.changes(ownRoutes = routes);
+      return {
+        ...published,
+        served,
+        changes: certificates.complete(hasBypasses ? bypasses.add(changes) : changes, served),
+      };
     },
     async followAddresses(addresses) {
       stack.use(await subnets.follow({ membership, events: cluster.events, ignoresFurtherSubnets }));

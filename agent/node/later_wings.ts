@@ -2,7 +2,7 @@ import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
 import type { Api } from "../api/mod.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
-import type { RouteSet } from "../cluster/state/route_set.ts";
+import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/state/route_set.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { NetworkWing } from "../network/mod.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
@@ -55,8 +55,8 @@ export class LaterWings {
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
   readonly isRemoving = ({ application }: ReplicaSpec) =>
     this.#apps?.record(application)?.isRemoving === true;
-  readonly routes = (own: RouteSet): RouteSet => ({
-    ...(this.opened.wings?.network.routes(own) ?? own),
+  readonly routes = (own: OwnRoutes): RouteUpdate => ({
+    ...(this.opened.wings?.network.routes(own) ?? withoutCluster(own)),
     isInternal: !this.isServing,
   });
 

@@ -31,8 +31,7 @@ export interface WorkerContext {
   readonly total: Shares;
   /** Pool of the streams of all HTTP/2 connections. */
   readonly streams: Shares;
-  /** Current route table; replaced after each change of the routes. */
-  routes: RouteTable;
+  readonly routes: RouteTable;
   /** Domains with certificates; replaced after each change of the certificates. */
   sites: Sites;
   readonly now: () => number;

@@ -4,13 +4,16 @@
  * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
  */
 
+import { isDeepStrictEqual } from "node:util";
 import { Mutex } from "async-mutex";
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { Tally } from "../../runtime/lib/tally.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { PortChecks, portKey, portsOf, without } from "./ports.ts";
+import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
@@ -20,7 +23,7 @@ import type {
   ApplyOptions,
   DomainCertificate,
   HopIdentity,
-  Outage,
+  ListenOptions,
   PortFailure,
   Proxy,
   ProxyOptions,
@@ -28,7 +31,8 @@ import type {
   RelayPort,
   RelayTable,
   Route,
-  Service,
+  RouteChanges,
+  RouteGroup,
   WorkloadRequests,
 } from "./types.ts";
 import { WorkerHandle } from "./workers/handle.ts";
@@ -84,10 +88,11 @@ class Supervisor implements Proxy {
   readonly sleeping = new SleepingInWorkers(() => this.#running());
   readonly #reserved = new Map<number, number>();
   readonly #checks = new PortChecks();
-  #routes: readonly Route[] = [];
-  #outages: readonly Outage[] = [];
-  #services: readonly Service[] = [];
-  #isInternal = false;
+  readonly #groups = new Map<string, RouteGroup>();
+  /** Host ports with routes, and those with routes or outages. */
+  readonly #routedPorts = new Tally<number>();
+  readonly #usedPorts = new Tally<number>();
+  #listening: ListenOptions = {};
   #ports = new Set<number>();
   #relays: RelayTable = { published: [], workloads: [] };
   /**
@@ -145,16 +150,29 @@ class Supervisor implements Proxy {
     await Promise.all(this.#slots.map((slot) => this.#startWorker(slot)));
   }
 
-  apply(routes: readonly Route[], options: ApplyOptions = {}): Promise<PortFailure[]> {
-    const { outages = [], services = [], isInternal = false } = options;
+  update(changes: RouteChanges, options: ListenOptions = {}): Promise<PortFailure[]> {
     return this.#queue.runExclusive(async () => {
-      this.#routes = structuredClone(routes) as Route[];
-      this.#outages = structuredClone(outages) as Outage[];
-      this.#services = structuredClone(services) as Service[];
-      this.#isInternal = isInternal;
-      for (const { hostPort } of routes) this.#reserved.delete(hostPort);
-      return await this.#distribute();
+      const changed = structuredClone(
+        new Map(changes.entries().filter(([key, group]) => !isDeepStrictEqual(group, this.#groups.get(key)))),
+      );
+      storeGroups(this.#groups, changed);
+      for (const [key, group] of changed) {
+        this.#routedPorts.set(key, hostPortsOf({ routes: group.routes }));
+        this.#usedPorts.set(key, hostPortsOf(group));
+      }
+      this.#listening = options;
+      for (const hostPort of this.#reserved.keys()) {
+        if (this.#routedPorts.has(hostPort)) this.#reserved.delete(hostPort);
+      }
+      return await this.#distribute(changed);
     });
+  }
+
+  apply(
+    routes: readonly Route[],
+    { outages, services, ...options }: ApplyOptions = {},
+  ): Promise<PortFailure[]> {
+    return this.update(new Map([[UNGROUPED, { routes, outages, services }]]), options);
   }
 
   async reserve(hostPort: number): Promise<{ release(): Promise<void> }> {
@@ -296,9 +314,9 @@ class Supervisor implements Proxy {
   }
 
   #wantedPorts(): Set<number> {
-    const destinations = this.#isInternal ? [] : [...this.#routes, ...this.#outages];
+    const { isInternal, closedPorts = [] } = this.#listening;
     return new Set([
-      ...destinations.map(({ hostPort }) => hostPort),
+      ...isInternal ? [] : this.#usedPorts.keys().filter((hostPort) => !closedPorts.includes(hostPort)),
       ...this.#reserved.keys(),
       ...this.#challengePorts(),
     ]);
@@ -309,8 +327,8 @@ class Supervisor implements Proxy {
     return this.#wantedPorts().symmetricDifference(this.#ports).size === 0 ? [] : await this.#distribute();
   }
 
-  /** Sends the routes to all workers, and opens and closes ports. A port is open on all of them or, after a failure, on none. */
-  async #distribute(): Promise<PortFailure[]> {
+  /** Sends changed routes to all workers, and opens and closes ports. A port is open on all of them or, after a failure, on none. */
+  async #distribute(changes: RouteChanges = new Map()): Promise<PortFailure[]> {
     const wanted = this.#wantedPorts();
     const before = this.#ports;
     const added = [...wanted.difference(before)].map((hostPort) => ({ hostPort, protocol: "tcp" as const }));
@@ -320,12 +338,12 @@ class Supervisor implements Proxy {
     });
     const failures = new Map(taken.map(({ hostPort, reason }) => [hostPort, reason]));
     this.#ports = new Set([...wanted].filter((port) => !failures.has(port)));
-    const failed = await this.#send();
+    const failed = await this.#send(changes);
     for (const { hostPort, reason } of failed) failures.set(hostPort, reason);
     // Ports that were open before keep their old listeners. All other failed ports are closed on all workers.
     const closed = failed.filter(({ hostPort }) => !before.has(hostPort));
     for (const { hostPort } of closed) this.#ports.delete(hostPort);
-    if (closed.length > 0) await this.#send();
+    if (closed.length > 0) await this.#send(new Map());
     if (this.#ports.symmetricDifference(before).size > 0) this.options.onPorts?.([...this.#ports]);
     return [...failures].map(([hostPort, reason]) => ({ hostPort, reason }));
   }
@@ -338,17 +356,12 @@ class Supervisor implements Proxy {
     return this.#toAll((handle) => handle.setHop(identity));
   }
 
-  #send(): Promise<PortFailure[]> {
-    return this.#toAll((handle) => this.#sendRoutes(handle));
+  #send(changes: RouteChanges): Promise<PortFailure[]> {
+    return this.#toAll((handle) => this.#sendRoutes(handle, changes));
   }
 
-  #sendRoutes({ remote }: WorkerHandle): Sent {
-    return remote.apply({
-      routes: this.#routes,
-      outages: this.#outages,
-      services: this.#services,
-      ports: [...this.#ports],
-    });
+  #sendRoutes({ remote }: WorkerHandle, changes: RouteChanges): Sent {
+    return remote.update({ changes, ports: [...this.#ports] });
   }
 
   #sendCertificates({ remote }: WorkerHandle): Sent {
@@ -429,7 +442,7 @@ class Supervisor implements Proxy {
       const { handle } = slot;
       if (!handle) return;
       const failures = [
-        ...await this.#sendRoutes(handle) ?? [],
+        ...await this.#sendRoutes(handle, this.#groups) ?? [],
         ...await this.#sendRelays(handle) ?? [],
       ];
       for (const failure of failures) {

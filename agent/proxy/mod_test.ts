@@ -144,7 +144,7 @@ Deno.test("a port stays open if its listener cannot be replaced", async () => {
   const createWorker = () =>
     fake<Worker>(
       new StubWorker((request) => {
-        if (request.type !== "apply") return [];
+        if (request.type !== "update") return [];
         opened.push((request.args[0] as WorkerRoutes).ports);
         return failures;
       }),

@@ -117,12 +117,24 @@ export interface Outage extends Destination {
   isLost?: boolean;
 }
 
-export interface ApplyOptions {
+/** The routes that change together: those of an application, or of a single workload. A service has its replicas in its own group. */
+export interface RouteGroup {
+  routes: readonly Route[];
   outages?: readonly Outage[];
   services?: readonly Service[];
+}
+
+/** The groups that replace those with the same keys. An empty group removes one. */
+export type RouteChanges = ReadonlyMap<string, RouteGroup>;
+
+export interface ListenOptions {
   /** Whether to serve only requests that other nodes forward. The proxy then has no listeners for clients. */
   isInternal?: boolean;
+  /** Host ports that stay closed although they have routes. */
+  closedPorts?: readonly number[];
 }
+
+export type ApplyOptions = Omit<RouteGroup, "routes"> & ListenOptions;
 
 /**
  * An upstream that the proxy connects to directly: a container on this node, or a host port of a node that runs the original agent,
@@ -234,14 +246,16 @@ export interface SleepingWorkloads {
 export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;
   /**
-   * Replaces the route table. Resolves once every worker serves the new table, and the listeners were opened and closed to match
+   * Changes the route table, at the cost of the changed groups. Resolves once every worker serves the new table, and the listeners were opened and closed to match
    * it. Ports of unavailable workloads stay open. Requests in flight complete. Returns the ports that could not be opened; they do
    * not affect the others.
    */
+  update(changes: RouteChanges, options?: ListenOptions): Promise<PortFailure[]>;
+  /** Like {@linkcode update}, for a table that consists of one group. */
   apply(routes: readonly Route[], options?: ApplyOptions): Promise<PortFailure[]>;
   /**
    * Opens the listener of a host port before its first route, so that a port conflict is detected before the container is created.
-   * Throws an Error with port and reason if the port cannot be opened. The reservation ends when it is released or when `apply`
+   * Throws an Error with port and reason if the port cannot be opened. The reservation ends when it is released or when `update`
    * receives a route on the port.
    */
   reserve(hostPort: number): Promise<{ release(): Promise<void> }>;

@@ -7,7 +7,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
-import type { RouteSet } from "../cluster/state/route_set.ts";
+import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
@@ -34,7 +34,7 @@ import type { Allowlist } from "../../runtime/allowlist.ts";
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
   ports: WorkloadPorts;
-  proxy: Pick<Proxy, "apply" | "drain" | "reserve" | "sleeping">;
+  proxy: Pick<Proxy, "update" | "drain" | "reserve" | "sleeping">;
   /** Holds the connections to sleeping workloads that bypass the proxy. */
   sleepGates: Pick<SleepGates, "open">;
   log: Log;
@@ -90,10 +90,10 @@ export interface WorkloadManagerOptions {
    */
   onChange: () => void;
   /**
-   * Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
+   * Returns the changed routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
    * `LaterWings.routes` in agent/node/later_wings.ts adds the others.
    */
-  routes: (own: RouteSet) => RouteSet;
+  routes: (own: OwnRoutes) => RouteUpdate;
 }
 
 /** Events that the metrics count. */

@@ -173,11 +173,11 @@ Deno.test("an exit during the spawn is reported after it", async () => {
   const proxy = new FakeProxy();
   const { manager, engine } = await startManager({ proxy });
   await using _manager = manager;
-  const apply = proxy.apply.bind(proxy);
-  proxy.apply = async (routes) => {
-    for (const { id } of routes) engine.exit(id, 3);
+  const update = proxy.update.bind(proxy);
+  proxy.update = async (changes) => {
+    for (const { id } of changes.values().flatMap(({ routes }) => routes)) engine.exit(id, 3);
     await settle();
-    return apply(routes);
+    return update(changes);
   };
   const told: string[] = [];
   const leave = new AbortController();

@@ -2,7 +2,8 @@ import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
-import type { PortTable, Publisher, RouteSet } from "../cluster/state/route_set.ts";
+import { Tally } from "../../runtime/lib/tally.ts";
+import type { PortTable, Publisher, RouteUpdate } from "../cluster/state/route_set.ts";
 import {
   HTTPS_PORT,
   PLAIN_HTTP_PORT,
@@ -11,6 +12,7 @@ import {
   type RelayTable,
   type Route,
 } from "../proxy/mod.ts";
+import { hostPortsOf } from "../proxy/routing/route_groups.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import type { PublishedMapping } from "../spec/ports.ts";
 
@@ -32,10 +34,10 @@ export interface WorkloadPorts {
 }
 
 export interface RouteSyncOptions {
-  proxy: Pick<Proxy, "apply">;
+  proxy: Pick<Proxy, "update">;
   ports: Pick<WorkloadPorts, "apply" | "isOpen" | "reservedAmong">;
-  /** Returns the desired content of the proxy's tables. */
-  routes: () => RouteSet;
+  /** Returns what has changed in the proxy's tables since the last call. */
+  routes: () => RouteUpdate;
   /** Starts a timer. Returns a function that cancels it. */
   setTimer: (callback: () => void, delayMs: number) => () => void;
   log: Log;
@@ -50,6 +52,7 @@ export class RouteSync implements AsyncDisposable {
   failures: readonly PortFailure[] = [];
   readonly #options: RouteSyncOptions;
   readonly #updates = new SharedRuns(() => this.#apply());
+  readonly #httpPorts = new Tally<number>();
   #retries = 0;
   #cancelRetry?: () => void;
   #isDisposed = false;
@@ -79,24 +82,24 @@ export class RouteSync implements AsyncDisposable {
     let isWhole = false;
     try {
       const { proxy, ports } = this.#options;
-      const { routes: wanted, served, publishers = [], workloads = [], ...options } = this.#options.routes();
-      const httpPorts = new Set([...wanted, ...options.outages ?? []].map(({ hostPort }) => hostPort));
+      const { changes, served, publishers = [], workloads = [], isInternal } = this.#options.routes();
+      for (const [key, group] of changes) this.#httpPorts.set(key, hostPortsOf(group));
+      const httpPorts = new Set(this.#httpPorts.keys());
       // A workload's own node has checked its ports, but the agent of that node can have others than this one.
       const reserved = ports.reservedAmong(httpPorts);
       for (const { hostPort } of reserved) httpPorts.delete(hostPort);
-      const routes = wanted.filter(({ hostPort }) => httpPorts.has(hostPort));
-      options.outages &&= options.outages.filter(({ hostPort }) => httpPorts.has(hostPort));
-      const closed = await proxy.apply(routes, options);
+      const options = { isInternal, closedPorts: reserved.map(({ hostPort }) => hostPort) };
+      const closed = await proxy.update(changes, options);
       const wasPublished = closed.some(({ hostPort }) => ports.isOpen({ hostPort, protocol: "tcp" }));
       const failures = [
         ...reserved,
         ...await ports.apply({
-          served: options.isInternal ? undefined : served,
+          served: isInternal ? undefined : served,
           publishers,
           httpPorts,
           workloads,
         }),
-        ...wasPublished ? await proxy.apply(routes, options) : closed,
+        ...wasPublished ? await proxy.update(new Map(), options) : closed,
       ];
       for (const { hostPort, reason } of failures) {
         this.#options.log.warn("cannot open a host port", { hostPort, reason });

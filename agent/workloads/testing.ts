@@ -8,15 +8,19 @@ import {
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import type { SleepGate } from "../../runtime/network/sleep/mod.ts";
+import { withoutCluster } from "../cluster/state/route_set.ts";
 import type {
   DomainCertificate,
   PortFailure,
   RelayTable,
   Route,
+  RouteChanges,
+  RouteGroup,
   SleepingWorkloads,
   WorkloadActivity,
   WorkloadRequests,
 } from "../proxy/mod.ts";
+import { storeGroups } from "../proxy/routing/route_groups.ts";
 import { PublishedPorts } from "../network/ports/mod.ts";
 import { FakePortForwarding } from "../network/ports/testing.ts";
 import type { WorkloadManagerOptions } from "./context.ts";
@@ -117,9 +121,16 @@ export class FakeProxy {
   certificates: readonly DomainCertificate[] = [];
   challenges: ReadonlyMap<string, string> = new Map();
 
-  apply(routes: readonly Route[]): Promise<PortFailure[]> {
-    this.routes = routes;
+  readonly #groups = new Map<string, RouteGroup>();
+
+  update(changes: RouteChanges): Promise<PortFailure[]> {
+    storeGroups(this.#groups, changes);
+    this.routes = [...this.#groups.values()].flatMap(({ routes }) => routes);
     return Promise.resolve(this.failures);
+  }
+
+  apply(routes: readonly Route[]): Promise<PortFailure[]> {
+    return this.update(withoutCluster({ routes }).changes);
   }
 
   reserve(hostPort: number): Promise<{ release(): Promise<void> }> {
@@ -279,7 +290,7 @@ export async function startManager(
     isRemoving: () => false,
     observe: given.observe ?? (() => {}),
     onChange() {},
-    routes: (own) => own,
+    routes: withoutCluster,
   });
   given.beforeStart?.(manager);
   await manager.start(new AbortController().signal);

@@ -38,8 +38,25 @@ export async function readHostResolvers(): Promise<HostResolvers> {
   const read = async (path: string) => (await readIfExists(path) ?? "").slice(0, MAX_LENGTH);
   const [own, upstream] = await Promise.all(["/etc/resolv.conf", UPSTREAM_RESOLV_CONF].map(read));
   const servers = [own, upstream].flatMap((text) => parseResolvConf(text).servers);
-  const addresses = Deno.networkInterfaces().map(({ address }) => address);
+  // The listing takes longer with each container's interface.
+  const addresses = servers.some(mayBeOwn) ? Deno.networkInterfaces().map(({ address }) => address) : [];
   return { own, upstream, addresses: addresses.filter((address) => servers.includes(address)) };
+}
+
+/** Reports whether a name server that containers would use may be on this machine. The kernel binds no socket to another's address. */
+function mayBeOwn(server: string): boolean {
+  if (!isUsable(server)) return false;
+  try {
+    Deno.listen({ hostname: server, port: 0 }).close();
+    return true;
+  } catch (error) {
+    return !(error instanceof Deno.errors.AddrNotAvailable);
+  }
+}
+
+/** Reports whether containers can use the address of a name server, unless it is the host's. */
+function isUsable(server: string): boolean {
+  return isIPv4(server) && !/^(127|0)\./.test(server);
 }
 
 /** Returns the resolv.conf of a container, with the host's search domains and options. With the host's network, it is the host's. */
@@ -67,9 +84,7 @@ function containerServers(
 ): readonly string[] {
   if (dns.length > 0) return dns.includes(HOST_GATEWAY) ? [gateway] : dns;
   const [own, upstream] = [host.own, host.upstream].map((text) =>
-    parseResolvConf(text).servers.filter((server) =>
-      isIPv4(server) && !/^(127|0)\./.test(server) && !host.addresses.includes(server)
-    )
+    parseResolvConf(text).servers.filter((server) => isUsable(server) && !host.addresses.includes(server))
   );
   // Not systemd-resolved's upstream servers: musl asks all at once, and they would deny the names of a VPN.
   if (allowsQueries(networkRules, gateway)) return [gateway, ...own];

@@ -21,9 +21,8 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
   const health = { intervalMs: 1_000, startIntervalMs: 1_000, retries: 1 };
   const request = { imageRef: "web:1", memory: 64, node: "n2", ports: { 80: 8080 }, health };
   const { id } = await n1.running.calls.spawn(create(VmSpawnRequestSchema, request));
-  const own = { routes: [] };
   const seen = () => {
-    const { routes, outages = [] } = n1.running.cluster.routes.table(own);
+    const { routes, outages = [] } = n1.running.cluster.routes.group(id);
     return routes.length > 0 ? "served" : outages[0]?.reason;
   };
   // Only takes effect after the next line.

@@ -1,13 +1,22 @@
-import type { Destination, Outage, PeerUpstream, Route, Upstream } from "../../proxy/mod.ts";
+import { isDeepStrictEqual } from "node:util";
+import type {
+  Destination,
+  Outage,
+  PeerUpstream,
+  Route,
+  RouteChanges,
+  RouteGroup,
+  Upstream,
+} from "../../proxy/mod.ts";
+import { UNGROUPED } from "../../proxy/routing/route_groups.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
-import type { PlannedOutage, RouteTarget } from "./core/route_plan.ts";
+import type { PlannedOutage, PlannedRoute, RouteTarget } from "./core/route_plan.ts";
 import { isForeign, TAG } from "./core/tags.ts";
-import type { RouteSet } from "./route_set.ts";
 import type { SerfMember } from "./serf_member.ts";
 import { type StoredRules, withRules } from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
-  core: Pick<ClusterCore, "isStopped" | "routePlan" | "routes">;
+  core: Pick<ClusterCore, "isStopped" | "routePlan">;
   membership: Pick<SerfMember, "members">;
   apps: StoredRules;
 }
@@ -17,38 +26,57 @@ export class ClusterRoutes {
   readonly #options: ClusterRoutesOptions;
   /** Snapshot of each member's address, proxy port and certificate fingerprint at the last call of {@linkcode haveMoved}. */
   #endpoints: ReadonlyMap<string, string> = new Map();
+  /** The members at the last call of {@linkcode changes}, and the endpoints of those to which routes may lead. */
+  #members?: ReturnType<SerfMember["members"]>;
+  readonly #usedEndpoints = new Map<string, string>();
+  /** The routes to this node's workloads at that call, by group. */
+  #own: ReadonlyMap<string, readonly Route[]> = new Map([[UNGROUPED, []]]);
+  /** Groups whose rules were not known for certain at that call. */
+  #unsure = new Set<string>();
 
   constructor(options: ClusterRoutesOptions) {
     this.#options = options;
   }
 
+  /** Returns the groups that may have changed since the last call; see {@linkcode group}. `own` are the routes to this node's workloads. */
+  changes(own: readonly Route[]): RouteChanges {
+    const { core } = this.#options, { routePlan } = core, before = this.#own;
+    this.#own = Map.groupBy(
+      own.filter(({ id }) => !core.isStopped(id)),
+      ({ id }) => routePlan.groupOf(id) ?? UNGROUPED,
+    );
+    const keys = routePlan.takeChanged().union(this.#unsure);
+    this.#unsure = new Set();
+    for (const key of new Set([...before.keys(), ...this.#own.keys()])) {
+      if (!isDeepStrictEqual(before.get(key), this.#own.get(key))) keys.add(key);
+    }
+    if (this.#hasOtherUpstreams()) { for (const key of routePlan.groups()) keys.add(key); }
+    return new Map(keys.values().map((key) => [key, this.group(key)]));
+  }
+
   /**
-   * Returns the complete configuration of this node's proxy:
+   * Returns the proxy's configuration for an application or a single workload:
    *
-   * - routes to its own workloads (`own`), with instances on other nodes as fallbacks
+   * - routes to this node's workloads as of the last {@linkcode changes}, with instances on other nodes as fallbacks
    * - routes to workloads that run only on other nodes
    * - outages: workloads that are unavailable
    * - services
-   * - published ports of all workloads
    */
-  table(own: RouteSet): RouteSet {
-    const { core, apps } = this.#options;
-    const running = own.routes.filter(({ id }) => !core.isStopped(id));
-    const services = core.routePlan.services().map((each) =>
-      withRules(each, apps.rulesOf(each.id.split("/")[0]))
-    );
+  group(key: string): RouteGroup {
+    const { core: { routePlan }, apps } = this.#options, planned = routePlan.group(key);
+    const services = planned.services.map((each) => {
+      const rules = apps.rulesOf(each.id.split("/")[0]);
+      if (rules.isIncomplete) this.#unsure.add(key);
+      return withRules(each, rules);
+    });
     const ruled = new Set(services.filter(({ rules }) => rules).map(({ id }) => id));
     // A replica from before a service got its rules loses its own host name too.
     const hidden = <T extends Destination>(all: T[]) =>
-      ruled.size === 0
-        ? all
-        : all.map((each) => ruled.has(core.routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
+      all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
     return {
-      ...own,
-      routes: hidden(this.#routes(running)),
-      outages: hidden(core.routePlan.outages().map(outage)),
+      routes: hidden(this.#routes(planned.routes, this.#own.get(key) ?? [])),
+      outages: hidden(planned.outages.map(outage)),
       services,
-      served: core.routePlan.published(),
     };
   }
 
@@ -64,8 +92,8 @@ export class ClusterRoutes {
   haveMoved(): boolean {
     const endpoints = new Map<string, string>();
     let haveMoved = false;
-    for (const [id, { address, tags }] of this.#options.membership.members()) {
-      const endpoint = `${address.host} ${tags[TAG.hopPort]} ${tags[TAG.fingerprint]}`;
+    for (const id of this.#options.membership.members().keys()) {
+      const endpoint = this.#endpointOf(id);
       endpoints.set(id, endpoint);
       const before = this.#endpoints.get(id);
       if (before !== undefined && before !== endpoint) haveMoved = true;
@@ -74,22 +102,39 @@ export class ClusterRoutes {
     return haveMoved;
   }
 
-  #routes(own: readonly Route[]): Route[] {
+  /** Reports whether a node to which routes may lead has appeared, moved or vanished since the last call. */
+  #hasOtherUpstreams(): boolean {
+    const members = this.#options.membership.members();
+    if (members === this.#members) return false;
+    this.#members = members;
+    if (this.#usedEndpoints.entries().every(([id, endpoint]) => endpoint === this.#endpointOf(id))) {
+      return false;
+    }
+    this.#usedEndpoints.clear();
+    return true;
+  }
+
+  /** Returns a text with all that `#upstream` reads of a node. */
+  #endpointOf(nodeId: string): string {
+    const member = this.#options.membership.members().get(nodeId);
+    if (member === undefined) return "";
+    return `${member.address.host} ${member.tags[TAG.hopPort]} ${member.tags[TAG.fingerprint]} ${
+      isForeign(member)
+    }`;
+  }
+
+  #routes(all: readonly PlannedRoute[], own: readonly Route[]): Route[] {
     const isOwn = new Set(own.map(key));
-    const upstreams = new Map<string, Upstream | undefined>();
     const others = (targets: readonly RouteTarget[], hostPort: number) =>
       targets.flatMap((target) => {
         if (target.kind === "local") return [];
         const { nodeId } = target;
-        if (upstreams.has(nodeId)) return upstreams.get(nodeId) ?? [];
-        const upstream = this.#upstream(nodeId, hostPort);
-        // Not cached for nodes that run the Go original, because they have a separate upstream for each host port.
-        if (upstream?.kind !== "tcp") upstreams.set(nodeId, upstream);
-        return upstream ?? [];
+        if (!this.#usedEndpoints.has(nodeId)) this.#usedEndpoints.set(nodeId, this.#endpointOf(nodeId));
+        return this.#upstream(nodeId, hostPort) ?? [];
       });
     const elsewhere = new Map<string, Upstream[]>();
     const routes: Route[] = [];
-    for (const planned of this.#options.core.routes()) {
+    for (const planned of all) {
       const { target, fallbacks, responseTimeoutMs, idleTimeoutMs, ...destination } = planned;
       const [upstream, ...rest] = others([target, ...fallbacks], destination.hostPort);
       if (upstream === undefined) continue;

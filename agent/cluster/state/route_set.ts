@@ -1,9 +1,22 @@
-import type { ApplyOptions, RelayTable, RelayTarget, Route } from "../../proxy/mod.ts";
+import type { RelayTable, RelayTarget, Route, RouteChanges } from "../../proxy/mod.ts";
+import { UNGROUPED } from "../../proxy/routing/route_groups.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";
 
-/** All ways to workloads: routes for HTTP, and published ports for TCP and UDP. */
-export interface RouteSet extends ApplyOptions, Partial<Omit<PortTable, "httpPorts">> {
+/** The ways to this node's workloads: routes for HTTP, and published ports for TCP and UDP. */
+export interface OwnRoutes extends Partial<Pick<PortTable, "publishers" | "workloads">> {
   routes: readonly Route[];
+}
+
+/** The routes for HTTP that have changed since the previous update, and all published ports. No update may be skipped. */
+export interface RouteUpdate extends Partial<Omit<PortTable, "httpPorts">> {
+  changes: RouteChanges;
+  /** See `ListenOptions`. */
+  isInternal?: boolean;
+}
+
+/** Returns the update of a node that knows only its own workloads. */
+export function withoutCluster({ routes, ...ports }: OwnRoutes): RouteUpdate {
+  return { ...ports, changes: new Map([[UNGROUPED, { routes }]]) };
 }
 
 /** What determines the published ports of a node. */

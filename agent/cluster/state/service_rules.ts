@@ -8,6 +8,8 @@ export interface ApplicationRules {
   ofReplicas: ReadonlyMap<string, readonly PathRule[]>;
   /** Rules of the serving revision, by service. */
   ofServices: ReadonlyMap<string, readonly PathRule[]>;
+  /** Set while one of these revisions cannot be read. The rules may then change without notice. */
+  isIncomplete?: boolean;
 }
 
 /** Source of the rules of applications. Implemented by `AppStore`. */

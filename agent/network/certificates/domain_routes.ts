@@ -1,5 +1,13 @@
-import type { RouteSet } from "../../cluster/state/route_set.ts";
-import { type Destination, HTTPS_PORT, PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
+import { Tally } from "../../../runtime/lib/tally.ts";
+import type { ServedPort } from "../../cluster/state/route_set.ts";
+import {
+  type Destination,
+  HTTPS_PORT,
+  PLAIN_HTTP_PORT,
+  type RouteChanges,
+  type RouteGroup,
+} from "../../proxy/mod.ts";
+import { destinationsOf, storeGroups } from "../../proxy/routing/route_groups.ts";
 import { overlap, tcpPort } from "../../spec/ports.ts";
 
 /** Maximum number of domains that get certificates. If there are more, the first ones in alphabetical order take precedence. */
@@ -9,19 +17,65 @@ export const MAX_SECURED_DOMAINS = 4_096;
  */
 const SITE = /^[^.*]+\.(?:(?:ac|co|com|edu|gov|net|or|org)\.[a-z]{2}|[^.]+)$/;
 
-/**
- * Returns the domains that need a certificate: those of workloads and services on port 80 or 443. Empty if port 443 belongs to a
- * workload that terminates TLS itself.
- */
-export function domainsToSecure(set: RouteSet): Set<string> {
-  const all = destinationsOf(set);
-  if (publishesHttps(set) || all.some(({ hostPort, ownsPort }) => ownsPort && hostPort === HTTPS_PORT)) {
-    return new Set();
+const NO_DOMAINS: ReadonlySet<string> = new Set();
+
+/** The certificates that the proxy has. */
+export interface HeldCertificates {
+  /** Their domains; the same set until they change. */
+  names: ReadonlySet<string>;
+  covers: (destination: Destination) => boolean;
+}
+
+/** Follows the routes: finds the domains that need certificates, and adds HTTPS for those that have one. */
+export class DomainRoutes {
+  readonly #groups = new Map<string, RouteGroup>();
+  readonly #domains = new Tally<string>();
+  /** Ids of the workloads and services that own port 443. */
+  readonly #owners = new Tally<string>();
+  #served?: readonly ServedPort[];
+  #publishesHttps = false;
+  #names?: ReadonlySet<string>;
+  #toSecure?: ReadonlySet<string>;
+
+  /**
+   * Domains that need a certificate: those of workloads and services on port 80 or 443. Empty if port 443 belongs to a workload that
+   * terminates TLS itself. It is the same set until they change.
+   */
+  get toSecure(): ReadonlySet<string> {
+    if (this.#publishesHttps || this.#owners.size > 0) return NO_DOMAINS;
+    const all = this.#domains;
+    return this.#toSecure ??= new Set(
+      all.size <= MAX_SECURED_DOMAINS ? all.keys() : [...all.keys()].sort().slice(0, MAX_SECURED_DOMAINS),
+    );
   }
-  const domains = new Set(all.filter(isOnStandardPort).flatMap(({ domains = [] }) => domains));
-  return domains.size <= MAX_SECURED_DOMAINS
-    ? domains
-    : new Set([...domains].sort().slice(0, MAX_SECURED_DOMAINS));
+
+  /** Returns the changes with routes for HTTPS. If the certificates or the use of port 443 have changed, returns all groups. */
+  add(
+    changes: RouteChanges,
+    { served, certificates }: { served: readonly ServedPort[]; certificates: HeldCertificates },
+  ): RouteChanges {
+    storeGroups(this.#groups, changes);
+    for (const [key, group] of changes) this.#count(key, destinationsOf(group));
+    const wasPublished = this.#publishesHttps;
+    if (served !== this.#served) {
+      this.#publishesHttps = served.some((port) => overlap(port, tcpPort(HTTPS_PORT)));
+    }
+    const isSame = wasPublished === this.#publishesHttps && certificates.names === this.#names;
+    [this.#served, this.#names] = [served, certificates.names];
+    const affected = isSame ? changes : new Map([...changes, ...this.#groups]);
+    if (this.#publishesHttps) return affected;
+    return new Map(affected.entries().map(([key, group]) => [key, withHttps(group, certificates.covers)]));
+  }
+
+  #count(key: string, all: readonly Destination[]): void {
+    const owners = all.filter(({ hostPort, ownsPort }) => ownsPort && hostPort === HTTPS_PORT);
+    this.#owners.set(key, owners.map(({ id }) => id));
+    const { added, removed } = this.#domains.set(
+      key,
+      all.filter(isOnStandardPort).flatMap(({ domains = [] }) => domains),
+    );
+    if (added.length + removed.length > 0) this.#toSecure = undefined;
+  }
 }
 
 /**
@@ -42,15 +96,15 @@ export function siblingsOf(domains: ReadonlySet<string>): Map<string, string> {
  * Adds HTTPS for workloads and services that have a certificate but no route on port 443: copies their routes on port 80 to port
  * 443.
  */
-export function withHttps(set: RouteSet, hasCertificate: (destination: Destination) => boolean): RouteSet {
-  const all = destinationsOf(set);
+function withHttps(group: RouteGroup, hasCertificate: (destination: Destination) => boolean): RouteGroup {
+  const all = destinationsOf(group);
   const isServed = new Set(all.filter(({ hostPort }) => hostPort === HTTPS_PORT).map(({ id }) => id));
   const isSecured = new Set(
     all.filter((each) => each.hostPort === PLAIN_HTTP_PORT && !isServed.has(each.id) && hasCertificate(each))
       .map(({ id }) => id),
   );
-  if (isSecured.size === 0 || publishesHttps(set)) return set;
-  const { routes, outages = [], services = [] } = set;
+  if (isSecured.size === 0) return group;
+  const { routes, outages = [], services = [] } = group;
   // The replicas of a service have no domains of their own, so the service's certificate applies to them.
   for (const { id, replicas } of services) {
     if (isSecured.has(id)) { for (const replica of replicas) isSecured.add(replica.id); }
@@ -60,17 +114,7 @@ export function withHttps(set: RouteSet, hasCertificate: (destination: Destinati
     ...destinations.filter(({ id, hostPort }) => hostPort === PLAIN_HTTP_PORT && isSecured.has(id))
       .map((destination) => ({ ...destination, hostPort: HTTPS_PORT })),
   ];
-  return { ...set, routes: withCopies(routes), outages: withCopies(outages), services: withCopies(services) };
-}
-
-function publishesHttps({ served = [] }: RouteSet): boolean {
-  return served.some((port) => overlap(port, tcpPort(HTTPS_PORT)));
-}
-
-function destinationsOf(
-  { routes, outages = [], services = [] }: RouteSet,
-): readonly Destination[] {
-  return [...routes, ...outages, ...services];
+  return { routes: withCopies(routes), outages: withCopies(outages), services: withCopies(services) };
 }
 
 function isOnStandardPort({ hostPort }: Destination): boolean {

@@ -13,7 +13,7 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/
 import type { Log } from "../../../runtime/lib/log.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
-import type { RouteSet } from "../../cluster/state/route_set.ts";
+import type { ServedPort } from "../../cluster/state/route_set.ts";
 import type { AcmeConfig, AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Proxy } from "../../proxy/types.ts";
@@ -24,7 +24,8 @@ import { AcmeClient } from "./acme/acme_client.ts";
 import { CertificateOrders } from "./certificate_orders.ts";
 import { CertificateRecords } from "./certificate_records.ts";
 import type { DomainNetwork } from "./domain_check.ts";
-import { domainsToSecure, siblingsOf, withHttps } from "./domain_routes.ts";
+import type { RouteChanges } from "../../proxy/types.ts";
+import { DomainRoutes, siblingsOf } from "./domain_routes.ts";
 import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
 import { replicate } from "./replication.ts";
@@ -73,6 +74,8 @@ export class Certificates implements Feature {
   readonly #options: CertificatesOptions;
   readonly #records: CertificateRecords;
   readonly #proxy: ProxyCertificates;
+  readonly #routes = new DomainRoutes();
+  #routedDomains?: ReadonlySet<string>;
   /** Orders and renews certificates; absent if this node has no certificate authority. */
   readonly #orders?: CertificateOrders;
   #domains: ReadonlySet<string> = new Set();
@@ -112,15 +115,24 @@ export class Certificates implements Feature {
     return this.#proxy.start();
   }
 
-  /** Returns `routes` with HTTPS routes added for the domains that have a certificate. Orders the missing certificates. */
-  complete(routes: RouteSet): RouteSet {
-    const { acme, baseUrl } = this.#options.config;
-    const domains = domainsToSecure(routes), siblings = siblingsOf(domains);
+  /** Returns changed routes with HTTPS added for the domains that have a certificate. Orders the missing certificates. */
+  complete(changes: RouteChanges, served: readonly ServedPort[]): RouteChanges {
+    const { names, has } = this.#proxy, hasWildcard = has(`any.${this.#options.config.baseUrl}`);
+    const completed = this.#routes.add(changes, {
+      served,
+      certificates: { names, covers: ({ domains = [] }) => hasWildcard || domains.some(has) },
+    });
+    if (this.#routes.toSecure !== this.#routedDomains) {
+      this.#secure(this.#routedDomains = this.#routes.toSecure);
+    }
+    return completed;
+  }
+
+  #secure(domains: ReadonlySet<string>): void {
+    const { acme } = this.#options.config, siblings = siblingsOf(domains);
     this.#proxy.redirect(siblings);
     this.#domains = acme?.wildcard === undefined ? domains : domains.union(new Set([acme.wildcard]));
     this.#orders?.want(this.#domains, siblings);
-    const hasWildcard = this.#proxy.has(`any.${baseUrl}`);
-    return withHttps(routes, ({ domains = [] }) => hasWildcard || domains.some(this.#proxy.has));
   }
 
   /** Returns all domains that need or have certificates, ordered by name. */

@@ -31,7 +31,6 @@ export function markOf(accountId: string): string {
  */
 export class ProxyCertificates {
   readonly #options: ProxyCertificatesOptions;
-  /** Domains for which the proxy has a certificate. */
   #names: ReadonlySet<string> = new Set();
   /** Redirects between domains, for example from `www.example.org` to `example.org`. */
   #redirects: ReadonlyMap<string, string> = new Map();
@@ -41,6 +40,11 @@ export class ProxyCertificates {
 
   constructor(options: ProxyCertificatesOptions) {
     this.#options = options;
+  }
+
+  /** Domains for which the proxy has a certificate; the same set until they change. */
+  get names(): ReadonlySet<string> {
+    return this.#names;
   }
 
   /** Reports whether the proxy has a certificate for a domain, including wildcard certificates. */
@@ -90,7 +94,7 @@ export class ProxyCertificates {
     const certificates = certificateRecords.certificates();
     const names = new Set(certificates.map(({ name }) => name));
     const isSame = names.symmetricDifference(this.#names).size === 0;
-    this.#names = names;
+    if (!isSame) this.#names = names;
     // The proxy redirects HTTP to HTTPS as soon as it has a certificate, so the HTTPS routes are added first.
     if (!isSame) await syncRoutes();
     await proxy.setCertificates(

@@ -21,13 +21,17 @@ export class Directory {
   readonly state: DirectoryState;
   readonly #networks = new Map<string, NetworkMember[]>();
   readonly #clients = new Map<string, Client & { zone: Zone }>();
+  /** Zones by their networks, sorted and joined with commas. */
+  readonly #zones = new Map<string, Zone>();
 
+  /** Takes over the zones of `previous` whose members are the same objects. The addresses must then be those of `previous`. */
   constructor(
     { selfId, members, virtualNetwork, addresses }: DirectoryState = {
       selfId: "",
       members: [],
       addresses: [],
     },
+    previous?: Directory,
   ) {
     const clients = members.flatMap((member) =>
       member.copies.filter(({ nodeId }) => nodeId === selfId).map(({ address }) => ({ member, address }))
@@ -39,7 +43,11 @@ export class Directory {
     const earlier = new Map(addresses), assigned = new Map<string, AddressEntries>();
     for (const [key, group] of Map.groupBy(clients, ({ member }) => zoneKey(member))) {
       const visible = new Set(group[0].member.networks.flatMap((network) => this.#networks.get(network)!));
-      const zone = new Zone([...visible], { earlier: earlier.get(key), network: virtualNetwork });
+      const old = previous && previous.#zones.get(key);
+      const zone = old?.consistsOf(visible)
+        ? old
+        : new Zone(visible, { earlier: earlier.get(key), network: virtualNetwork });
+      this.#zones.set(key, zone);
       assigned.set(key, zone.book.entries);
       for (const client of group) {
         if (client.address !== "") this.#clients.set(client.address, { ...client, zone });

@@ -24,7 +24,7 @@ export class DirectoryFile {
   /** Stores a directory, unless it is unchanged. Throws the errors of the file system. */
   async write({ state }: Directory): Promise<void> {
     const text = JSON.stringify(state);
-    if (text !== this.#written) await writeAtomically(this.#path, text);
+    if (text !== this.#written) await writeAtomically(this.#path, text, { isVolatile: true });
     this.#written = text;
   }
 }

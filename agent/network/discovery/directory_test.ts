@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { seededRandom } from "../../../gossip/mod.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import { Directory } from "./directory.ts";
 import { replica, SELF } from "./testing.ts";
@@ -13,7 +14,8 @@ class Node {
 
   set(...members: NetworkMember[]): this {
     const { addresses } = JSON.parse(JSON.stringify(this.directory.state));
-    this.directory = new Directory({ selfId: SELF, members: [FRONT, ...members], addresses });
+    const state = { selfId: SELF, members: [FRONT, ...members], addresses };
+    this.directory = new Directory(state, this.directory);
     return this;
   }
 
@@ -189,4 +191,28 @@ Deno.test("a default host name leads to the replica that serves, and to no other
   assert.deepEqual([node.ask(hostname), node.ask(hostname, B), node.ask(reverse)?.[0]], [[A], [B], next.id]);
   node.set(next);
   assert.deepEqual([node.ask(hostname), node.ask(next.id), node.ask(reverse)?.[0]], [[B], [B], hostname]);
+});
+
+Deno.test("a directory that keeps unchanged zones is like a new one", () => {
+  const random = seededRandom(1), members = new Map<string, NetworkMember>();
+  const pick = <T>(...items: T[]) => items[random.int(items.length)];
+  let directory = new Directory();
+  for (let round = 0; round < 300; round++) {
+    const address = `10.48.0.${2 + random.int(12)}`, application = pick("shop", "blog", "wiki");
+    const member = replica(`${application}/${pick("web", "db")}.${pick(1, 2)}`, {
+      address,
+      networks: pick([application], [application], [application, "shared"]),
+      nodeId: pick(SELF, "other"),
+      status: pick("ready", "running", "down"),
+      ...pick<Partial<NetworkMember>>({}, NEXT),
+    });
+    if (!members.delete(address)) members.set(address, member);
+    const state = { selfId: SELF, members: [...members.values()], addresses: directory.state.addresses };
+    directory = new Directory(state, directory);
+    const [kept, fresh] = [directory, new Directory(state)].map((each) => [
+      each.rules(),
+      [...members.keys()].map((client) => ["web", "db.shop"].map((name) => each.resolve(client, name))),
+    ]);
+    assert.deepEqual(kept, fresh, `round ${round}`);
+  }
 });

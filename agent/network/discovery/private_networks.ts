@@ -6,7 +6,7 @@ import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
@@ -183,14 +183,9 @@ export class PrivateNetworks implements AsyncDisposable {
   async #apply(cluster: NetworkCluster): Promise<void> {
     const { networks, log } = this.#options, { selfId, core } = cluster;
     this.#forgetKnown(cluster);
-    const members = withRemembered(core.networkMembers(), this.#remembered).map((member) => ({
-      ...member,
-      copies: member.copies.map((instance) =>
-        cluster.subnets.isAddressOf(instance.nodeId, instance.address)
-          ? instance
-          : { ...instance, address: "" }
-      ),
-    }));
+    const members = withRemembered(core.networkMembers(), this.#remembered).map((member) =>
+      withRightfulAddresses(member, cluster)
+    );
     const { virtualNetwork } = networks, before = this.#directory.state;
     // The containers that knew the addresses of another network have been restarted.
     const isSame = (before.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK) === virtualNetwork;
@@ -199,7 +194,7 @@ export class PrivateNetworks implements AsyncDisposable {
       members,
       virtualNetwork,
       addresses: isSame ? before.addresses : [],
-    });
+    }, isSame ? this.#directory : undefined);
     const rules = directory.rules();
     await networks.setPrivateNetworks(rules).catch((error) =>
       log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
@@ -223,4 +218,12 @@ export class PrivateNetworks implements AsyncDisposable {
     if (this.#remembered.length === 0) clearInterval(this.#rememberedPoll);
     return !isDeepStrictEqual(before, this.#remembered);
   }
+}
+
+/** Returns a member without the addresses that its nodes do not hold; the same object if it has none, so that its zones are kept. */
+function withRightfulAddresses(member: NetworkMember, { subnets }: NetworkCluster): NetworkMember {
+  const isWrong = ({ nodeId, address }: MemberInstance) =>
+    address !== "" && !subnets.isAddressOf(nodeId, address);
+  if (!member.copies.some(isWrong)) return member;
+  return { ...member, copies: member.copies.map((each) => isWrong(each) ? { ...each, address: "" } : each) };
 }

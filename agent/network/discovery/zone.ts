@@ -21,11 +21,15 @@ export class Zone {
   readonly #byHost = new Map<string, NetworkMember[]>();
   readonly #byName = new Map<string, NetworkMember[]>();
   readonly #byAddress = new Map<string, NetworkMember>();
+  readonly #members: ReadonlySet<NetworkMember>;
+  /** Results of {@linkcode targets}, by caller. */
+  readonly #targets = new Map<string, readonly DnatTarget[]>();
 
   /** `members` are those of all the networks. */
-  constructor(members: readonly NetworkMember[], book?: BookOptions) {
-    const oldestFirst = members.toSorted((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
-    const applications = new Set(members.map(({ application }) => application));
+  constructor(members: ReadonlySet<NetworkMember>, book?: BookOptions) {
+    this.#members = members;
+    const oldestFirst = [...members].sort((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
+    const applications = new Set(oldestFirst.map(({ application }) => application));
     this.book = new AddressBook(oldestFirst.flatMap(slotsOf), book);
     this.#byOwner = Map.groupBy(oldestFirst, ({ owner }) => owner);
     for (const member of oldestFirst) {
@@ -41,6 +45,11 @@ export class Zone {
         this.#byName.get(name)!.push(member);
       }
     }
+  }
+
+  /** Reports whether the zone was made of the very same objects. */
+  consistsOf(members: ReadonlySet<NetworkMember>): boolean {
+    return members.size === this.#members.size && members.isSubsetOf(this.#members);
   }
 
   /**
@@ -82,7 +91,13 @@ export class Zone {
   }
 
   /** Returns where the virtual addresses lead for a caller. Omits those behind which nothing runs. */
-  targets(caller: Caller): DnatTarget[] {
+  targets(caller: Caller): readonly DnatTarget[] {
+    const key = `${caller.application} ${caller.revision} ${caller.role}`;
+    if (!this.#targets.has(key)) this.#targets.set(key, this.#findTargets(caller));
+    return this.#targets.get(key)!;
+  }
+
+  #findTargets(caller: Caller): DnatTarget[] {
     const byOwner = Map.groupBy(this.book.entries, ([, { owner }]) => owner);
     return [...byOwner].flatMap(([owner, entries]) => {
       const replicas = this.#byOwner.get(owner) ?? [];

@@ -4,6 +4,8 @@ import { until } from "../../../tests/support/until.ts";
 import type { PortTable, ServedPort } from "../../cluster/state/route_set.ts";
 import type { Route } from "../../proxy/mod.ts";
 import { MAX_RELAYED_RANGE } from "../../spec/limits.ts";
+import { withoutCluster } from "../../cluster/state/route_set.ts";
+import { hostPortsOf } from "../../proxy/routing/route_groups.ts";
 import { RouteSync } from "../../workloads/routes.ts";
 import { FakeProxy } from "../../workloads/testing.ts";
 import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "../../spec/agent_ports.ts";
@@ -166,13 +168,13 @@ Deno.test("the HTTP proxy opens none of the agent's ports for a workload of anot
   const opened: number[] = [];
   await using sync = new RouteSync({
     proxy: {
-      apply(routes) {
-        opened.push(...routes.map(({ hostPort }) => hostPort));
+      update(changes, { closedPorts = [] } = {}) {
+        opened.push(...changes.values().flatMap(hostPortsOf).filter((port) => !closedPorts.includes(port)));
         return Promise.resolve([]);
       },
     },
     ports: node().ports,
-    routes: () => ({ routes: [80, 7800, 8000].map((hostPort) => ({ hostPort }) as Route) }),
+    routes: () => withoutCluster({ routes: [80, 7800, 8000].map((hostPort) => ({ hostPort }) as Route) }),
     setTimer: () => () => {},
     log: silentLog,
   });

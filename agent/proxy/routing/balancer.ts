@@ -38,6 +38,11 @@ export class Balancer {
     return load;
   }
 
+  /** Removes the load of a workload. */
+  forget(id: string): void {
+    this.#loads.delete(id);
+  }
+
   /** Removes the loads of all workloads that are not in `ids`. */
   retain(ids: ReadonlySet<string>): void {
     for (const id of this.#loads.keys()) if (!ids.has(id)) this.#loads.delete(id);

@@ -64,7 +64,7 @@ Deno.test("a request that stays with its replica leaves the retry of an ejected 
   });
   const replicas = [{ id: "a", slot: 1 }, { id: "b", slot: 2 }];
   const service = { id: "shop/web", aliases: [hostname], hostPort, isSticky: true, replicas };
-  const table = new RouteTable(routes, { services: { list: [service], balancer } });
+  const table = new RouteTable(routes, { services: [service], balancer });
   const lookup = () => table.lookup(hostPort, authority)!;
   balancer.failed(balancer.load("a"));
   clock.nowMs += FIRST_RETRY_MS;

@@ -29,6 +29,7 @@ export class ReplicaSet implements Destination {
   readonly hostPort: number;
   readonly ownsPort?: boolean;
   readonly isSticky: boolean;
+  readonly isStandby: boolean;
   readonly rules?: readonly PathRule[];
   readonly replicas: readonly RoutedReplica[];
   /** Outage of the service; absent if any replica can receive requests. */
@@ -48,6 +49,7 @@ export class ReplicaSet implements Destination {
     this.hostPort = hostPort;
     this.ownsPort = ownsPort;
     this.isSticky = isSticky;
+    this.isStandby = service.isStandby ?? false;
     this.rules = service.rules;
     const found = replicas.map(({ id, slot }) => ({ slot, target: find(id) }));
     this.replicas = found.flatMap(({ slot, target }) => {

@@ -1,11 +1,13 @@
-import { compareTexts } from "../../../runtime/lib/text.ts";
 import type { Authority } from "./authority.ts";
 import type { Balancer } from "./balancer.ts";
 import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, ReplicaSet } from "./replica_set.ts";
 import { HostRules } from "../rules/host_rules.ts";
-import { openRule } from "../rules/path_rule.ts";
-import type { Destination, Outage, Route, Service, Upstream } from "../types.ts";
+import type { Destination, Outage, Route, RouteChanges, RouteGroup, Upstream } from "../types.ts";
+import { type Host, PortRoutes, type Target } from "./port_routes.ts";
+import { UNGROUPED } from "./route_groups.ts";
+
+export type { Target } from "./port_routes.ts";
 
 /** Returns all upstreams of a route in the order they are tried. */
 export function candidates(route: Route): readonly Upstream[] {
@@ -17,99 +19,65 @@ export function workloadOf(route: ChosenRoute): string {
   return route.replica?.service.id ?? route.id;
 }
 
-/** A workload or service to which a host name or a path leads. */
-export type Target = Route | Outage | ReplicaSet;
-
 /** Returns the route for a request to a target; undefined if it is down. For a service, chooses one of its replicas. */
-export function routeOf(found: Target | HostRules<Target> | undefined): ChosenRoute | undefined {
+export function routeOf(found: Host | undefined): ChosenRoute | undefined {
   if (found === undefined || "upstream" in found) return found;
   return found instanceof ReplicaSet && found.outage === undefined ? found.choose() : undefined;
 }
 
-/** What a host name leads to: one target for all requests, or rules for its paths. */
-type Hosts = Map<string, Target | HostRules<Target>>;
-
-/** The workloads and services of one host port. */
-interface Port {
-  /** Workloads by id, including the hidden ones. */
-  workloads: Map<string, Route | Outage>;
-  /** Targets by the first label of the host name: a workload id, workload name or service name. */
-  labels: Hosts;
-  /** Targets by full host name. A wildcard such as `*.example.org` covers exactly one label. */
-  domains: Hosts;
-  /** Catch-all target for all other host names. Only set if the port belongs to a workload or service. */
-  owner?: Target;
-  /** Whether a workload on the port speaks HTTP/2. */
-  hasHttp2: boolean;
-}
-
-export interface RouteTableOptions {
+export interface RouteTableOptions extends Omit<RouteGroup, "routes"> {
   /** See `ProxyOptions.baseDomain`. */
   baseDomain?: string;
-  outages?: readonly Outage[];
-  /** Services, and the load balancer that chooses their replicas. */
-  services?: { list: readonly Service[]; balancer: Balancer };
+  /** Chooses the replicas of services. A table without services needs none. */
+  balancer?: Balancer;
 }
 
 /** Default value of the Retry-After field, seconds. */
 const RETRY_AFTER_SECONDS = 5;
 
-/** Maps host names to workloads and services, per host port. Immutable; each change of the routes creates a new table. */
+/** Maps host names to workloads and services, per host port. See {@linkcode PortRoutes} for conflicts between names. */
 export class RouteTable {
-  readonly #ports = new Map<number, Port>();
+  readonly #ports = new Map<number, PortRoutes>();
+  /** The targets of each group: their ports, and the functions that remove them. */
+  readonly #groups = new Map<string, { hostPort: number; remove: () => void }[]>();
   readonly #baseDomain?: string;
+  readonly #balancer?: Balancer;
 
-  /**
-   * Creates the table. Conflicts between host names are resolved identically on every node:
-   *
-   * - The order of precedence is: workload ids, workload names, service names, domains.
-   * - If two workloads have the same name, the lower id gets it. If they have the same domain, the older workload gets it.
-   * - A workload that is down keeps its host names, unless its node is lost.
-   */
-  constructor(routes: readonly Route[], options: RouteTableOptions = {}) {
-    const { baseDomain, outages = [], services } = options;
+  /** Creates a table with one group. */
+  constructor(routes: readonly Route[], { baseDomain, balancer, ...group }: RouteTableOptions = {}) {
     this.#baseDomain = baseDomain;
-    const [lost, down] = [outages.filter(({ isLost }) => isLost), outages.filter(({ isLost }) => !isLost)];
-    const byId = [[...routes, ...down].sort(compareIds), lost.sort(compareIds)].flat();
-    for (const each of byId) claim(this.#port(each).workloads, each.id, each);
-    const named = byId.filter(({ isHidden }) => !isHidden);
-    for (const each of named) claim(this.#port(each).labels, each.id, each);
-    for (const each of named) {
-      for (const alias of each.aliases) claim(this.#port(each).labels, alias, each);
-    }
-    for (const { isHttp2, hostPort } of routes) if (isHttp2) this.#ports.get(hostPort)!.hasHttp2 = true;
-    const setsOf = (isStandby: boolean) =>
-      (services?.list ?? []).filter((service) => (service.isStandby ?? false) === isStandby).map((service) =>
-        new ReplicaSet(service, (id) => this.#workload(service.hostPort, id), services!.balancer)
-      ).sort(compareAges);
-    const [active, standby] = [setsOf(false), setsOf(true)];
-    for (const set of [...active, ...standby]) {
-      const target = set.rules === undefined ? set : rulesOfAliases(set);
-      if (target !== undefined) {
-        for (const alias of set.aliases) claim(this.#port(set).labels, alias, target);
-      }
-    }
-    const byAge = [
-      ...[...routes, ...down, ...active].sort(compareAges),
-      ...standby,
-      ...lost.sort(compareAges),
-    ];
-    for (const set of [...active, ...standby]) {
-      for (const { domain } of set.rules ?? []) {
-        if (domain !== "") claim(this.#port(set).domains, domain, new HostRules());
-      }
-    }
-    for (const each of byAge) this.#addDomains(each);
+    this.#balancer = balancer;
+    this.update(new Map([[UNGROUPED, { ...group, routes }]]));
   }
 
-  #addDomains(target: Target): void {
-    const port = this.#port(target), rules = target instanceof ReplicaSet ? target.rules : undefined;
-    for (const rule of rules ?? target.domains?.map(openRule) ?? []) {
-      const shared = port.domains.get(rule.domain.toLowerCase());
-      if (shared instanceof HostRules) shared.add(rule, target);
-      else if (rules === undefined) claim(port.domains, rule.domain, target);
+  /** Replaces groups. Only the host names that they had or have are decided anew. */
+  update(changes: RouteChanges): void {
+    const touched = new Set<number>();
+    for (const [key, group] of changes) {
+      const before = this.#groups.get(key) ?? [];
+      for (const { remove } of before) remove();
+      const after = this.#targetsOf(group).map((target) => (
+        { hostPort: target.hostPort, remove: this.#port(target).add(target) }
+      ));
+      if (after.length > 0) this.#groups.set(key, after);
+      else this.#groups.delete(key);
+      for (const { hostPort } of [...before, ...after]) touched.add(hostPort);
     }
-    if (target.ownsPort && rules === undefined) port.owner ??= target;
+    for (const hostPort of touched) {
+      const port = this.#ports.get(hostPort)!;
+      if (port.isEmpty) this.#ports.delete(hostPort);
+      else port.settle();
+    }
+  }
+
+  #targetsOf({ routes, outages = [], services = [] }: RouteGroup): Target[] {
+    const workloads = [...routes, ...outages];
+    const byId = Map.groupBy(services.length > 0 ? workloads : [], ({ id }) => id);
+    const sets = services.map((service) => {
+      const find = (id: string) => byId.get(id)?.find(({ hostPort }) => hostPort === service.hostPort);
+      return new ReplicaSet(service, find, this.#balancer!);
+    });
+    return [...workloads, ...sets];
   }
 
   /** Reports whether a workload on the host port speaks HTTP/2. */
@@ -181,7 +149,7 @@ export class RouteTable {
     return this.#ports.get(hostPort)?.workloads.get(id.toLowerCase());
   }
 
-  #find(hostPort: number, authority: Authority): Target | HostRules<Target> | undefined {
+  #find(hostPort: number, authority: Authority): Host | undefined {
     const port = this.#ports.get(hostPort);
     if (!port) return undefined;
     const found = this.#isName(authority) ? port.labels.get(authority.label) : undefined;
@@ -191,14 +159,9 @@ export class RouteTable {
       port.owner;
   }
 
-  #port({ hostPort }: Destination): Port {
+  #port({ hostPort }: Destination): PortRoutes {
     let port = this.#ports.get(hostPort);
-    if (!port) {
-      this.#ports.set(
-        hostPort,
-        port = { workloads: new Map(), labels: new Map(), domains: new Map(), hasHttp2: false },
-      );
-    }
+    if (!port) this.#ports.set(hostPort, port = new PortRoutes());
     return port;
   }
 
@@ -213,33 +176,10 @@ export class RouteTable {
   }
 }
 
-/** Returns the rules for the names of a service below the base domain; undefined if it has none, and thus no such names. */
-function rulesOfAliases(service: ReplicaSet): HostRules<Target> | undefined {
-  let rules: HostRules<Target> | undefined;
-  for (const rule of service.rules ?? []) {
-    if (rule.domain === "") (rules ??= new HostRules()).add(rule, service);
-  }
-  return rules;
-}
-
 /** Returns the error for a request to a workload that is down. `nowMs` is the time since the epoch. */
 export function unavailable(hostname: string, { reason, retryAtMs }: Outage, nowMs: number): HttpError {
   const text = `the workload at "${hostname}" ${reason}`;
   if (retryAtMs === undefined) return new HttpError(503, text, { retryAfterSeconds: RETRY_AFTER_SECONDS });
   const retryAfterSeconds = Math.max(1, Math.ceil((retryAtMs - nowMs) / 1000));
   return new HttpError(503, `${text}, next attempt in ${retryAfterSeconds} s`, { retryAfterSeconds });
-}
-
-/** Assigns a host name to `owner`, unless another target already has it. */
-function claim<T>(owners: Map<string, T>, name: string, owner: T): void {
-  const key = name.toLowerCase();
-  if (!owners.has(key)) owners.set(key, owner);
-}
-
-function compareIds(a: Destination, b: Destination): number {
-  return compareTexts(a.id, b.id);
-}
-
-function compareAges(a: Destination, b: Destination): number {
-  return (a.createdAtMs ?? 0) - (b.createdAtMs ?? 0) || compareIds(a, b);
 }

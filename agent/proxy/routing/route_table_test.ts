@@ -58,7 +58,7 @@ Deno.test("a standby service has its host names only as long as no other one has
   };
   const [old, next] = [service("shop/web", "a", true), service("shop/front", "b", false)];
   for (const [list, expected] of [[[old, next], "b"], [[old], "a"]] as const) {
-    const table = new RouteTable([route("a", 1), route("b", 1)], { services: { list, balancer } });
+    const table = new RouteTable([route("a", 1), route("b", 1)], { services: list, balancer });
     for (const host of ["x.org", "any.example.org"]) assert.equal(find(table, 1, host), expected);
   }
 });

@@ -126,7 +126,7 @@ export class RequestCounters {
   }
 
   /** Removes the counters of all workloads except the given ones. */
-  retain(ids: ReadonlySet<string>): void {
+  retain(ids: Pick<ReadonlySet<string>, "has">): void {
     for (const id of this.#workloads.keys()) if (!ids.has(id)) this.#workloads.delete(id);
   }
 

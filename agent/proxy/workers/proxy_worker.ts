@@ -1,5 +1,6 @@
 import { TimeSlices } from "../../../runtime/deno/time_slices.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Tally } from "../../../runtime/lib/tally.ts";
 import type { WorkerContext } from "../context.ts";
 import { HopDialer } from "../hop/dialer.ts";
 import { type BeginHandshake, type HandshakeQuestion } from "../hop/handshake.ts";
@@ -27,12 +28,10 @@ import { type Notice, Notices } from "../telemetry/notices.ts";
 import { type SiteOptions, Sites, type TlsCertificates } from "../tls/sites.ts";
 import type {
   HopSettings,
-  Outage,
   PortFailure,
   ProxyStats,
   RelayTable,
-  Route,
-  Service,
+  RouteChanges,
   StaleRoute,
   Upstream,
   WorkloadActivity,
@@ -60,11 +59,9 @@ export interface WorkerSettings {
   accessLog?: AccessLogOptions;
 }
 
-/** Routes for HTTP, and the host ports to listen on. */
+/** Changed routes for HTTP, and the host ports to listen on. */
 export interface WorkerRoutes {
-  routes: readonly Route[];
-  outages: readonly Outage[];
-  services: readonly Service[];
+  changes: RouteChanges;
   ports: readonly number[];
 }
 
@@ -92,7 +89,6 @@ export type WorkerMessage =
  * `WorkerHandle.remote`; see `Proxy` and `SleepingWorkloads` for their effects.
  */
 export class ProxyWorker {
-  readonly #baseDomain?: string;
   readonly #beginHandshake: BeginHandshake;
   readonly #context: WorkerContext;
   readonly #listeners: Listeners;
@@ -102,8 +98,10 @@ export class ProxyWorker {
   readonly #relays: Relays;
   readonly #relayListeners: RelayListeners;
   readonly #balancer = new Balancer({ now: () => performance.now(), random: Math.random });
-  /** Upstreams in the route table, whose pooled connections are kept. */
-  #upstreams: Upstream[] = [];
+  /** Ids of the workloads that have routes. */
+  readonly #routed = new Tally<string>();
+  /** Upstreams in the route table, whose pooled connections are kept, as JSON. */
+  readonly #upstreams = new Tally<string>();
   /** Addresses of this node's workloads that accept relayed connections. */
   #relayedAddresses: string[] = [];
 
@@ -118,7 +116,6 @@ export class ProxyWorker {
     using slices = new TimeSlices();
     slices.shorten();
     const { limits, bindHosts, baseDomain } = settings;
-    this.#baseDomain = baseDomain;
     this.#beginHandshake = beginHandshake;
     const now = () => performance.now();
     const buffers = new BufferPool();
@@ -172,7 +169,7 @@ export class ProxyWorker {
       }),
       total,
       streams: new Shares(limits.maxOpenStreams, total),
-      routes: new RouteTable([], { baseDomain }),
+      routes: new RouteTable([], { baseDomain, balancer: this.#balancer }),
       sites: new Sites({ domains: [] }, settings.sites),
       now,
       isTrustedProxy: trustedProxies(settings.trustedProxies),
@@ -199,21 +196,27 @@ export class ProxyWorker {
     });
   }
 
-  apply({ routes, outages, services, ports }: WorkerRoutes): Promise<PortFailure[]> {
-    const context = this.#context, balancer = this.#balancer;
-    context.routes = new RouteTable(routes, {
-      baseDomain: this.#baseDomain,
-      outages,
-      services: { list: services, balancer },
-    });
-    const ids = new Set(routes.map(({ id }) => id));
-    balancer.retain(ids);
-    context.counters.workloads.retain(ids);
-    this.#upstreams = routes.flatMap(candidates);
-    this.#retainUpstreams();
-    for (const { upstream, startedAtMs } of routes) {
-      if (upstream.kind !== "tcp" || startedAtMs === undefined) continue;
-      context.workloads.started(upstream.hostname, { startedAtMs, nowMs: Date.now() });
+  update({ changes, ports }: WorkerRoutes): Promise<PortFailure[]> {
+    const context = this.#context, removedIds: string[] = [];
+    context.routes.update(changes);
+    let hasOtherUpstreams = false;
+    for (const [key, { routes }] of changes) {
+      for (const id of this.#routed.set(key, routes.map(({ id }) => id)).removed) removedIds.push(id);
+      const texts = routes.flatMap(candidates).map((upstream) => JSON.stringify(upstream));
+      const { added, removed } = this.#upstreams.set(key, texts);
+      hasOtherUpstreams ||= added.length + removed.length > 0;
+    }
+    // A workload that has moved to another group is still there.
+    for (const id of removedIds.filter((id) => !this.#routed.has(id))) this.#balancer.forget(id);
+    if (removedIds.length > 0) context.counters.workloads.retain(this.#routed);
+    const local = [...changes.values()].flatMap(({ routes }) => routes).filter(({ upstream }) =>
+      upstream.kind === "tcp"
+    );
+    if (hasOtherUpstreams || local.length > 0) this.#retainUpstreams();
+    for (const { upstream, startedAtMs } of local) {
+      if (startedAtMs !== undefined) {
+        context.workloads.started(upstream.hostname, { startedAtMs, nowMs: Date.now() });
+      }
     }
     context.stale.changed();
     return this.#listeners.apply(ports);
@@ -229,13 +232,12 @@ export class ProxyWorker {
 
   #retainUpstreams(): void {
     const { upstreams, workloads } = this.#context;
-    const addresses = this.#upstreams.flatMap((upstream) =>
-      upstream.kind === "tcp" ? [upstream.hostname] : []
-    );
+    const used = Array.from(this.#upstreams.keys(), (text): Upstream => JSON.parse(text));
+    const addresses = used.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
     // First, because it detects addresses that have a new workload.
     workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
-    upstreams.retain(this.#upstreams);
-    if (this.#upstreams.some(({ kind }) => kind === "peer")) this.#dialer.prepare();
+    upstreams.retain(used);
+    if (used.some(({ kind }) => kind === "peer")) this.#dialer.prepare();
   }
 
   /**

@@ -218,7 +218,8 @@ export class AppStore
     const rules = applicationRules({ desired, serving });
     // A sealed revision may become readable without a change of its record.
     const isComplete = desired !== undefined && (serving !== undefined || keys[1] === "");
-    if (isComplete) this.#rules.set(name, rules);
+    if (!isComplete) return { ...rules, isIncomplete: true };
+    this.#rules.set(name, rules);
     return rules;
   }
 

@@ -85,8 +85,11 @@ export class AppWatcher {
     const rollout = store.rollout(application)?.value;
     driver.input((nowMs) => core.serve(nowMs, application, rollout));
     const hadRules = this.#ruled.delete(application);
-    if (store.rulesOf(application).ofReplicas.size > 0) this.#ruled.add(application);
-    if (hadRules || this.#ruled.has(application)) driver.input((nowMs) => core.rulesChanged(nowMs));
+    const { ofReplicas, ofServices } = store.rulesOf(application);
+    if (ofReplicas.size + ofServices.size > 0) this.#ruled.add(application);
+    if (hadRules || this.#ruled.has(application)) {
+      driver.input((nowMs) => core.rulesChanged(nowMs, application));
+    }
   }
 
   #wake(application: string): void {

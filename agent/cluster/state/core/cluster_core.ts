@@ -261,14 +261,14 @@ export class ClusterCore {
   serve(nowMs: number, application: string, revision: ServingRevision | undefined): ClusterEffect[] {
     return this.#input(nowMs, () => {
       if (!this.#serving.set(application, revision)) return;
-      this.#routes.servingChanged();
+      this.#routes.servingChanged(application);
       this.#networks.servingChanged(application);
     });
   }
 
-  /** Has the routes applied again after a change of the records that contain the rules of services. */
-  rulesChanged(nowMs: number): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#routes.servingChanged());
+  /** Has the routes applied again after a change of the records that contain the rules of an application's services. */
+  rulesChanged(nowMs: number, application: string): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#routes.servingChanged(application));
   }
 
   /** Records that a request to stop a workload was sent to a node that runs the Go original. */
@@ -368,8 +368,8 @@ export class ClusterCore {
     return this.#sync.hasJoined;
   }
 
-  /** Services, published ports, and workloads that cannot receive requests (`outages`). A `routes` effect announces changes. */
-  get routePlan(): Pick<RoutePlan, "isServing" | "outages" | "ownerOf" | "published" | "services"> {
+  /** Routes, outages and services by group, and published ports. A `routes` effect announces changes. */
+  get routePlan(): Omit<RoutePlan, "touch" | "servingChanged" | "update" | "list"> {
     return this.#routes;
   }
 

@@ -56,6 +56,8 @@ export class NetworkPlan {
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
   /** Members with an instance on this node, by network. */
   readonly #local = new Map<string, Set<PlannedMember>>();
+  /** What {@linkcode list} has last returned for a member. */
+  readonly #listed = new WeakMap<PlannedMember, NetworkMember>();
   readonly #touched = new Set<string>();
   #isChanged = false;
 
@@ -89,9 +91,13 @@ export class NetworkPlan {
     return isChanged;
   }
 
-  /** Returns the members, on all nodes, of the networks that have a member on this node. They are unordered. */
+  /** Returns the members, on all nodes, of the networks that have a member on this node. They are unordered. An unchanged member is the same object. */
   list(): NetworkMember[] {
-    return Array.from(new Set(this.#neighbors()), (member) => ({ ...member, role: this.#roleOf(member) }));
+    return Array.from(new Set(this.#neighbors()), (member) => {
+      const role = this.#roleOf(member);
+      if (this.#listed.get(member)?.role !== role) this.#listed.set(member, { ...member, role });
+      return this.#listed.get(member)!;
+    });
   }
 
   #neighbors(): IteratorObject<PlannedMember> {

@@ -5,13 +5,7 @@ import { overlap, parsePublished, type PublishedMapping } from "../../../spec/po
 import { httpPortsOf } from "../../../spec/routing.ts";
 import type { ServedPort } from "../route_set.ts";
 import { type Instance, type InstanceIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
-import {
-  type PlannedReplica,
-  type PlannedService,
-  planServices,
-  type ServicePlan,
-  type Serving,
-} from "./service_plan.ts";
+import { type PlannedReplica, planServices, type ServicePlan, type Serving } from "./service_plan.ts";
 
 /** Target of requests: the container on this node, or another node that runs the workload. */
 export type RouteTarget = { kind: "local" } | { kind: "node"; nodeId: string };
@@ -88,12 +82,19 @@ interface Plan {
   replica?: PlannedReplica;
 }
 
+/** What is planned for an application, or for a workload that belongs to none. */
+export interface PlannedGroup extends ServicePlan {
+  routes: readonly PlannedRoute[];
+  outages: readonly PlannedOutage[];
+}
+
 const LOCAL: RouteTarget = { kind: "local" };
 const NOTHING: Plan = { routes: [], outages: [], published: [] };
 
 /**
  * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on live nodes, with the local
- * instance first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}.
+ * instance first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}. The results
+ * are in groups that do not depend on each other: one for each application, and one for each other workload.
  */
 export class RoutePlan {
   readonly #selfId: string;
@@ -101,16 +102,18 @@ export class RoutePlan {
   readonly #serving: Serving;
   readonly #presumed?: (id: string) => Instance | undefined;
   readonly #plans = new Map<string, Plan>();
+  /** Ids of the workloads by group, with the group's result unless that is outdated. */
+  readonly #groups = new Map<string, { ids: Set<string>; planned?: PlannedGroup }>();
+  /** Groups that have changed since {@linkcode takeChanged}. */
+  #changed = new Set<string>();
   /** Ids of the workloads with published ports. */
   readonly #publishers = new Set<string>();
-  /** Owners of the ports from which `#published` was chosen. */
-  #portOwners: ReadonlySet<string> = new Set();
+  /** Groups of the ports from which `#published` was chosen. */
+  #publishingGroups: ReadonlySet<string> = new Set();
   readonly #touched = new Set<string>();
-  #isServingChanged = false;
+  #isChanged = false;
   #routes: readonly PlannedRoute[] | undefined = NOTHING.routes;
-  #outages: readonly PlannedOutage[] | undefined = NOTHING.outages;
   #published: readonly ServedPort[] | undefined;
-  #services: ServicePlan | undefined;
 
   /** `presumed` returns the instance that counts while the index has none. */
   constructor(
@@ -132,35 +135,79 @@ export class RoutePlan {
     this.#touched.add(id);
   }
 
-  /**
-   * Makes the next {@linkcode update} re-evaluate all services. Must be called after a change of the replicas that receive
-   * requests.
-   */
-  servingChanged(): void {
-    this.#isServingChanged = true;
+  /** Must be called after a change of an application's rules, or of its replicas that receive requests. */
+  servingChanged(application: string): void {
+    const key = applicationGroup(application);
+    if (this.#groups.has(key)) this.#outdate(key);
   }
 
   /** Re-evaluates all marked workloads. Reports whether any route, outage, published port or service has changed. */
   update(): boolean {
-    let isChanged = this.#isServingChanged;
-    this.#isServingChanged = false;
-    if (isChanged && this.#publishers.size > 0) this.#published = undefined;
     for (const id of this.#touched) {
-      const before = this.#plans.get(id) ?? NOTHING;
-      const after = this.#plan(id);
+      const before = this.#plans.get(id) ?? NOTHING, after = this.#plan(id);
       if (areSame(before, after)) continue;
-      isChanged = true;
-      if (after.published.length > 0) this.#publishers.add(id);
-      else this.#publishers.delete(id);
-      if (this.#publishers.has(id) || this.#portOwners.has(ownerOf(id, after.replica ?? before.replica))) {
-        this.#published = undefined;
-      }
-      if (after === NOTHING) this.#plans.delete(id);
-      else this.#plans.set(id, after);
+      if (before !== NOTHING) this.#remove(id);
+      if (after !== NOTHING) this.#add(id, after);
+      this.#routes = undefined;
     }
     this.#touched.clear();
-    if (isChanged) this.#routes = this.#outages = this.#services = undefined;
+    const isChanged = this.#isChanged;
+    this.#isChanged = false;
     return isChanged;
+  }
+
+  #add(id: string, plan: Plan): void {
+    this.#plans.set(id, plan);
+    const key = this.groupOf(id)!;
+    this.#groups.set(key, { ids: (this.#groups.get(key)?.ids ?? new Set<string>()).add(id) });
+    this.#outdate(key);
+    if (plan.published.length === 0) return;
+    this.#publishers.add(id);
+    this.#published = undefined;
+  }
+
+  #remove(id: string): void {
+    const key = this.groupOf(id)!, { ids } = this.#groups.get(key)!;
+    this.#outdate(key);
+    for (const index of [ids, this.#plans, this.#publishers]) index.delete(id);
+    if (ids.size === 0) this.#groups.delete(key);
+  }
+
+  #outdate(key: string): void {
+    this.#groups.get(key)!.planned = undefined;
+    this.#changed.add(key);
+    this.#isChanged = true;
+    if (this.#publishingGroups.has(key)) this.#published = undefined;
+  }
+
+  /** Returns the keys of the groups that have changed or ended since the last call. */
+  takeChanged(): Set<string> {
+    const changed = this.#changed;
+    this.#changed = new Set();
+    return changed;
+  }
+
+  /** Returns the keys of all groups. */
+  groups(): IteratorObject<string> {
+    return this.#groups.keys();
+  }
+
+  /** Returns the key of a workload's group; undefined if nothing is planned for it. */
+  groupOf(id: string): string | undefined {
+    const plan = this.#plans.get(id);
+    return plan && (plan.replica === undefined ? id : applicationGroup(plan.replica.application));
+  }
+
+  /** Returns what is planned for a group, ordered by id and host port; nothing for an unknown one. The result is cached until a change. */
+  group(key: string): PlannedGroup {
+    const group = this.#groups.get(key) ?? { ids: new Set<string>() };
+    if (group.planned !== undefined) return group.planned;
+    const plans = [...group.ids].sort().map((id) => this.#plans.get(id)!);
+    return group.planned = {
+      routes: plans.flatMap(({ routes }) => routes),
+      outages: plans.flatMap(({ outages }) => outages),
+      ...planServices(plans.flatMap(({ replica }) => replica ?? []), this.#serving),
+    };
   }
 
   /** Returns all routes, ordered by id and host port. The result is cached until a change. */
@@ -178,33 +225,18 @@ export class RoutePlan {
     return ownerOf(id, this.#plans.get(id)?.replica);
   }
 
-  /** Returns all outages, unordered. The result is cached until a change. */
-  outages(): readonly PlannedOutage[] {
-    return this.#outages ??= [...this.#plans.values()].flatMap(({ outages }) => outages);
-  }
-
-  /** Returns the services of all applications, unordered. The result is cached until a change. */
-  services(): readonly PlannedService[] {
-    return this.#servicePlan().services;
-  }
-
-  #servicePlan(): ServicePlan {
-    const replicas = this.#plans.values().flatMap(({ replica }) => replica === undefined ? [] : [replica]);
-    return this.#services ??= planServices(replicas, this.#serving);
-  }
-
   /**
    * Returns the published ports with the workloads that receive their connections. The result is cached until a change that can affect
    * it. If a partition has led to several owners of the same host port, only the oldest one receives connections.
    */
   published(): readonly ServedPort[] {
     if (this.#published !== undefined) return this.#published;
-    const { receivers } = this.#servicePlan();
+    const receiver = (id: string) => this.group(this.groupOf(id)!).receivers.get(id);
     const owner = (id: string) => ownerOf(id, this.#plans.get(id)!.replica);
-    const standby = ({ id }: PlannedPort) => Number(receivers.get(id)?.isStandby ?? false);
+    const standby = ({ id }: PlannedPort) => Number(receiver(id)?.isStandby ?? false);
     const ranked = [...this.#publishers].flatMap((id) => {
       const { replica, published } = this.#plans.get(id)!;
-      return replica === undefined || receivers.has(id) ? published : [];
+      return replica === undefined || receiver(id) !== undefined ? published : [];
     }).sort((a, b) =>
       standby(a) - standby(b) || a.createdAtMs - b.createdAtMs || +(a.id > b.id) - +(a.id < b.id)
     );
@@ -217,7 +249,7 @@ export class RoutePlan {
       if (served.some((other) => overlap(mapping, other))) continue;
       served.push({ ...mapping, targets: replicas.flatMap(({ targets }) => targets) });
     }
-    this.#portOwners = new Set(this.#publishers.values().map(owner));
+    this.#publishingGroups = new Set(this.#publishers.values().map((id) => this.groupOf(id)!));
     return this.#published = served;
   }
 
@@ -305,6 +337,11 @@ export class RoutePlan {
 function whole(plan: Plan): Plan {
   const { routes, outages, published, replica } = plan;
   return replica === undefined && routes.length + outages.length + published.length === 0 ? NOTHING : plan;
+}
+
+/** Returns the key of an application's group. No workload has such an id. */
+function applicationGroup(application: string): string {
+  return `${application}/`;
 }
 
 /** Returns the owner of a workload's host ports: for a replica, its service (`APPLICATION/SERVICE`); otherwise, its id. */

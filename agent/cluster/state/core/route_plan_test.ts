@@ -28,6 +28,10 @@ function planned() {
   return { dead, plan, serving, set };
 }
 
+function outagesOf(plan: RoutePlan) {
+  return plan.groups().flatMap((key) => plan.group(key).outages).toArray();
+}
+
 Deno.test("a workload is routed by its id and name on each of its host ports", () => {
   const { plan, set } = planned();
   const ports = { 443: 8443, 80: 8080 };
@@ -80,7 +84,7 @@ Deno.test("rule 7a: the local instance comes first, others are fallbacks by rank
 Deno.test("a workload that does not run is an outage until it is stopped", () => {
   const { dead, plan, set } = planned();
   const outage = () =>
-    plan.outages().map(({ aliases, hostPort, status, isReachable, exitCode, restartAtMs }) => {
+    outagesOf(plan).map(({ aliases, hostPort, status, isReachable, exitCode, restartAtMs }) => {
       return [aliases[0], hostPort, status, isReachable, exitCode, restartAtMs];
     });
   const sourceRequest = spawnRequest({ name: "web", ports: { 80: 8080 } });
@@ -92,7 +96,7 @@ Deno.test("a workload that does not run is an outage until it is stopped", () =>
   assert.deepEqual([plan.list().length, outage()], [1, []]);
   set("w", "n1", { sourceRequest, status: "running", health: "unhealthy" });
   assert.equal(plan.update(), true);
-  assert.deepEqual([plan.list(), plan.outages()[0].health], [[], "unhealthy"]);
+  assert.deepEqual([plan.list(), outagesOf(plan)[0].health], [[], "unhealthy"]);
   set("w", "n1", { sourceRequest, status: "running" });
   plan.update();
   dead.add("n1");
@@ -162,10 +166,13 @@ Deno.test("a port of a service leads to the replicas that receive its requests, 
   });
   assert.deepEqual(leads(), ["tcp old,next", "udp old,next"]);
   serving.set("shop", servingRevision("next"));
-  plan.servingChanged();
+  plan.servingChanged("shop");
   assert.equal(plan.update(), true);
   assert.deepEqual(leads(), ["tcp next", "udp next"]);
-  assert.deepEqual(plan.services().map(({ hostPort, ownsPort }) => [hostPort, ownsPort]), [[80, false], [
+  assert.deepEqual(plan.group("shop/").services.map(({ hostPort, ownsPort }) => [hostPort, ownsPort]), [[
+    80,
+    false,
+  ], [
     8080,
     true,
   ]]);
@@ -185,10 +192,10 @@ Deno.test("a port that moves to another service of its application does so with 
   }
   for (const service of ["web", "front"]) {
     serving.set("shop", servingRevision(service, ["web", "front"]));
-    plan.servingChanged();
+    plan.servingChanged("shop");
     plan.update();
     assert.deepEqual(plan.published().flatMap(({ targets }) => targets.map(({ id }) => id)), [service]);
-    assert.deepEqual(plan.services().filter(({ isStandby }) => !isStandby).map(({ id }) => id), [
+    assert.deepEqual(plan.group("shop/").services.filter(({ isStandby }) => !isStandby).map(({ id }) => id), [
       `shop/${service}`,
     ]);
   }

@@ -1,8 +1,8 @@
+import { Tally } from "../../../../runtime/lib/tally.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { isServing } from "../../../cluster/state/core/instances.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
-import type { RouteSet } from "../../../cluster/state/route_set.ts";
-import type { Destination, Outage, Route } from "../../../proxy/types.ts";
+import type { Destination, Outage, Route, RouteChanges, RouteGroup } from "../../../proxy/types.ts";
 import { httpPortsOf } from "../../../spec/routing.ts";
 
 export interface BypassOptions {
@@ -12,16 +12,47 @@ export interface BypassOptions {
 }
 
 /**
- * Returns `set` with routes through the tunnel to the containers of nodes whose agents were stopped, in place of their outages. So a
- * restart of an agent interrupts no workload's HTTP. Only nodes with a part in the way in admit such connections when they stop.
+ * Routes through the tunnel to the containers of nodes whose agents were stopped, in place of their outages. So a restart of an agent
+ * interrupts no workload's HTTP. Only nodes with a part in the way in admit such connections when they stop.
  */
-export function withBypasses(set: RouteSet, { core, isAddressOf }: BypassOptions): RouteSet {
-  if (!set.outages?.some(({ isLost }) => isLost)) return set;
-  const stopped = new Set(
-    core.nodes().filter(({ life, header }) => life === "left" && header?.tags[TAG.entry]).map(({ id }) => id),
-  );
-  if (stopped.size === 0) return set;
-  const taken = new Set([...set.routes, ...set.outages.filter(({ isLost }) => !isLost)].flatMap(namesOf));
+export class Bypasses {
+  /** The groups with workloads on unreachable nodes. */
+  readonly #lost = new Map<string, RouteGroup>();
+  /** Names of the workloads on reachable nodes. */
+  readonly #taken = new Tally<string>();
+  #hadStopped = false;
+
+  constructor(private readonly options: BypassOptions) {}
+
+  /** Returns the changes with bypasses. While an agent is stopped, adds all groups whose bypasses may have changed with them. */
+  add(changes: RouteChanges): RouteChanges {
+    for (const [key, group] of changes) {
+      const { routes, outages = [] } = group;
+      this.#taken.set(key, [...routes, ...outages.filter(({ isLost }) => !isLost)].flatMap(namesOf));
+      if (outages.some(({ isLost }) => isLost)) this.#lost.set(key, group);
+      else this.#lost.delete(key);
+    }
+    const nodes = this.#lost.size > 0 ? this.options.core.nodes() : [];
+    const stopped = new Set(
+      nodes.filter(({ life, header }) => life === "left" && header?.tags[TAG.entry]).map(({ id }) => id),
+    );
+    if (stopped.size === 0 && !this.#hadStopped) return changes;
+    this.#hadStopped = stopped.size > 0;
+    const known = { ...this.options, stopped, taken: this.#taken };
+    return new Map([
+      ...changes,
+      ...this.#lost.entries().map(([key, group]) => [key, withBypasses(group, known)] as const),
+    ]);
+  }
+}
+
+function withBypasses(
+  group: RouteGroup,
+  { core, isAddressOf, stopped, taken }: BypassOptions & {
+    stopped: ReadonlySet<string>;
+    taken: Tally<string>;
+  },
+): RouteGroup {
   const bypass = (
     { reason: _reason, retryAtMs: _retry, isLost, ...destination }: Outage,
   ): Route | undefined => {
@@ -40,13 +71,13 @@ export function withBypasses(set: RouteSet, { core, isAddressOf }: BypassOptions
       idleTimeoutMs: request.idleTimeoutMs || undefined,
     };
   };
-  const routes = [...set.routes], outages: Outage[] = [];
-  for (const outage of set.outages) {
+  const routes = [...group.routes], outages: Outage[] = [];
+  for (const outage of group.outages ?? []) {
     const route = bypass(outage);
     if (route === undefined) outages.push(outage);
     else routes.push(route);
   }
-  return { ...set, routes, outages };
+  return { ...group, routes, outages };
 }
 
 /** Returns what a workload of a reachable node takes from one of an unreachable node. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { Outage, Route } from "../../../proxy/types.ts";
-import { type BypassOptions, withBypasses } from "./bypass.ts";
+import { Bypasses, type BypassOptions } from "./bypass.ts";
 
 const OUTAGE: Outage = { id: "a1", aliases: ["web"], hostPort: 80, reason: "is lost", isLost: true };
 const USUAL = {
@@ -14,12 +14,11 @@ const USUAL = {
   http: { ports: { 80: 3000 } } as object,
 };
 
-function upstreamsWith(changes: Partial<typeof USUAL>) {
-  const { life, tags, status, sleepAfterMs, address, routes, http } = { ...USUAL, ...changes };
+function bypassesWith(changes: Partial<typeof USUAL>): Bypasses {
+  const { life, tags, status, sleepAfterMs, address, http } = { ...USUAL, ...changes };
   const sourceRequest = { routing: undefined, ...http, http2Ports: [], sleepAfterMs };
   const instances = [{ nodeId: "n2", workload: { status, health: "", address, sourceRequest } }];
-  const set = withBypasses(
-    { routes, outages: [OUTAGE] },
+  return new Bypasses(
     fake<BypassOptions>({
       core: {
         nodes: () => [{ id: "n2", life, header: { tags } }],
@@ -28,8 +27,13 @@ function upstreamsWith(changes: Partial<typeof USUAL>) {
       isAddressOf: (_node, address) => address.startsWith("10.50.1."),
     }),
   );
-  assert.equal(set.routes.length + set.outages!.length, routes.length + 1);
-  return set.routes.slice(routes.length).map(({ upstream }) => upstream);
+}
+
+function upstreamsWith(changes: Partial<typeof USUAL>) {
+  const groups = { a1: { routes: [], outages: [OUTAGE] }, others: { routes: changes.routes ?? [] } };
+  const { routes, outages } = bypassesWith(changes).add(new Map(Object.entries(groups))).get("a1")!;
+  assert.equal(routes.length + outages!.length, 1);
+  return routes.map(({ upstream }) => upstream);
 }
 
 Deno.test("requests go straight to the running container of a stopped agent", () => {
@@ -56,4 +60,14 @@ Deno.test("other outages stay, and a bypass takes no name and no foreign address
     { routes: [namesake] },
   ];
   for (const changes of cases) assert.deepEqual(upstreamsWith(changes), [], JSON.stringify(changes));
+});
+
+Deno.test("a bypass ends when another workload takes its name, and returns when that is gone", () => {
+  const bypasses = bypassesWith({});
+  bypasses.add(new Map([["a1", { routes: [], outages: [OUTAGE] }]]));
+  const namesake = { ...OUTAGE, id: "b2", isLost: false };
+  const bypassed = [[namesake], []].map((outages) =>
+    bypasses.add(new Map([["b2", { routes: [], outages }]])).get("a1")!.routes.length
+  );
+  assert.deepEqual(bypassed, [0, 1]);
 });

@@ -1,0 +1,22 @@
+import type { Destination, RouteChanges, RouteGroup } from "../types.ts";
+
+/** Key of the group for routes that belong to no other. */
+export const UNGROUPED = "";
+
+/** Returns the routes, outages and services of a group. */
+export function destinationsOf({ routes, outages = [], services = [] }: RouteGroup): Destination[] {
+  return [...routes, ...outages, ...services];
+}
+
+/** Returns the host ports on which a group needs a listener. */
+export function hostPortsOf({ routes, outages = [] }: RouteGroup): number[] {
+  return [...routes, ...outages].map(({ hostPort }) => hostPort);
+}
+
+/** Applies changes to all groups by key. Empty groups are removed. */
+export function storeGroups(groups: Map<string, RouteGroup>, changes: RouteChanges): void {
+  for (const [key, group] of changes) {
+    if (destinationsOf(group).length > 0) groups.set(key, group);
+    else groups.delete(key);
+  }
+}

@@ -1,0 +1,35 @@
+/** The union of the items of many owners. Replacing the items of one owner costs only as much as it has items. */
+export class Tally<T> {
+  readonly #items = new Map<string, ReadonlySet<T>>();
+  readonly #counts = new Map<T, number>();
+
+  /** Replaces the items of an owner. Returns the items that have entered and left the union. */
+  set(owner: string, items: Iterable<T>): { added: T[]; removed: T[] } {
+    const before = this.#items.get(owner) ?? new Set<T>(), after = new Set(items);
+    if (after.size > 0) this.#items.set(owner, after);
+    else this.#items.delete(owner);
+    return {
+      added: [...after.difference(before)].filter((item) => this.#count(item, 1) === 1),
+      removed: [...before.difference(after)].filter((item) => this.#count(item, -1) === 0),
+    };
+  }
+
+  get size(): number {
+    return this.#counts.size;
+  }
+
+  has(item: T): boolean {
+    return this.#counts.has(item);
+  }
+
+  keys(): IteratorObject<T> {
+    return this.#counts.keys();
+  }
+
+  #count(item: T, step: number): number {
+    const count = (this.#counts.get(item) ?? 0) + step;
+    if (count > 0) this.#counts.set(item, count);
+    else this.#counts.delete(item);
+    return count;
+  }
+}
