@@ -12,6 +12,8 @@ import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
+import { reasonOf } from "../runtime/lib/errors.ts";
+import { raiseKernelLimits } from "../runtime/kernel_limits.ts";
 import { hasContainers, removeSubnet } from "../runtime/traces.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
@@ -135,6 +137,11 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
+  if (options.isService) {
+    await raiseKernelLimits().catch((error) =>
+      log.warn("cannot raise the kernel's limits", { reason: reasonOf(error) })
+    );
+  }
   const allRoutes = await hostRoutes(), routes = classifyRoutes(allRoutes);
   await checkSubnetSettings(config, allRoutes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);

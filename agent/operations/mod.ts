@@ -106,6 +106,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     requestRecords,
     imageRecords,
     apps: desired.apps,
+    schedules: desired.schedules,
     engine,
     images,
     manager,

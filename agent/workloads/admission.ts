@@ -138,15 +138,8 @@ export class AdmissionLedger {
     if (usageOf([allocation]).addresses > Math.max(0, max - used.addresses)) {
       return refuse("exhausted", `all ${max} addresses of the node are in use; ${remedy}`);
     }
-    const ports = new Set(
-      [...others.map(([, other]) => other), allocation].flatMap(hostPorts),
-    );
-    if (ports.size > MAX_HOST_PORTS) {
-      return refuse(
-        "exhausted",
-        `the node would have more than ${MAX_HOST_PORTS} host ports open; ${REMEDIES.hostPorts}`,
-      );
-    }
+    const tooManyPorts = this.portRefusal([allocation], without);
+    if (tooManyPorts !== undefined) return tooManyPorts;
     for (const [id, other] of others) {
       if (allocation.name !== undefined && other.name === allocation.name) {
         return refuse("already-exists", `the name "${allocation.name}" belongs to ${id}`);
@@ -173,6 +166,16 @@ export class AdmissionLedger {
         return refuse("already-exists", `the folder "${folder}" belongs to ${id}`);
       }
     }
+  }
+
+  /** Returns the error if the node would have too many host ports with all of these workloads, and without those with the ids in `without`. */
+  portRefusal(added: readonly Allocation[], without: ReadonlySet<string>): RuntimeError | undefined {
+    const kept = [...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other);
+    if (new Set([...kept, ...added].flatMap(hostPorts)).size <= MAX_HOST_PORTS) return undefined;
+    return refuse(
+      "exhausted",
+      `the node would have more than ${MAX_HOST_PORTS} host ports open; ${REMEDIES.hostPorts}`,
+    );
   }
 
   /** Returns the id of a workload, other than `without`, that mounts the volume `name`; undefined if there is none. */

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { PreviewRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
-import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS } from "../spec/limits.ts";
+import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_HOST_PORTS } from "../spec/limits.ts";
 import { PORT_RETRY_MAX_MS } from "./routes.ts";
 import { drain, DRAIN_MS, FakeClock, FakeProxy, request, settle, startManager } from "./testing.ts";
 import type { Workload } from "./workload.ts";
@@ -117,6 +119,21 @@ Deno.test("moves that wait for their health delay no other starts", async () => 
   await settle();
   assert(manager.list().some(({ record, phase }) => record.takenFrom === undefined && phase === "running"));
   await drain(clock, Promise.all([manager[Symbol.asyncDispose](), ended, other]), { stepMs: 1_000 });
+});
+
+Deno.test("a preview counts the host ports of all requests together", async () => {
+  const { manager } = await startManager();
+  await using _manager = manager;
+  const requests = Array.from(
+    { length: MAX_HOST_PORTS / 64 + 1 },
+    (_, n) =>
+      request({ ports: Object.fromEntries(Array.from({ length: 64 }, (_, k) => [20_000 + 64 * n + k, 80])) }),
+  );
+  const { verdicts } = await manager.preview(create(PreviewRequestSchema, { requests }));
+  assert.deepEqual(verdicts.map(({ refusal }) => /1024 host ports/.test(refusal)), [
+    ...Array(16).fill(false),
+    true,
+  ]);
 });
 
 Deno.test("a dry run allocates nothing", async () => {

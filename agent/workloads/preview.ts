@@ -6,6 +6,7 @@ import {
   PreviewResponseSchema,
 } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import { parsePorts, parsePublished } from "../spec/ports.ts";
 import type { WorkloadContext } from "./context.ts";
 import { checkAdmission, reservePorts } from "./spawner.ts";
@@ -20,10 +21,18 @@ export async function preview(
   );
   // A check of ports runs a program, so all are tried at once first.
   const arePortsFree = await portRefusal(context, requests) === "";
+  const without = [...replacedIds, ...stopping], admitted: WorkloadSpec[] = [];
+  const admit = async (request: VmSpawnRequest) => {
+    const spec = await checkAdmission(context, request, without);
+    // Replicas share their ports, so these cannot be summed up like the room.
+    const refusal = context.ledger.portRefusal([...admitted, spec], new Set(without));
+    if (refusal !== undefined) throw refusal;
+    admitted.push(spec);
+  };
   const verdicts = [];
   for (const request of requests) {
     verdicts.push({
-      refusal: await checkAdmission(context, request, [...replacedIds, ...stopping]).then(() => "", reasonOf),
+      refusal: await admit(request).then(() => "", reasonOf),
       portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
     });
   }

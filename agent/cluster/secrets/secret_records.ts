@@ -45,7 +45,7 @@ export class SecretRecords {
     }
     const isNew = this.#records.get(secretKey(name)) === undefined;
     if (isNew && this.list().length >= MAX_SECRETS) {
-      refuse("exhausted", `the limit of ${MAX_SECRETS} secrets is reached`);
+      refuse("exhausted", `the limit of ${MAX_SECRETS} secrets is reached; remove unused ones`);
     }
     await this.#records.put(secretKey(name), value, { isSecret: true });
   }

@@ -289,7 +289,7 @@ export interface ProbeOptions {
   prober: Pick<PortProber, "probe">;
   subnets?: Pick<Subnets, "clashes">;
   /** Returns the use of everything that can run out. */
-  limits?: () => LimitUse[];
+  limits?: () => Promise<LimitUse[]>;
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;
 }
@@ -329,7 +329,9 @@ export async function probeNode(
     ),
     tunnelPaths,
     addressClashes: [...options.subnets?.clashes ?? []],
-    limits: options.limits?.().filter(isNearlyUsedUp),
+    limits: (await options.limits?.().catch(fallBack<LimitUse[]>(options, "limits", [])))?.filter(
+      isNearlyUsedUp,
+    ),
     tunnelFailure: options.tunnel?.failure,
     addresses: peerIds.length === 0 ? [] : ownAddresses(options),
   });

@@ -34,6 +34,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { Survey } from "../connectivity/survey.ts";
 import { ClusterCheck } from "./cluster_check.ts";
+import { type LimitSources, limitUses } from "./limits.ts";
 import { lossPeerService, lossService, withoutRules } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
@@ -61,6 +62,7 @@ export interface LossOptions {
   placement: Placement;
   revocation: Revocation;
   subnets: Subnets;
+  schedules: LimitSources["schedules"];
   tunnel: NodeTunnel | undefined;
   prober: PortProber;
   survey: Survey;
@@ -91,7 +93,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     offsite,
     log,
   });
-  const limits = () => [...manager.limits, ...options.subnets.limits];
+  const limits = async () => [...await limitUses(options)];
   const check = new ClusterCheck({
     config,
     dataDir,

@@ -425,7 +425,7 @@ export class AppChanges {
         throw refusal(
           options.action,
           "exhausted",
-          `the limit of ${MAX_APPLICATIONS} applications is reached`,
+          `the limit of ${MAX_APPLICATIONS} applications is reached; remove unused ones`,
         );
       }
       const asked = next(current), before = current === undefined ? [] : servicesOf(current);

@@ -55,7 +55,7 @@ async function createSchedule(
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError(
       "exhausted",
-      `Cannot create the schedule: the limit of ${MAX_SCHEDULES} schedules is reached`,
+      `Cannot create the schedule: the limit of ${MAX_SCHEDULES} schedules is reached; remove unused ones`,
     );
   }
   const lock = request.name === "" ? undefined : await lockName(request.name, schedule.id, context.signal);

@@ -5,7 +5,9 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory, removeAll, syncDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { BlockCopy, BlockStore } from "../../../runtime/mirror/contract.ts";
+import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { LimitUse } from "../../spec/limit_use.ts";
 
 /** Directory of the files, beside the volumes. No valid name of a volume begins with a dot. */
 const DIR = ".mirrors";
@@ -74,6 +76,24 @@ export class CopyFiles {
       return `${formatSize(neededBytes)} are needed, ${formatSize(freeBytes)} are free`;
     }
     return await blocks.lacks();
+  }
+
+  /** Returns how many of the ports for mirrors are in use: one for each copy that is exported. */
+  async portUse(): Promise<LimitUse> {
+    let used = 0;
+    for (const file of this.list()) {
+      const { kind } = await this.#options.blocks.copy(file.id, this.#path(file)).mirror.state();
+      if (kind !== "closed") used++;
+    }
+    const remedy = 'add a node, or keep fewer copies with "volume set --copies"';
+    return { name: "ports for mirrors", used, max: EXPORT_PORTS.length, remedy };
+  }
+
+  /** Returns why this node has no port for a further mirror; undefined if it has one. */
+  async portRefusal(): Promise<string | undefined> {
+    if (this.#files.size < EXPORT_PORTS.length) return undefined;
+    const { name, used, max, remedy } = await this.portUse();
+    return used < max ? undefined : `all ${max} ${name} are in use; ${remedy}`;
   }
 
   /** Returns the free space of the disk beyond its reserve. */

@@ -70,7 +70,7 @@ export function copyService(
   };
   return {
     probe: async ({ neededBytes, copyId }) => ({
-      refusal: copyId === "" ? await files.refusal(neededBytes) : "",
+      refusal: copyId === "" ? await files.refusal(neededBytes) ?? await files.portRefusal() : "",
       ...await files.room(copyId),
     }),
     awaitSync: async ({ volumes }, { signal }) => ({

@@ -88,7 +88,7 @@ export const PreviewRequestSchema: GenMessage<PreviewRequest> = /*@__PURE__*/
  */
 export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   /**
-   * One for each request, as if it were the only one.
+   * One for each request, as if it were the only one. Only the number of host ports includes those of the earlier requests.
    *
    * @generated from field: repeated hypercore.v1.Verdict verdicts = 1;
    */
