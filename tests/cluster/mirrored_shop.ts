@@ -71,9 +71,14 @@ export class MirroredShop implements AsyncDisposable {
     return node;
   }
 
-  /** Deploys the application, and returns the warnings of the plan. */
-  async deploy(imageRef = "db:1"): Promise<string[]> {
-    const mounts = [{ type: "volume", source: VOLUME, target: "/data", sizeBytes: BigInt(MIN_COPY_BYTES) }];
+  /** Deploys the application, or a like one with another `name`. Returns the warnings of the plan. */
+  async deploy(imageRef = "db:1", name = "shop"): Promise<string[]> {
+    const mounts = [{
+      type: "volume",
+      source: `${name}_pg`,
+      target: "/data",
+      sizeBytes: BigInt(MIN_COPY_BYTES),
+    }];
     const template = {
       imageRef,
       memory: 64,
@@ -82,7 +87,7 @@ export class MirroredShop implements AsyncDisposable {
       volumeMinCopies: this.minCopies,
       health: { test: ["CMD", "true"], startIntervalMs: 1_000 },
     };
-    const application = { name: "shop", services: [{ name: "db", template }] };
+    const application = { name, services: [{ name: "db", template }] };
     const messages = await Array.fromAsync(clientOf(this.nodes[0], AppService).deploy({ application }));
     return messages.flatMap(({ event }) => event.case === "plan" ? event.value.warnings : []);
   }

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, startNodes } from "./nodes.ts";
+import { MirroredShop } from "./mirrored_shop.ts";
+import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("replicas are spread evenly over the nodes, whoever starts them", async (t) => {
   await using cluster = await startNodes(["n1", "n2", "n3", "n4"]);
@@ -45,5 +47,66 @@ Deno.test("replicas are spread evenly over the nodes, whoever starts them", asyn
       ids.map((id, i) => Array.fromAsync(clientOf(nodes[i], ClusterAdminService).move({ id }))),
     );
     assert.deepEqual(await counts("web:2"), [4, 4, 4, 0]);
+  });
+});
+
+Deno.test("services that start together are spread, although one node has their images", async (t) => {
+  const names = Array.from({ length: 12 }, (_, at) => String.fromCharCode(97 + at));
+  const loaded = [...names, "db"].map((name) => ({ name: `${name}:1`, digest: "" }));
+  await using shop = new MirroredShop();
+  await shop.start(
+    {},
+    (name) => name === "n1" ? { images: { ...NO_IMAGES, names: () => Promise.resolve(loaded) } } : {},
+  );
+  const { nodes } = shop;
+  const deploy = (name: string, services: string[], node = nodes[0]) => {
+    const all = services.map((name) => ({ name, template: { imageRef: `${name}:1`, memory: 16 } }));
+    return Array.fromAsync(clientOf(node, AppService).deploy({ application: { name, services: all } }));
+  };
+  const countsOn = (some: TestNode[]) =>
+    Promise.all(some.map(async ({ engine }) => (await engine.list()).length));
+  /** Checks the number of containers, and that no node has over two more than its share. */
+  const assertEven = async (total: number) => {
+    const counts = await countsOn(nodes);
+    assert.equal(counts.reduce((sum, count) => sum + count), total);
+    assert.ok(Math.max(...counts) <= total / 3 + 2, `${counts}`);
+  };
+
+  await t.step("twelve mirrored databases, and their mirrors", async () => {
+    await Promise.all(names.slice(1).map((name) => shop.deploy("db:1", name)));
+    await assertEven(12);
+    const registers = () => nodes[0].running.volumeRecords.registers();
+    await until(
+      "all have a mirror",
+      () => registers().filter((each) => copiesOf(each).length === 2).length === 12,
+    );
+    for (const [holder, held] of Map.groupBy(registers(), ({ holder }) => holder)) {
+      const mirrors = held.flatMap(copiesOf).filter(({ nodeId }) => nodeId !== holder);
+      const [first, second] = Map.groupBy(mirrors, ({ nodeId }) => nodeId).values();
+      assert.ok(Math.abs(first.length - second.length) <= 1, `${first.length} and ${second.length}`);
+    }
+  });
+
+  await t.step("twelve services of one application", async () => {
+    await deploy("many", names);
+    await assertEven(24);
+  });
+
+  await t.step("nine applications, which different nodes place", async () => {
+    await Promise.all(names.slice(0, 9).map((name, at) => deploy(`app-${name}`, [name], nodes[at % 3])));
+    await assertEven(33);
+  });
+
+  await t.step("the workloads of a failed node", async () => {
+    await untilRecordsAgree(nodes);
+    const survivors = nodes.slice(0, 2), before = await countsOn(survivors);
+    const lost = (await nodes[2].engine.list()).filter(({ image }) => image !== "db:1").map(({ id }) => id);
+    shop.fail(nodes[2]);
+    const counts = await until("they run elsewhere", async () => {
+      const all = await Promise.all(survivors.map(({ engine }) => engine.list()));
+      const counts = all.map((here) => here.filter(({ id }) => lost.includes(id)).length);
+      return counts[0] + counts[1] === lost.length ? counts : undefined;
+    });
+    assert.ok(Math.min(...counts) >= lost.length / 4, `${counts} beside ${before}`);
   });
 });

@@ -134,6 +134,7 @@ export class SimAgent {
       cordoned: node.header?.cordoned ?? false,
       capacity: node.header?.capacity,
       sameImage: 0,
+      workloads: 0,
     }));
     const placement = new OfferRanking({
       request: record.request,

@@ -4,6 +4,9 @@ import {
   OfferRanking,
   type PlacementCandidate,
 } from "../../agent/scheduling/placement/offer_ranking.ts";
+import { Round } from "../../agent/scheduling/placement/round.ts";
+import { MORE_WORKLOADS, WorkloadCounts } from "../../agent/scheduling/placement/workload_counts.ts";
+import { member } from "../../agent/cluster/state/core/testing.ts";
 import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { seededRandom } from "../../gossip/random.ts";
@@ -11,7 +14,10 @@ import {
   CapacitySchema,
   OfferSchema,
   VmSpawnRequestSchema,
+  VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { fake } from "../support/fake.ts";
 import { CALM } from "./network.ts";
 import { World } from "./world.ts";
 
@@ -72,6 +78,7 @@ export function measurePlacement(options: PlacementScaleOptions): PlacementScale
     }),
     cordoned: false,
     sameImage: 0,
+    workloads: 0,
   }));
   const tookMs: number[] = [];
   let offers = 0;
@@ -115,4 +122,53 @@ export function measurePlacement(options: PlacementScaleOptions): PlacementScale
     worstMs: tookMs[tookMs.length - 1],
     offers: Math.round(offers / decisions),
   };
+}
+
+/** Maximum delay of a message in {@linkcode measureSpread}, in turns of the microtask queue. */
+const MAX_DELAY_TURNS = 50;
+
+/**
+ * Lets `placers` of `nodes` empty nodes place `workloads` at the same time, with the production rounds and without any news by gossip.
+ * Only the first node has the image. Returns the number of workloads on each node, and how many starts were refused.
+ */
+export async function measureSpread(
+  { nodes, placers, workloads, seed }: { nodes: number; placers: number; workloads: number; seed: number },
+): Promise<{ counts: number[]; refusals: number }> {
+  const random = seededRandom(seed), counts = new Array<number>(nodes).fill(0);
+  const travel = async () => {
+    for (let turns = random.int(MAX_DELAY_TURNS); turns > 0; turns--) await undefined;
+  };
+  const capacity = create(CapacitySchema, { milliCpus: 64_000, memoryBytes: MEMORY_BYTES });
+  const candidates = counts.map((_, at): PlacementCandidate => (
+    { id: `${at}`, name: `${at}`, tags: {}, capacity, cordoned: false, sameImage: 0, workloads: 0 }
+  ));
+  const members = new Map(candidates.map(({ id }) => [id, member(id)]));
+  const offer = async (id: string) => {
+    await travel();
+    const offer = { freeMemoryBytes: MEMORY_BYTES, workloads: counts[+id], imagePresent: id === "0" };
+    return create(VmSpawnResponseSchema, { offer });
+  };
+  // With a policy, a request for offers is a call.
+  const request = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 16, policyJson: "{}" });
+  const known = Array.from({ length: placers }, () => new WorkloadCounts());
+  let refusals = 0;
+  await Promise.all(Array.from({ length: workloads }, async (_, at) => {
+    const nodeId = `${at % placers}`;
+    const context = fake<ConstructorParameters<typeof Round>[0]>({
+      nodeId,
+      local: { offer: () => offer(nodeId) },
+      membership: { members: () => members },
+      network: { peer: (id: string) => ({ offer: () => offer(id) }) as never },
+      random,
+    });
+    using own = known[+nodeId].begin();
+    const round = new Round(context, { request }, { candidates, isAlone: false, counts: own });
+    for (;; refusals++) {
+      const id = await round.next();
+      await travel();
+      if (counts[+id] <= (round.conditions.maxWorkloads ?? Infinity)) return void counts[+id]++;
+      round.wasCrowded(id, new RuntimeError("conflict", MORE_WORKLOADS));
+    }
+  }));
+  return { counts, refusals };
 }

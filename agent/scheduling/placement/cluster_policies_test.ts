@@ -51,7 +51,7 @@ const nodes = ["n1", "n2", "n3"].map((name, i) => candidate({ name, pricePerGb: 
 async function verdicts(policies: ClusterPolicies, request: VmSpawnRequest, id?: string) {
   const judged = await policies.judge(request, { id });
   const judge = ({ id, name, tags }: Candidate) =>
-    judged.policy?.judge(request, { id, name, tags, cordoned: false, sameImage: 0 }, undefined);
+    judged.policy?.judge(request, { id, name, tags, cordoned: false, sameImage: 0, workloads: 0 }, undefined);
   return { ...judged, of: nodes.map(judge) };
 }
 

@@ -29,6 +29,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
+import { MORE_WORKLOADS } from "./workload_counts.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 
 export interface LocalNodeOptions {
@@ -65,6 +66,8 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   /** Whether the workload returns to its node after a failed move or update. The node takes it even if it is cordoned. */
   isReturning?: boolean;
   siblings?: SiblingLimit;
+  /** Number of workloads that the placer has counted on this node. With more, another node may be the better choice. */
+  maxWorkloads?: number;
   /** In a move: whether it belongs to a stateful set. */
   isSetMember?: boolean;
   /** In a move: the other workloads of its group. */
@@ -123,8 +126,8 @@ export class LocalNode {
     }
   >();
 
-  /** Starts in progress. Their workloads may be unknown to the manager yet. */
-  readonly #starting = new Set<LocalStart>();
+  /** Starts in progress, with their images. Their workloads may be unknown to the manager yet. */
+  readonly #starting = new Map<LocalStart, string>();
   #isChangeDue = false;
   #isClosed = false;
   #isBeingRemoved = false;
@@ -188,16 +191,17 @@ export class LocalNode {
 
   /**
    * Starts a workload on this node. Idempotent: if there is already an instance of the same or a later generation, returns that instance.
-   * Throws the errors of a spawn, `precondition` for a permanently stopped workload, and `conflict` if it exceeds `siblings`.
+   * Throws the errors of a spawn, `precondition` for a permanently stopped workload, and `conflict` if it exceeds `siblings` or
+   * `maxWorkloads`.
    */
   async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
-    this.#checkSiblings(options);
+    this.#checkCounts(options);
     // That move may be about to give the volumes back.
-    const isMoving = this.#starting.values().some(({ id, dataFrom }) =>
+    const isMoving = this.#starting.keys().some(({ id, dataFrom }) =>
       id === options.id && dataFrom !== undefined
     );
     if (isMoving && options.isReturning) throw movingHere(options.id);
-    this.#starting.add(options);
+    this.#starting.set(options, request.imageRef);
     try {
       return await this.#start(request, options);
     } finally {
@@ -205,14 +209,23 @@ export class LocalNode {
     }
   }
 
-  #checkSiblings({ id, siblings }: LocalStart): void {
-    if (siblings === undefined) return;
-    const active = this.#options.manager.list().filter(({ phase, record }) =>
-      phase !== "stopping" && record.outcome === undefined
-    );
-    const here = new Set([...active, ...this.#starting].map((each) => each.id));
-    if (here.has(id) || siblings.ids.filter((other) => here.has(other)).length <= siblings.max) return;
-    throw new RuntimeError("conflict", "Cannot take the workload: another replica has just started here");
+  #checkCounts({ id, siblings, maxWorkloads }: LocalStart): void {
+    if (siblings === undefined && maxWorkloads === undefined) return;
+    const here = this.#active();
+    if (here.has(id)) return;
+    if (siblings !== undefined && siblings.ids.filter((other) => here.has(other)).length > siblings.max) {
+      throw new RuntimeError("conflict", "Cannot take the workload: another replica has just started here");
+    }
+    if (here.size > (maxWorkloads ?? Infinity)) throw new RuntimeError("conflict", MORE_WORKLOADS);
+  }
+
+  /** Returns the images of the workloads that run here or are being started, by workload id. */
+  #active(): Map<string, string> {
+    const images = new Map(Array.from(this.#starting, ([{ id }, image]) => [id, image]));
+    for (const { id, phase, record, spec } of this.#options.manager.list()) {
+      if (phase !== "stopping" && record.outcome === undefined) images.set(id, spec.image);
+    }
+    return images;
   }
 
   async #start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
@@ -344,20 +357,18 @@ export class LocalNode {
 
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#options;
-    const { capacity, usage } = manager;
     const present = await images.names().catch(() => []); // the offer is valid without this field
+    const { capacity, usage } = manager, active = [...this.#active().values()];
     return create(OfferSchema, {
       nodeId,
       freeMilliCpus: Math.max(0, capacity.milliCpus - usage.milliCpus),
       freeMemoryBytes: BigInt(Math.max(0, capacity.memoryBytes - usage.memoryBytes)),
-      workloads: usage.workloads,
+      workloads: active.length,
       imagePresent: present.some(({ name, digest }) => {
         if (imageDigest === "") return isSameImage(name, imageRef);
         return digest === imageDigest && isInRepository(name, repositoryOf(parseReference(imageRef)));
       }),
-      sameImage: manager.list().filter(({ spec, record }) =>
-        spec.image === imageRef && record.outcome === undefined
-      ).length,
+      sameImage: active.filter((image) => image === imageRef).length,
     });
   }
 }

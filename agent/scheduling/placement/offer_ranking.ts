@@ -28,6 +28,8 @@ export interface PlacementCandidate extends NodeAttributes {
   capacity?: Capacity;
   /** Number of workloads on the node that run the requested image. */
   sameImage: number;
+  /** Number of all its workloads that have not ended. */
+  workloads: number;
 }
 
 /** Evaluates nodes for a request according to the policies. */
@@ -44,20 +46,27 @@ export interface OfferRankingOptions {
   previousNodeId?: string;
   /** For a replica: returns the current number of its siblings on each node, by node id; see `Spread.counts`. */
   siblings?: () => ReadonlyMap<string, number>;
+  /** Number of workloads that nodes have at least, by node id; see `KnownCounts.least`. */
+  least?: ReadonlyMap<string, number>;
   random: Random;
 }
 
-/** Weights of the ranking criteria. `spread` and `policy` decide first, then the number of siblings, and then the others. */
+/**
+ * Weights of the ranking criteria. `spread` and `policy` decide first, then the number of siblings, and then the others. The number of
+ * workloads breaks a tie.
+ */
 export const WEIGHT = {
   /** Weight of the policy score. */
   policy: 1_000,
   /** Penalty for each replica of the same service on the node, when the nodes to ask are selected in a large cluster. */
   sibling: -8,
+  /** Penalty for each workload on the node, when the nodes to ask are selected in a large cluster. */
+  workload: -0.02,
   /** Weight of the fraction of memory that stays free once the workload runs. */
   freeMemory: 4,
   /** Weight of the previous node, to which the rollout has pulled the image. */
   previousNode: 1.5,
-  /** Weight of the image's presence on the node. */
+  /** Weight of the image's presence on the node, unless that leads by more than {@linkcode MAX_LEAD} workloads. */
   imagePresent: 1,
   /**
    * Penalty for workloads with the same image on the node. Among the nodes with an offer, the one with the most such workloads gets
@@ -70,6 +79,9 @@ export const WEIGHT = {
    */
   spread: -10_000,
 } as const;
+
+/** Number of workloads by which a node may lead another one, and still be preferred because it has the image or responds sooner. */
+const MAX_LEAD = 1;
 
 /** Idle timeout for further responses once enough nodes have responded, milliseconds. */
 export const LATECOMER_MS = 100;
@@ -94,6 +106,16 @@ interface Offered {
   offer: Offer | undefined;
   /** Policy score; 0 without a policy. */
   policyScore: number;
+  /** Order among equal offers; less is better. */
+  turn: number;
+}
+
+/** An offer with the workloads that were placed on its node since. They are assumed to be like the requested one. */
+interface Load {
+  workloads: number;
+  sameImage: number;
+  hasImage: boolean;
+  freeBytes: number;
 }
 
 /**
@@ -160,13 +182,42 @@ export class OfferRanking {
     );
   }
 
+  /** Returns the nodes that have not responded, and that have far fewer workloads than the best one that has. */
+  silentWithFewerWorkloads(): string[] {
+    // A node of the Go original may refuse by not responding.
+    const silent = this.silent().filter((id) => this.#byId.get(id)!.capacity !== undefined);
+    const [best] = silent.length === 0 ? [] : this.order();
+    if (best === undefined) return [];
+    return silent.filter((id) =>
+      this.workloadsOf(id) + MAX_LEAD < this.workloadsOf(best) && this.#comparePrecedence(id, best) <= 0
+    );
+  }
+
+  /** Returns the number of a node's workloads, including those that are being placed there. */
+  workloadsOf(nodeId: string): number {
+    const reported = this.#offers.get(nodeId)?.offer?.workloads ?? this.#byId.get(nodeId)!.workloads;
+    return Math.max(reported, this.#options.least?.get(nodeId) ?? 0);
+  }
+
+  /** Reports whether another node could be the better choice if this one had more workloads. */
+  hasAlternative(nodeId: string): boolean {
+    return [...this.#offers.keys(), ...this.silent()].some((id) =>
+      id !== nodeId && this.#comparePrecedence(id, nodeId) <= 0
+    );
+  }
+
   /** Records a node's offer, even if the node was not queried. Ignores offers of ineligible nodes. */
   offered(nodeId: string, offer: Offer | undefined): void {
     const candidate = this.#byId.get(nodeId);
     if (candidate === undefined || this.#offers.has(nodeId) || this.#refusals.has(nodeId)) return;
     const judgement = this.#options.policy?.judge(this.#options.request, candidate, offer) ?? { score: 0 };
     if ("refused" in judgement) this.#refusals.set(nodeId, judgement.refused);
-    else this.#offers.set(nodeId, { candidate, offer, policyScore: judgement.score });
+    else {this.#offers.set(nodeId, {
+        candidate,
+        offer,
+        policyScore: judgement.score,
+        turn: this.#offers.size,
+      });}
   }
 
   /** Records that a node refuses the workload, or failed to start it. */
@@ -186,6 +237,7 @@ export class OfferRanking {
    *
    * - responses from at least half of the queried nodes
    * - at least one offer
+   * - no pending node with far fewer workloads
    * - no pending node with a higher policy score than the best offer, or with the same score if it is the previous node or has fewer siblings
    */
   get isGoodEnough(): boolean {
@@ -198,7 +250,7 @@ export class OfferRanking {
       if (this.#offers.has(id) || this.#refusals.has(id)) answered++;
       else if (this.#preference(this.#byId.get(id)!) > best) return false;
     }
-    return answered * 2 >= this.#asked.size;
+    return answered * 2 >= this.#asked.size && this.silentWithFewerWorkloads().length === 0;
   }
 
   /** Returns the best untried node with an offer, and records it as tried. Returns undefined if there is none. */
@@ -208,25 +260,29 @@ export class OfferRanking {
     return id;
   }
 
-  /** Lets {@linkcode next} return a node again. */
+  /** Lets {@linkcode next} return a node again, after another node's placement has reached it first. */
   reconsider(nodeId: string): void {
     this.#tried.delete(nodeId);
+    // Otherwise the placers would meet again on the next of the equal nodes.
+    for (const offered of this.#offers.values()) offered.turn = this.#options.random.float();
   }
 
   /** Returns the nodes with a valid offer, best first. */
   order(): string[] {
     const offers = [...this.#offers.values()];
-    const counts = this.#options.siblings?.();
-    const ranked = offers.map((offered) => ({
-      id: offered.candidate.id,
-      required: policyPoints(offered.policyScore) + this.#spreadPoints(offered.candidate),
-      siblings: counts?.get(offered.candidate.id) ?? 0,
-      score: this.#score(offered, offers),
+    const counts = this.#options.siblings?.(), scores = this.#scores(offers);
+    const ranked = offers.map(({ candidate: { id }, turn }, at) => ({
+      id,
+      required: this.#requiredPoints(id),
+      siblings: counts?.get(id) ?? 0,
+      score: scores[at],
+      workloads: this.workloadsOf(id),
+      turn,
     }));
-    // Sorting is stable: of equal offers the first response wins.
-    return ranked.sort((a, b) => b.required - a.required || a.siblings - b.siblings || b.score - a.score).map(
-      ({ id }) => id,
-    );
+    return ranked.sort((a, b) =>
+      b.required - a.required || a.siblings - b.siblings || b.score - a.score || a.workloads - b.workloads ||
+      a.turn - b.turn
+    ).map(({ id }) => id);
   }
 
   /** Returns the error for a failed placement. It contains the reasons of all nodes; equal reasons are combined. */
@@ -303,7 +359,23 @@ export class OfferRanking {
     if (free < 0 || freeMilliCpus < reservedMilliCpus(this.#options.request)) {
       return group + WEIGHT.spread / 2;
     }
-    return group + WEIGHT.freeMemory * (free / Number(capacity.memoryBytes));
+    return group + WEIGHT.freeMemory * (free / Number(capacity.memoryBytes)) +
+      WEIGHT.workload * this.workloadsOf(candidate.id);
+  }
+
+  /** Compares two nodes by the criteria that precede their load; negative if `a` is better. */
+  #comparePrecedence(a: string, b: string): number {
+    const siblings = this.#options.siblings?.();
+    return this.#requiredPoints(b) - this.#requiredPoints(a) ||
+      (siblings?.get(a) ?? 0) - (siblings?.get(b) ?? 0);
+  }
+
+  #requiredPoints(nodeId: string): number {
+    const candidate = this.#byId.get(nodeId)!, offered = this.#offers.get(nodeId);
+    const points = offered === undefined
+      ? this.#expectedPoints(candidate)
+      : policyPoints(offered.policyScore);
+    return points + this.#spreadPoints(candidate);
   }
 
   #spreadPoints(candidate: PlacementCandidate): number {
@@ -316,33 +388,46 @@ export class OfferRanking {
 
   /** Returns the weighted policy score of a node that has not made an offer yet, with the points of the previous node. */
   #preference(candidate: PlacementCandidate): number {
+    return this.#expectedPoints(candidate) + this.#previousNodePoints(candidate);
+  }
+
+  #expectedPoints(candidate: PlacementCandidate): number {
     const { request, policy } = this.#options;
     const judgement = policy?.judge(request, candidate, undefined);
-    const points = judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
-    return points + this.#previousNodePoints(candidate);
+    return judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
   }
 
-  #score(offered: Offered, offers: readonly Offered[]): number {
-    const sameImage = (each: Offered) => each.offer?.sameImage ?? each.candidate.sameImage;
-    const most = Math.max(1, ...offers.map(sameImage));
-    const { candidate, offer } = offered;
-    const share = this.#freeShare(offered, offers);
-    let score = WEIGHT.freeMemory * Math.round(share / MEMORY_STEP) * MEMORY_STEP;
-    score += WEIGHT.sameImage * (sameImage(offered) / most);
-    if (offer?.imagePresent) score += WEIGHT.imagePresent;
-    return score + this.#previousNodePoints(candidate);
+  /** Returns the points of each offer for its load. */
+  #scores(offers: readonly Offered[]): number[] {
+    const loads = offers.map(({ candidate }) => this.#loadOf(candidate));
+    const mostSame = Math.max(1, ...loads.map(({ sameImage }) => sameImage));
+    const mostFreeBytes = Math.max(1, ...loads.map(({ freeBytes }) => freeBytes));
+    // Nodes of the Go original offer no memory, so their few workloads must not count against the others.
+    const fewest = Math.min(
+      ...loads.filter(({ freeBytes }) => freeBytes > 0).map(({ workloads }) => workloads),
+    );
+    return offers.map(({ candidate }, at) => {
+      const { workloads, sameImage, hasImage, freeBytes } = loads[at];
+      const totalBytes = Number(candidate.capacity?.memoryBytes ?? mostFreeBytes);
+      const freeShare = Math.min(1, Math.max(0, (freeBytes - this.#wantedBytes()) / totalBytes));
+      return WEIGHT.freeMemory * Math.round(freeShare / MEMORY_STEP) * MEMORY_STEP +
+        WEIGHT.sameImage * (sameImage / mostSame) +
+        (hasImage && workloads <= fewest + MAX_LEAD ? WEIGHT.imagePresent : 0) +
+        this.#previousNodePoints(candidate);
+    });
   }
 
-  /**
-   * Returns the fraction of a node's memory that stays free once the workload runs. If the node's total memory is unknown, the
-   * fraction is relative to the largest amount of free memory in any offer.
-   */
-  #freeShare({ candidate, offer }: Offered, offers: readonly Offered[]): number {
-    if (offer === undefined) return 0;
-    const total = candidate.capacity === undefined
-      ? Math.max(1, ...offers.map((each) => Number(each.offer?.freeMemoryBytes ?? 0n)))
-      : Number(candidate.capacity.memoryBytes);
-    return Math.min(1, Math.max(0, (Number(offer.freeMemoryBytes) - this.#wantedBytes()) / total));
+  #loadOf(candidate: PlacementCandidate): Load {
+    const offer = this.#offers.get(candidate.id)?.offer, workloads = this.workloadsOf(candidate.id);
+    const added = workloads - (offer ?? candidate).workloads,
+      sameImage = (offer ?? candidate).sameImage + added;
+    return {
+      workloads,
+      sameImage,
+      // A workload that is being started brings the image.
+      hasImage: offer !== undefined && (offer.imagePresent || added > 0),
+      freeBytes: Number(offer?.freeMemoryBytes ?? 0) - added * this.#wantedBytes(),
+    };
   }
 
   /**
@@ -351,8 +436,7 @@ export class OfferRanking {
    */
   #groupSize(candidate: PlacementCandidate): number {
     const { request: { spread }, candidates } = this.#options;
-    const sameImage = (each: PlacementCandidate) =>
-      this.#offers.get(each.id)?.offer?.sameImage ?? each.sameImage;
+    const sameImage = (each: PlacementCandidate) => this.#loadOf(each).sameImage;
     if (spread === "node") return sameImage(candidate);
     const value = candidate.tags[spread];
     let sum = 0;
@@ -389,9 +473,11 @@ export function placementCandidates(
     VmSpawnRequestSchema.fields.some((field) =>
       field.number >= FIRST_NEW_FIELD && isFieldSet(request, field)
     );
-  const sameImage = new Map<string, number>();
+  const sameImage = new Map<string, number>(), workloads = new Map<string, number>();
   for (const { nodeId, isLive, workload } of core.list()) {
-    if (!isLive || hasEnded(workload) || workload.sourceRequest?.imageRef !== imageRef) continue;
+    if (!isLive || hasEnded(workload)) continue;
+    workloads.set(nodeId, (workloads.get(nodeId) ?? 0) + 1);
+    if (workload.sourceRequest?.imageRef !== imageRef) continue;
     sameImage.set(nodeId, (sameImage.get(nodeId) ?? 0) + 1);
   }
   return core.nodes()
@@ -403,6 +489,7 @@ export function placementCandidates(
       cordoned: header?.cordoned ?? false,
       capacity: header?.capacity,
       sameImage: sameImage.get(id) ?? 0,
+      workloads: workloads.get(id) ?? 0,
     }));
 }
 

@@ -15,7 +15,7 @@ const GIB = 1n << 30n;
 
 function candidate(id: string, init: Partial<PlacementCandidate> = {}): PlacementCandidate {
   const capacity = create(CapacitySchema, { milliCpus: 8_000, memoryBytes: 8n * GIB });
-  return { id, name: `name-${id}`, tags: {}, cordoned: false, capacity, sameImage: 0, ...init };
+  return { id, name: `name-${id}`, tags: {}, cordoned: false, capacity, sameImage: 0, workloads: 0, ...init };
 }
 
 function offer(freeGib: number, init: Partial<Omit<Offer, "$typeName">> = {}): Offer {
@@ -70,6 +70,41 @@ Deno.test("rule 6c: nearly equal offers are ranked by image, workloads and respo
   placing.offered("c", offer(4));
   placing.offered("d", offer(4, { imagePresent: true }));
   assert.deepEqual(placing.order(), ["d", "b", "c", "a"]);
+});
+
+Deno.test("the number of workloads breaks a tie, and the image is worth a lead of one", () => {
+  const order = (withImage: number) => {
+    const placing = placement(["a", "b", "c"].map((id) => candidate(id)));
+    placing.offered("a", offer(4, { workloads: withImage, imagePresent: true }));
+    placing.offered("b", offer(4, { workloads: 6 }));
+    placing.offered("c", offer(4, { workloads: 5 }));
+    return placing.order().join("");
+  };
+  assert.deepEqual([order(6), order(7)], ["acb", "cba"]);
+});
+
+Deno.test("workloads that were placed since an offer count against its node", () => {
+  const least = new Map<string, number>();
+  const placing = placement([candidate("a"), candidate("b")], { memory: 1024 }, { least });
+  placing.offered("a", offer(8, { workloads: 1, sameImage: 1, imagePresent: true }));
+  placing.offered("b", offer(6, { workloads: 3, sameImage: 1 }));
+  assert.equal(placing.order()[0], "a");
+  least.set("a", 5);
+  assert.deepEqual([placing.order()[0], placing.workloadsOf("a")], ["b", 5]);
+});
+
+Deno.test("a slow node with far fewer workloads is awaited", () => {
+  const isAwaited = (slow: Partial<PlacementCandidate>) => {
+    const placing = placement([candidate("a"), candidate("slow", slow)]);
+    placing.ask();
+    placing.offered("a", offer(4, { workloads: 3 }));
+    return !placing.isGoodEnough;
+  };
+  assert.deepEqual([{ workloads: 1 }, { workloads: 2 }, { capacity: undefined }].map(isAwaited), [
+    true,
+    false,
+    false,
+  ]);
 });
 
 Deno.test("spreading outweighs free memory", () => {

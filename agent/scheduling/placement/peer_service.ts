@@ -148,6 +148,7 @@ async function* place(
       isReturning: returning,
       isSetMember: options.setMember,
       siblings,
+      maxWorkloads: options.maxWorkloads,
       companions,
       signal,
       ...report,

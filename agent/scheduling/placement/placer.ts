@@ -45,6 +45,7 @@ import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from
 import type { Spreading } from "./spreading.ts";
 import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import type { VolumeNodes } from "./volume_nodes.ts";
+import { WorkloadCounts } from "./workload_counts.ts";
 
 /** Codes of non-retryable errors: they would occur on any node. */
 const FINAL: readonly RuntimeError["code"][] = [
@@ -119,6 +120,7 @@ export interface Eligibility {
  */
 export class Placer {
   readonly #options: PlacerOptions;
+  readonly #counts = new WorkloadCounts();
 
   constructor(options: PlacerOptions) {
     this.#options = options;
@@ -232,8 +234,9 @@ export class Placer {
     const isFree = folderLock === undefined && !request.replica?.isGlobal &&
       joinedWorkload(request) === undefined;
     using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
+    using counts = isFree ? this.#counts.begin() : undefined;
     const { nodes, reason } = await this.#candidates(request, options);
-    const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
+    const round = await this.#round(request, { ...options, nodes, spread, counts, isSure: true });
     const { companionRequests, to, signal } = options;
     const hasChoice = nodes.length > 1 && to === undefined;
     const room = new GroupRoom(round, {
@@ -265,7 +268,7 @@ export class Placer {
       await folderLock?.[Symbol.asyncDispose]();
       let response: VmSpawnResponse;
       try {
-        response = await this.#start(nodeId, request, { ...options, siblings: round.siblings });
+        response = await this.#start(nodeId, request, { ...options, ...round.conditions });
       } catch (error) {
         options.signal?.throwIfAborted();
         if (round.wasCrowded(nodeId, error)) continue;
@@ -431,6 +434,7 @@ function placeRequest(
     returning: options.isReturning,
     setMember: options.isSetMember,
     siblings: options.siblings,
+    maxWorkloads: options.maxWorkloads,
     companions: [...options.companions ?? []],
   });
 }

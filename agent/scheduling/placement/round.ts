@@ -4,22 +4,29 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { allocatedBytes } from "../../spec/memory_limit.ts";
+import { hasData } from "../../spec/folders.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { JudgedRequest } from "./cluster_policies.ts";
-import type { LocalNode } from "./local_node.ts";
+import type { LocalNode, LocalStart } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
 import { askForOffers } from "./offers.ts";
-import type { SiblingLimit, Spread } from "./spreading.ts";
+import type { Spread } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
+import { type KnownCounts, MORE_WORKLOADS } from "./workload_counts.ts";
 
 /** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;
 /**
  * Timeouts of the retries for nodes that sent no offer in time, milliseconds. Retries happen only if no other node accepts the
- * workload, or if only nodes with more replicas of its service do.
+ * workload, or if only nodes with more replicas of its service or with more workloads do.
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
+/**
+ * Number of refusals because of uncounted workloads after which a placement tolerates one more of them. This bounds its tries while
+ * many nodes place workloads.
+ */
+const CROWDED_PER_SLACK = 3;
 
 /** Codes of errors with which a registry rejects a pull. Nodes that already have the image are still tried. */
 export const NO_IMAGE: readonly RuntimeError["code"][] = ["not-found", "unauthenticated"];
@@ -43,6 +50,7 @@ export interface RoundOptions {
   isFollowing?: boolean;
   isSure?: boolean;
   spread?: Spread;
+  counts?: KnownCounts;
   /** Id of the workload; absent if it will not be started. */
   id?: string;
 }
@@ -51,9 +59,12 @@ export interface RoundOptions {
 export class Round {
   readonly offers = new Map<string, Offer | undefined>();
   readonly isAlone: boolean;
-  /** Condition for the start on the node that {@linkcode next} has returned last; absent if there is none. */
-  siblings: SiblingLimit | undefined;
+  /** Conditions for the start on the node that {@linkcode next} has returned last. */
+  conditions: Pick<LocalStart, "siblings" | "maxWorkloads"> = {};
   readonly #spread: Spread | undefined;
+  readonly #counts: KnownCounts | undefined;
+  /** Number of retries for a silent node with fewer workloads. New data is worth all, because it stays where it is placed. */
+  readonly #timesForBalance: number;
   readonly #context: RoundContext;
   readonly #judged: JudgedRequest;
   /**
@@ -74,6 +85,7 @@ export class Round {
   readonly #tried = new Set<string>();
   /** Number of retries so far for nodes that did not respond. */
   #timesAgain = 0;
+  #timesCrowded = 0;
 
   constructor(
     context: RoundContext,
@@ -87,6 +99,8 @@ export class Round {
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;
+    this.#counts = options.counts;
+    this.#timesForBalance = hasData(request) && options.lostNodeId === undefined ? ASK_AGAIN_MS.length : 1;
     this.#judged = judged;
     const isElsewhere = options.isFollowing || (options.dataFrom ?? options.lostNodeId) !== undefined;
     const checked = isElsewhere ? withoutVolumes(request) : request;
@@ -97,7 +111,7 @@ export class Round {
     try {
       const { random } = context;
       const ranking = { candidates, policy, previousNodeId, siblings: options.spread?.counts, random };
-      this.#ranking = new OfferRanking({ ...ranking, request: this.#question });
+      this.#ranking = new OfferRanking({ ...ranking, least: options.counts?.least, request: this.#question });
     } catch (error) {
       throw new RuntimeError("invalid", reasonOf(error), { cause: error });
     }
@@ -133,10 +147,14 @@ export class Round {
     return true;
   }
 
-  /** Handles a start that a node has refused because of its siblings: ranks the node anew. Returns false for other errors. */
+  /** Handles a start that a node has refused because it has failed the `conditions`: ranks the node anew. Returns false for other errors. */
   wasCrowded(nodeId: string, error: unknown): boolean {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
-    if (this.siblings === undefined || !this.#spread!.exceeded(nodeId, this.siblings)) return false;
+    const { siblings, maxWorkloads } = this.conditions;
+    if (maxWorkloads !== undefined && error.message.includes(MORE_WORKLOADS)) {
+      this.#timesCrowded++;
+      this.#counts!.raise(nodeId, maxWorkloads + 1);
+    } else if (siblings === undefined || !this.#spread!.exceeded(nodeId, siblings)) return false;
     this.#tried.delete(nodeId);
     this.#ranking.reconsider(nodeId);
     return true;
@@ -162,15 +180,17 @@ export class Round {
   async next(): Promise<string> {
     for (;;) {
       if (this.#spread !== undefined && this.offers.size > 0) await this.#spread.turn;
-      const better = this.#ranking.silentWithFewerSiblings();
+      const emptier = this.#timesAgain < this.#timesForBalance
+        ? this.#ranking.silentWithFewerWorkloads()
+        : [];
+      const better = [...this.#ranking.silentWithFewerSiblings(), ...emptier];
       if (this.#mayAskAgain(better)) {
         await this.#askAgain(better);
         continue;
       }
       const nodeId = this.#ranking.next();
       if (nodeId !== undefined) {
-        this.#tried.add(nodeId);
-        this.siblings = this.#spread?.choose(nodeId);
+        this.#choose(nodeId);
         return nodeId;
       }
       const asked = this.#ranking.ask();
@@ -189,6 +209,16 @@ export class Round {
       }
       await this.#ask(new Set(asked), OFFER_WAIT_MS);
     }
+  }
+
+  #choose(nodeId: string): void {
+    this.#tried.add(nodeId);
+    const workloads = this.#ranking.workloadsOf(nodeId);
+    const maxWorkloads = this.#counts !== undefined && this.#ranking.hasAlternative(nodeId)
+      ? workloads + Math.floor(this.#timesCrowded / CROWDED_PER_SLACK)
+      : undefined;
+    this.conditions = { siblings: this.#spread?.choose(nodeId), maxWorkloads };
+    this.#counts?.raise(nodeId, workloads + 1);
   }
 
   #mayAskAgain(silent: readonly string[]): boolean {
@@ -269,7 +299,7 @@ export class GroupRoom {
         nodeId = await round.next();
       } catch (error) {
         if (signal?.aborted || this.#postponed.length === 0) throw error;
-        round.siblings = undefined;
+        round.conditions = {};
         return this.#postponed.shift()!;
       }
       try {

@@ -10,6 +10,7 @@ import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
 import type { CopyNodes } from "./copy_nodes.ts";
 import type { CatchUpOrder } from "./core/catch_up_order.ts";
+import type { MirrorSpread } from "./mirror_spread.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 
 /** What the parts of this folder share. */
@@ -21,6 +22,7 @@ export interface MirrorContext {
   registers: Registers;
   files: CopyFiles;
   nodes: CopyNodes;
+  spread: MirrorSpread;
   groups: VolumeGroups;
   catchUps: CatchUpOrder;
   manager: Pick<

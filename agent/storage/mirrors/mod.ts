@@ -33,6 +33,7 @@ import { registerMetrics } from "./metrics.ts";
 import { clusterMirrors, localMirrors } from "./mirror_service.ts";
 import { DEFAULT_KEY, SettingsManager } from "./settings.ts";
 import { Takeovers } from "./takeovers.ts";
+import { MirrorSpread } from "./mirror_spread.ts";
 import { VolumeGroups } from "./volume_groups.ts";
 import { Witness } from "./witness.ts";
 
@@ -147,6 +148,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     registers,
     files,
     nodes: new CopyNodes({ core, membership, network, enrolled }),
+    spread: new MirrorSpread({ nodeId, records: registers.records }),
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
     manager,
     apps,

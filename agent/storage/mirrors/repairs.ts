@@ -199,7 +199,7 @@ export class Repairs {
   }
 
   #placementView(): PlacementView {
-    const { nodes, groups, manager } = this.#context;
+    const { nodes, spread, groups, manager } = this.#context;
     const { name, value } = this.#mount;
     const nowMs = performance.now();
     const behind = copiesOf(value).filter(({ isInSync }) => !isInSync).map(({ id }) => id);
@@ -221,6 +221,7 @@ export class Repairs {
       leaving: copiesOf(value).filter(({ nodeId }) => nodes.isLeaving(nodeId)).map(({ id }) => id),
       overdue: behind.filter((id) => !this.progress.has(id) && nowMs - this.#behindMs.get(id)! > REPLACE_MS),
       movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
+      forNewCopy: (candidates) => spread.emptiestFirst(candidates),
     };
   }
 
@@ -232,8 +233,9 @@ export class Repairs {
   }
 
   async #add(candidates: readonly Candidate[]): Promise<void> {
-    const { nodes, signal } = this.#context;
+    const { nodes, spread, signal } = this.#context;
     const mount = this.#mount;
+    using _expected = candidates.length === 0 ? undefined : spread.expect(mount.value.id, candidates[0].id);
     const { allocatedBytes: neededBytes } = await mount.copy.usage();
     const [{ id: nodeId, name: nodeName }] = await nodes.choose(candidates, { count: 1, neededBytes });
     // Without a majority, each attempt would leave a file behind.

@@ -68,7 +68,7 @@ function search(
       .sort((a, b) =>
         spreads
           ? members(a) - members(b) || bundle.preferenceOf(b) - bundle.preferenceOf(a) ||
-            siblings(a) - siblings(b) || free(b) - free(a)
+            siblings(a) - siblings(b) || free(b) - free(a) || left.get(b)!.workloads - left.get(a)!.workloads
           : free(a) - free(b)
       );
     for (const id of nodeIds) {

@@ -34,6 +34,8 @@ export interface PlacementView {
   leaving?: readonly string[];
   /** Id of a node that needs a copy for a move. */
   movePeer?: string;
+  /** Sorts otherwise equal candidates for a new copy, best first. */
+  forNewCopy?: (candidates: readonly Candidate[]) => Candidate[];
 }
 
 /** A change of the list of copies. The first of `candidates` that agrees gets the new one. */
@@ -42,7 +44,7 @@ export type CopyChange = { kind: "add"; candidates: Candidate[] } | { kind: "rem
 /** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
 export function nextChange(
   value: Register,
-  { candidates, gone, overdue, leaving = [], movePeer }: PlacementView,
+  { candidates, gone, overdue, leaving = [], movePeer, forNewCopy }: PlacementView,
 ): CopyChange | undefined {
   const { wanted, copies } = value.mirroring!;
   const mirrors = copies.filter(({ id }) => id !== value.copyId);
@@ -66,11 +68,12 @@ export function nextChange(
       );
     return 4 * Number(candidate.hasGroup) + 2 * Number(candidate.isEligible) + Number(!sharesZone);
   };
-  const ranked = candidates.toSorted((a, b) => score(b.id) - score(a.id));
   if (copies.length < MAX_LISTED_COPIES) {
     if (useful.length < wanted) {
-      const order = ranked.toSorted((a, b) => Number(b.id === movePeer) - Number(a.id === movePeer));
-      return { kind: "add", candidates: order.filter((candidate) => free.includes(candidate)) };
+      const order = (forNewCopy?.(free) ?? free).toSorted((a, b) =>
+        Number(b.id === movePeer) - Number(a.id === movePeer) || score(b.id) - score(a.id)
+      );
+      return { kind: "add", candidates: order };
     }
     const needed = free.filter(({ id, hasGroup }) => movePeer === undefined ? hasGroup : id === movePeer);
     if (needed.length > 0) return { kind: "add", candidates: needed };
@@ -78,6 +81,7 @@ export function nextChange(
   }
   const isNeeded = (nodeId: string) =>
     nodeId === movePeer || candidates.some(({ id, hasGroup }) => id === nodeId && hasGroup);
+  const ranked = candidates.toSorted((a, b) => score(b.id) - score(a.id));
   const rank = (nodeId: string) => ranked.toReversed().findIndex(({ id }) => id === nodeId);
   const [worst] = mirrors.filter(({ nodeId }) => !isNeeded(nodeId))
     .sort((a, b) => Number(a.isInSync) - Number(b.isInSync) || rank(a.nodeId) - rank(b.nodeId));

@@ -1,0 +1,39 @@
+import { copiesOf } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+
+/**
+ * Spreads the mirrors of this node's volumes. If this node fails, its workloads start where their mirrors are, so these are divided
+ * evenly among the other nodes first. Then the number of all copies on a node decides.
+ */
+export class MirrorSpread {
+  readonly #nodeId: string;
+  readonly #records: Pick<VolumeRecords, "registers">;
+  /** Nodes on which mirrors are being created, by volume id. */
+  readonly #adding = new Map<string, string>();
+
+  constructor(options: { nodeId: string; records: Pick<VolumeRecords, "registers"> }) {
+    this.#nodeId = options.nodeId;
+    this.#records = options.records;
+  }
+
+  /** Returns the nodes in the order in which they should get a further mirror. Equal ones keep their order. */
+  emptiestFirst<N extends { id: string }>(nodes: readonly N[]): N[] {
+    const registers = this.#records.registers().filter(({ holder }) => holder !== "");
+    const nodesOf = (value: Register) => [
+      ...new Set([...copiesOf(value).map(({ nodeId }) => nodeId), this.#adding.get(value.id)]),
+    ];
+    const count = (some: Register[]) => {
+      const byNode = Map.groupBy(some.flatMap(nodesOf), (nodeId) => nodeId);
+      return ({ id }: N) => byNode.get(id)?.length ?? 0;
+    };
+    const own = count(registers.filter(({ holder }) => holder === this.#nodeId)), all = count(registers);
+    return nodes.toSorted((a, b) => own(a) - own(b) || all(a) - all(b));
+  }
+
+  /** Counts a volume's next mirror on a node until the result is disposed. */
+  expect(volumeId: string, nodeId: string): Disposable {
+    this.#adding.set(volumeId, nodeId);
+    return { [Symbol.dispose]: () => void this.#adding.delete(volumeId) };
+  }
+}
