@@ -9,6 +9,8 @@ export interface NodeContext {
   nodeId: string;
   /** Version of the agent. */
   version: string;
+  /** Start of the node, before it restarts any workload; milliseconds since the epoch. */
+  startedMs: number;
   /** Takes all that a wing opens. The wings share it, because their parts must close in the reverse order of the whole start. */
   stack: FeatureStack;
   registry: Registry;

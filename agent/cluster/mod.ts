@@ -199,6 +199,7 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
       config,
       nodeId,
       version,
+      startedMs: node.startedMs,
       dir,
       automaticHost: addresses.automatic,
       hopPort: hop.port,

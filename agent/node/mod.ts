@@ -132,7 +132,15 @@ export async function startNode(
   refuseClone(config.dataDir);
   await using stack = new FeatureStack();
   const metrics = stack.use(new AgentMetrics({ version, nodeName: config.nodeName, proxy }));
-  const node: NodeContext = { config, nodeId, version, stack, registry: metrics.registry, log };
+  const node: NodeContext = {
+    config,
+    nodeId,
+    version,
+    startedMs: Date.now(),
+    stack,
+    registry: metrics.registry,
+    log,
+  };
   const audit = await openAudit(node);
   const later = new LaterWings(node);
   networks.claimSubnet = later.claimSubnet;

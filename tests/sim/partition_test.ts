@@ -155,6 +155,44 @@ Deno.test("rule 3c: a restarted node's instances lose against their replacements
   }
 });
 
+Deno.test("rule 3c: replacements stay if all agents start again, and theirs comes late", () => {
+  for (const seed of SEEDS) {
+    const cluster = new Partitioned({ seed, nodes: 5, quorum: "majority" });
+    const { world, world: { agents: [dead, late, ...others] } } = cluster;
+    const lost = new Set(dead.runtime.workloads.keys());
+    for (const agent of others) agent.isCordoned = true;
+    world.kill(dead, { machine: true });
+    cluster.settle();
+    cluster.remember();
+    // Its own workloads may be replaced while it is away.
+    cluster.before.set(late, cluster.before.get(late)!.filter(({ id }) => lost.has(id)));
+    assert.equal(cluster.before.get(late)!.length, lost.size);
+    for (const agent of [late, ...others]) world.kill(agent, { machine: false });
+    for (const agent of [dead, ...others]) world.restart(agent);
+    cluster.advance(120_000);
+    world.restart(late);
+    cluster.settle();
+    cluster.assertUntouched(late, ...others);
+  }
+});
+
+Deno.test("rule 3c: a replacement stays after a reboot, also when the first node returns", () => {
+  for (const seed of SEEDS) {
+    const cluster = new Partitioned({ seed, nodes: 5, quorum: "majority" });
+    const { world, world: { agents: [first, rebooted, ...others] } } = cluster;
+    for (const agent of others) agent.isCordoned = true;
+    world.kill(first, { machine: false });
+    cluster.advance(120_000);
+    world.kill(rebooted, { machine: true });
+    world.restart(rebooted);
+    cluster.advance(60_000);
+    cluster.remember();
+    world.restart(first);
+    cluster.settle();
+    cluster.assertUntouched(rebooted, ...others);
+  }
+});
+
 Deno.test("two members report that no workloads are rescheduled after a failure", () => {
   const cluster = new Partitioned({ seed: 1, nodes: 2, quorum: "majority" });
   const [n1, n2] = cluster.world.agents;

@@ -48,6 +48,8 @@ export interface ClusterOptions {
   config: AgentConfig;
   nodeId: string;
   version: string;
+  /** See `NodeContext.startedMs`. */
+  startedMs: number;
   /** Directory of the cluster's persistent state. */
   dir: string;
   /** Address of this node if it is not configured; see `NodeAddresses.automatic`. */
@@ -214,6 +216,7 @@ async function startCore(options: ClusterOptions, membership: SerfMember): Promi
     },
     agentVersion: version,
     incarnation: await durable.incarnation(Date.now()),
+    startedMs: options.startedMs,
     isJoining: (config.joins.length > 0 || durable.hadPeers) && !enrolled.isOnlyMember(nodeId),
     isOnlyMember: () => enrolled.isOnlyMember(nodeId),
     random: systemRandom(),

@@ -1,5 +1,5 @@
 import type { Random } from "../../../../gossip/random.ts";
-import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Rank, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbsentNodes } from "./absent_nodes.ts";
 import type {
@@ -26,6 +26,8 @@ export interface ClusterCoreOptions {
   agentVersion: string;
   /** Start time of the agent, milliseconds since the epoch; higher than the incarnations of all earlier runs. */
   incarnation: bigint;
+  /** Time before which this agent has started no container, milliseconds since the epoch; by default its incarnation. */
+  startedMs?: number;
   random: Random;
   /** Current time, milliseconds since the epoch. */
   nowMs: number;
@@ -109,8 +111,10 @@ export class CoreContext {
     this.replicas = new ReplicaIndex(this.instances);
     this.rank = new OwnRank({
       selfId,
-      startedMs: Number(incarnation),
+      startedMs: options.startedMs ?? Number(incarnation),
+      nowMs: this.nowMs,
       isJoining,
+      awaitsMembers: () => this.#awaitsMembers(),
       isOnlyMember,
       instances: this.instances,
     });
@@ -221,6 +225,19 @@ export class CoreContext {
   get knowsLiveNodes(): boolean {
     return this.table.nodes.values()
       .every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
+  }
+
+  /**
+   * Reports whether a member may have instances of which no live node knows. A live node with the rank `MAJORITY` has ended this wait, or
+   * has not just started.
+   */
+  #awaitsMembers(): boolean {
+    const { table, requests, selfId } = this;
+    if (!this.knowsLiveNodes) return true;
+    const isSettled = ({ life, state }: NodeView) =>
+      life === "live" && rankOf(state?.header) === Rank.MAJORITY;
+    return !table.nodes.values().some(isSettled) &&
+      [...requests.memberIds()].some((id) => id !== selfId && table.get(id)?.state === undefined);
   }
 
   /** Whether events must be hidden from some live members: nodes that run the Go original, and stock Serf agents. */

@@ -10,6 +10,8 @@ import { QUORUM_REGAINED_MS } from "./limits.ts";
 
 /** Interval at which this node checks whether other nodes still have instances of its workloads, milliseconds. */
 const SETTLE_RETRY_MS = 5_000;
+/** Maximum time after a start of all agents for which the ranks of that start wait for the last members, milliseconds. */
+const LATE_MEMBER_MS = 300_000;
 
 /**
  * Member counts that determine whether a node has a majority: reachable members (`alive`) and all members (`known`). Both include
@@ -42,12 +44,16 @@ interface Mark {
  * instances, the one with the highest rank survives.
  *
  * After a loss of the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a majority for
- * {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its workloads.
+ * {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its workloads. If all agents start at once, it also
+ * waits for the members that nobody has heard yet, because they may run the replacements of its instances.
  */
 export class OwnRank {
   readonly #startedMs: number;
   readonly #selfId: string;
   readonly #isOnlyMember: () => boolean;
+  readonly #awaitsMembers: () => boolean;
+  /** Time until which this node may wait for members after its start. */
+  #lateUntilMs: number;
   readonly #instances: Pick<InstanceIndex, "other" | "live">;
   /** Ranks of individual instances on this node, by workload id. They override the rank of the node. */
   readonly #marks = new Map<string, Mark>();
@@ -75,7 +81,11 @@ export class OwnRank {
   constructor(options: {
     selfId: string;
     startedMs: number;
+    /** Current monotonic time, milliseconds. */
+    nowMs: number;
     isJoining: boolean;
+    /** Reports whether a member may have instances of which no live node knows. */
+    awaitsMembers: () => boolean;
     /** Reports whether all other members were revoked. */
     isOnlyMember?: () => boolean;
     instances: Pick<InstanceIndex, "other" | "live">;
@@ -84,6 +94,8 @@ export class OwnRank {
     this.#selfId = options.selfId;
     this.#isOnlyMember = options.isOnlyMember ?? (() => false);
     this.#instances = options.instances;
+    this.#awaitsMembers = options.awaitsMembers;
+    this.#lateUntilMs = options.isJoining ? options.nowMs + LATE_MEMBER_MS : -Infinity;
     this.#isAlone = this.#isMinority = options.isJoining;
   }
 
@@ -155,7 +167,10 @@ export class OwnRank {
     if (nowMs < this.nextMs()) return false;
     this.#retryMs = nowMs + SETTLE_RETRY_MS;
     const before = this.#marks.size;
-    const isSteady = this.isSteady(nowMs);
+    if (this.isSteady(nowMs) && nowMs < this.#lateUntilMs && !this.#awaitsMembers()) {
+      this.#lateUntilMs = -Infinity;
+    }
+    const isSteady = this.isSteady(nowMs) && nowMs >= this.#lateUntilMs;
     for (const [id, { rank, sinceMs }] of this.#marks) {
       const isOver = rank === Rank.MAJORITY ? nowMs - sinceMs >= QUORUM_REGAINED_MS : isSteady;
       if (isOver && !this.#hasRival(id)) this.#marks.delete(id);
