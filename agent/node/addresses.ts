@@ -4,6 +4,7 @@ import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { AddressEvents } from "../../runtime/network/address_events.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { everyTick } from "../../runtime/lib/ticks.ts";
 import {
   type AddressHistory,
   lastingAddress,
@@ -137,10 +138,9 @@ export class NodeAddresses implements AsyncDisposable {
       }
     };
     check();
-    const timer = setInterval(() => {
+    return everyTick(POLL_MS, () => {
       if ((this.#events?.changed(this.#assigned) ?? true) || this.#own?.isLost) check();
-    }, POLL_MS);
-    return { [Symbol.dispose]: () => clearInterval(timer) };
+    });
   }
 
   /** Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes it. */

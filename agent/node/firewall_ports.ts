@@ -1,6 +1,7 @@
 import type { Allowlist } from "../../runtime/allowlist.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { everyTick } from "../../runtime/lib/ticks.ts";
 import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/state/core/contract.ts";
 import { TAG } from "../cluster/state/core/tags.ts";
@@ -60,7 +61,7 @@ export class FirewallPorts {
   /** Opens the ports of this node that the allowlist names, and follows its changes until disposal. */
   follow(allowlist: Pick<Allowlist, "ports">): Disposable {
     this.#allowedPorts = allowlist.ports();
-    const timer = setInterval(() => {
+    return everyTick(ALLOWLIST_POLL_MS, () => {
       const earlier = this.#allowedPorts;
       try {
         this.#allowedPorts = allowlist.ports();
@@ -68,8 +69,7 @@ export class FirewallPorts {
         this.#options.log.warn("cannot read which ports the node allows", { error: String(error) });
       }
       if (earlier.join() !== this.#allowedPorts.join()) this.#update();
-    }, ALLOWLIST_POLL_MS);
-    return { [Symbol.dispose]: () => clearInterval(timer) };
+    });
   }
 
   #update(): void {

@@ -9,6 +9,7 @@ import {
 } from "../../runtime/disk_level.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
+import { untilTickMs } from "../../runtime/lib/ticks.ts";
 import type { Supervisor } from "./supervisor.ts";
 import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";
@@ -106,7 +107,11 @@ export class DiskWatch implements AsyncDisposable {
         this.#polling = undefined;
         const isNear = this.#measured.size > 0 &&
           this.#watched?.some(({ guard, resource }) => guard.headroom < REACH[resource]);
-        this.#schedule(isNear || this.#results.length > 0 ? FAST_POLL_MS : DISK_POLL_MS);
+        this.#schedule(
+          isNear || this.#results.length > 0
+            ? FAST_POLL_MS
+            : untilTickMs(DISK_POLL_MS, this.#context.options.steadyMs()),
+        );
       });
     }, delayMs);
   }

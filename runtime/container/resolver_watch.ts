@@ -1,6 +1,6 @@
-import { sleep } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
+import { nextTick } from "../lib/ticks.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import type { EngineContext } from "./context.ts";
 import type { EngineRecord } from "./record.ts";
@@ -16,7 +16,7 @@ export function watchResolvers(
   const closing = new AbortController();
   const run = async () => {
     let applied = "", problem = "";
-    while (await sleep(POLL_MS, closing.signal).then(() => true, () => false)) {
+    while (await nextTick(POLL_MS, closing.signal)) {
       try {
         const host = await readHostResolvers(), current = JSON.stringify(host);
         if (current !== applied) await renew(host, closing.signal);

@@ -1,3 +1,5 @@
+import { everyTick } from "../lib/ticks.ts";
+
 /** Interval between samples, milliseconds. Each one wakes the thread, so 50 per second would take most of an idle agent's CPU time. */
 const SAMPLE_MS = 500;
 /** Maximum number of kept samples; the oldest is dropped for a new one. */
@@ -10,25 +12,12 @@ export const MAX_LAG_SAMPLES = 1_200;
  * when findings/deno-event-loop-delay-blind.sh fails.
  */
 export class EventLoopLag implements Disposable {
-  readonly #now: () => number;
-  readonly #timer = setInterval(() => this.sample(), SAMPLE_MS);
+  readonly #ticks = everyTick(SAMPLE_MS, (lagMs) => this.record(lagMs));
   readonly #lagsMs: number[] = [];
-  #sampledMs: number;
-
-  /** `now` returns a steady time in milliseconds. */
-  constructor(now = () => performance.now()) {
-    Deno.unrefTimer(this.#timer);
-    this.#now = now;
-    this.#sampledMs = now();
-  }
 
   /** Records the delay of the timer. */
-  sample(): void {
-    const nowMs = this.#now();
-    if (this.#lagsMs.push(Math.max(0, nowMs - this.#sampledMs - SAMPLE_MS)) > MAX_LAG_SAMPLES) {
-      this.#lagsMs.shift();
-    }
-    this.#sampledMs = nowMs;
+  record(lagMs: number): void {
+    if (this.#lagsMs.push(lagMs) > MAX_LAG_SAMPLES) this.#lagsMs.shift();
   }
 
   /** Returns the quantiles (0 to 1) of the delays since the previous call, in milliseconds; 0 without samples. */
@@ -38,6 +27,6 @@ export class EventLoopLag implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    clearInterval(this.#timer);
+    this.#ticks[Symbol.dispose]();
   }
 }

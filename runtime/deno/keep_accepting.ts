@@ -1,4 +1,5 @@
 import type net from "node:net";
+import { everyTick } from "../lib/ticks.ts";
 
 /** Interval at which {@linkcode keepAccepting} repeats `listen`, milliseconds. */
 const INTERVAL_MS = 1_000;
@@ -18,8 +19,8 @@ interface Handle {
  * Remove when a `net.Server` continues to accept connections after the error EMFILE.
  */
 export function keepAccepting(server: net.Server): void {
-  const timer = setInterval(() => {
+  const ticks = everyTick(INTERVAL_MS, () => {
     (server as unknown as { _handle: Handle | null })._handle?.listen(BACKLOG);
-  }, INTERVAL_MS);
-  server.once("close", () => clearInterval(timer));
+  });
+  server.once("close", () => ticks[Symbol.dispose]());
 }

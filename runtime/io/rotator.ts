@@ -1,5 +1,6 @@
 import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
+import { untilTickMs } from "../lib/ticks.ts";
 import type { LogFile } from "./log_file.ts";
 import { pause } from "./task_process.ts";
 
@@ -41,9 +42,10 @@ export class LogRotator {
       await this.rotate(signal);
       if (this.stats.trims > trims) trimmedAtMs = performance.now();
       const isFlooded = performance.now() - trimmedAtMs < this.#intervalMs;
-      await pause(Math.min(this.#intervalMs, isFlooded ? FLOOD_INTERVAL_MS : Infinity), signal).catch(
-        () => {},
-      );
+      const pauseMs = isFlooded
+        ? Math.min(this.#intervalMs, FLOOD_INTERVAL_MS)
+        : untilTickMs(this.#intervalMs);
+      await pause(pauseMs, signal).catch(() => {});
     }
   }
 

@@ -1,6 +1,7 @@
 import type { RunCommand } from "../lib/command.ts";
 import { reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
+import { everyTick } from "../lib/ticks.ts";
 import { conntrack } from "./forwarding.ts";
 import { ipv4Of, ipv6Of } from "./ipv6/addresses.ts";
 import type { Isolation } from "./isolation.ts";
@@ -35,7 +36,7 @@ export interface ConnectionGuardSettings {
 
 interface ConnectionGuardOptions extends ConnectionGuardSettings {
   subnet: Subnet;
-  isolation: Pick<Isolation, "interfaces" | "refused">;
+  isolation: Pick<Isolation, "interfaces" | "isEmpty" | "refused">;
   table: Table;
   run: RunCommand;
   log: Log;
@@ -47,7 +48,7 @@ interface ConnectionGuardOptions extends ConnectionGuardSettings {
  */
 export class ConnectionGuard implements AsyncDisposable {
   readonly #options: ConnectionGuardOptions;
-  readonly #timer: ReturnType<typeof setInterval>;
+  readonly #ticks: Disposable;
   #checking?: Promise<void>;
   #last = { atMs: -Infinity, count: 0 };
   /** Reasons for the refused connections of containers, by address. */
@@ -55,7 +56,9 @@ export class ConnectionGuard implements AsyncDisposable {
 
   constructor(options: ConnectionGuardOptions) {
     this.#options = options;
-    this.#timer = setInterval(() => {
+    this.#ticks = everyTick(POLL_MS, () => {
+      // Only containers are held to a share.
+      if (options.isolation.isEmpty && this.#refused.size === 0) return;
       this.#checking ??= this.#check()
         .catch((error) =>
           options.log.warn("cannot enforce the workloads' shares of the conntrack table", {
@@ -63,11 +66,11 @@ export class ConnectionGuard implements AsyncDisposable {
           })
         )
         .finally(() => this.#checking = undefined);
-    }, POLL_MS);
+    });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    clearInterval(this.#timer);
+    this.#ticks[Symbol.dispose]();
     await this.#checking;
   }
 

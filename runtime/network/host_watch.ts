@@ -1,4 +1,5 @@
 import type { Log } from "../lib/log.ts";
+import { everyTick } from "../lib/ticks.ts";
 import { type LinkEvent, LinkEvents } from "./link_events.ts";
 import { type RuleEvent, RuleEvents } from "./rule_events.ts";
 
@@ -42,7 +43,7 @@ export class HostWatch implements AsyncDisposable {
   readonly #forwardingEvents: LinkEvents | undefined;
   readonly #rules: CheckSchedule;
   readonly #links: CheckSchedule;
-  readonly #timer: ReturnType<typeof setInterval>;
+  readonly #ticks: Disposable;
   readonly #running = new Map<CheckSchedule | undefined, Promise<void>>();
 
   constructor(options: HostWatchOptions) {
@@ -61,15 +62,15 @@ export class HostWatch implements AsyncDisposable {
     this.#links = new CheckSchedule(nowMs, this.#linkEvents ? Infinity : BLIND_CHECK_MS, MAX_LINK_PAUSE_MS);
     // Links may have been damaged while no agent ran.
     this.#links.changed(nowMs);
-    this.#timer = setInterval(() => {
+    this.#ticks = everyTick(POLL_MS, () => {
       this.#start(this.#rules, () => this.#pollRules());
       this.#start(this.#links, () => this.#pollLinks());
       this.#start(undefined, options.poll);
-    }, POLL_MS);
+    });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    clearInterval(this.#timer);
+    this.#ticks[Symbol.dispose]();
     await Promise.all(this.#running.values());
     this.#ruleEvents?.[Symbol.dispose]();
     this.#linkEvents?.[Symbol.dispose]();

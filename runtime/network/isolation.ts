@@ -159,6 +159,11 @@ export class Isolation {
     return new Map(this.#containers.values().map(({ address, hostInterface }) => [address, hostInterface]));
   }
 
+  /** Whether there is no container. */
+  get isEmpty(): boolean {
+    return this.#containers.size === 0;
+  }
+
   /** Returns the addresses of the containers that have recently met their own limit of open connections. */
   async refused(): Promise<string[]> {
     const limited = [...this.#containers.values()].filter(({ connectionsLimit }) =>

@@ -10,6 +10,7 @@ import { Mutex } from "async-mutex";
 import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
@@ -88,7 +89,7 @@ export class NodeTunnel implements Feature {
     this.#stack.defer(records.listen(TUNNEL_PREFIX, (record) => this.#read(record)));
     this.#stack.defer(subnets.listen(() => this.#changed()));
     this.#stack.defer(enrolled.listen(() => this.#changed()));
-    this.#stack.adopt(setInterval(() => this.#tick(), TICK_MS), clearInterval);
+    this.#stack.use(everyTick(TICK_MS, () => this.#tick()));
     this.#changed();
   }
 

@@ -8,6 +8,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { AlertService } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
@@ -60,7 +61,7 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
     })],
     recordKinds: { "webhook/settings": () => ({ remedy: "hypercore webhook set, with a new URL" }) },
     start() {
-      stack.adopt(setInterval(() => void notifier.look(), LOOK_MS), clearInterval);
+      stack.use(everyTick(LOOK_MS, () => void notifier.look()));
     },
     [Symbol.asyncDispose]: () => stack.disposeAsync(),
   };

@@ -1,8 +1,8 @@
-import { setTimeout } from "node:timers/promises";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
@@ -59,7 +59,7 @@ export class StrandedWorkloads implements AsyncDisposable {
 
   async #run(): Promise<void> {
     const { manager, apps, log } = this.#options, { signal } = this.#closing;
-    while (await setTimeout(POLL_MS, true, { signal }).catch(() => false)) {
+    while (await nextTick(POLL_MS, signal)) {
       const groups = Map.groupBy(
         manager.list().filter((each) => this.#isStranded(each)),
         ({ id, record }) => groupKey(id, record.request.replica, apps),

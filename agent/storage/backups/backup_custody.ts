@@ -1,7 +1,7 @@
-import { setTimeout } from "node:timers/promises";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
@@ -69,7 +69,7 @@ export class BackupCustody implements AsyncDisposable {
         if (!signal.aborted) log.warn("cannot check where backups are", { reason: reasonOf(error) });
         isDone = false;
       }
-      await setTimeout(isDone ? POLL_MS : RETRY_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+      await nextTick(isDone ? POLL_MS : RETRY_MS, signal);
     }
   }
 

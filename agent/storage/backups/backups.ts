@@ -1,10 +1,10 @@
-import { setTimeout } from "node:timers/promises";
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../../spec/backup_plan.ts";
@@ -213,7 +213,7 @@ export class Backups implements AsyncDisposable {
       } catch (error) {
         if (!signal.aborted) log.warn("cannot plan backups", { reason: reasonOf(error) });
       }
-      await setTimeout(POLL_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+      await nextTick(POLL_MS, signal);
     }
   }
 

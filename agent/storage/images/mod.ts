@@ -14,6 +14,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -91,7 +92,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
       signal,
       log,
     });
-    afterLeave.adopt(setInterval(() => void spares.fetch(), SPARE_INTERVAL_MS), clearInterval);
+    afterLeave.use(everyTick(SPARE_INTERVAL_MS, () => void spares.fetch()));
   }
   const shared = new SharedImages({
     images,

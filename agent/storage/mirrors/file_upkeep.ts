@@ -1,6 +1,6 @@
-import { setTimeout } from "node:timers/promises";
 import { formatSize } from "../../../runtime/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import { divergedName, nameWithTime } from "../../../runtime/volumes/names.ts";
 import { copiesOf, divergence, KEPT_FILE } from "../volumes/core/mirroring.ts";
@@ -27,7 +27,7 @@ export async function keepFiles(context: MirrorContext, follow: (value: Register
   };
   const report = (error: unknown) =>
     log.warn("cannot check the mirrored volumes on this node", { reason: reasonOf(error) });
-  while (await setTimeout(UPKEEP_MS, true, { signal }).catch(() => false)) {
+  while (await nextTick(UPKEEP_MS, signal)) {
     for (const file of files.list()) {
       const value = registers.records.get(file.volumeId);
       if (value === undefined) continue;

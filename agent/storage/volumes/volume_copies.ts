@@ -1,8 +1,9 @@
 import { setTimeout } from "node:timers/promises";
-import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { isAnonymous, nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import {
@@ -318,7 +319,7 @@ export class VolumeCopies implements AsyncDisposable {
     while (!signal.aborted) {
       await Promise.all([upkeep.run(signal), upkeep.recoverVotes(signal)]);
       for (const name of [...this.#unsettled]) this.settleSoon(name);
-      await sleep(UPKEEP_MS, signal).catch(() => {}); // the agent is stopping
+      await nextTick(UPKEEP_MS, signal);
     }
   }
 

@@ -5,6 +5,7 @@ import {
   PeerObservationSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterMember } from "../../cluster/state/core/contract.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import type { LocalNodeInfo, Measured } from "../policy/candidates.ts";
@@ -104,8 +105,7 @@ export class NodeBeacon implements AsyncDisposable {
     const limit = setTimeout(resolve, FIRST_DETECT_MS);
     await Promise.race([beacon.#detect(), promise]);
     clearTimeout(limit);
-    const timer = setInterval(() => beacon.refresh(), BEACON_REFRESH_MS);
-    beacon.#stack.defer(() => clearInterval(timer));
+    beacon.#stack.use(everyTick(BEACON_REFRESH_MS, () => beacon.refresh()));
     return beacon;
   }
 
