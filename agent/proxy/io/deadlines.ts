@@ -15,24 +15,32 @@ const MAX_PERIODS = 2;
  *
  * The clock advances by a limited amount per sweep. Otherwise, after the event loop was blocked, a sweep would time out clients
  * whose data has arrived but is not processed yet.
+ *
+ * The timer pauses while nothing is watched, so that an idle thread sleeps.
  */
 export class Deadlines {
-  /** Clock for setting deadlines, monotonic milliseconds. It runs one sweep interval ahead, so that no deadline fires early. */
-  nowMs: number;
+  #nowMs: number;
   #sweptMs: number;
   readonly #watched = new Set<Watched>();
-  readonly #timer: ReturnType<typeof setInterval>;
+  #timer: ReturnType<typeof setInterval> | undefined;
+  #isPaused = true;
 
   /** `onFault` receives exceptions thrown by an `onDeadline`; the other deadlines are still checked. */
   constructor(
     private readonly options: { sweepMs: number; now: () => number; onFault?: (error: unknown) => void },
   ) {
     this.#sweptMs = options.now();
-    this.nowMs = this.#sweptMs + options.sweepMs;
-    this.#timer = setInterval(() => this.sweep(), options.sweepMs);
+    this.#nowMs = this.#sweptMs + options.sweepMs;
+  }
+
+  /** Clock for setting deadlines, monotonic milliseconds. It runs one sweep interval ahead, so that no deadline fires early. */
+  get nowMs(): number {
+    if (this.#isPaused) this.#resume();
+    return this.#nowMs;
   }
 
   add(watched: Watched): void {
+    if (this.#isPaused) this.#resume();
     this.#watched.add(watched);
   }
 
@@ -42,10 +50,10 @@ export class Deadlines {
 
   sweep(): void {
     const { sweepMs, now } = this.options;
-    const sweptMs = now(), passedMs = this.nowMs - sweepMs;
+    const sweptMs = now(), passedMs = this.#nowMs - sweepMs;
     const untilMs = passedMs + Math.min(sweptMs - this.#sweptMs, MAX_PERIODS * sweepMs);
     this.#sweptMs = sweptMs;
-    this.nowMs = untilMs + sweepMs;
+    this.#nowMs = untilMs + sweepMs;
     for (const watched of this.#watched) {
       if (watched.deadlineMs > untilMs) continue;
       try {
@@ -59,6 +67,20 @@ export class Deadlines {
 
   stop(): void {
     clearInterval(this.#timer);
+    this.#isPaused = false;
+  }
+
+  #resume(): void {
+    const resumedMs = this.options.now();
+    this.#nowMs += resumedMs - this.#sweptMs;
+    this.#sweptMs = resumedMs;
+    this.#isPaused = false;
+    this.#timer = setInterval(() => {
+      this.sweep();
+      if (this.#watched.size > 0) return;
+      clearInterval(this.#timer);
+      this.#isPaused = true;
+    }, this.options.sweepMs);
   }
 }
 

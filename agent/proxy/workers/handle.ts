@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import { MainHandshakes } from "../hop/handshake.ts";
 import { fingerprintOf } from "../hop/protocol.ts";
 import type { Verify } from "../rules/password_checks.ts";
@@ -5,17 +6,21 @@ import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.
 import type { Notice } from "../telemetry/notices.ts";
 import type { HopIdentity, PortFailure, ProxyStats, StaleRoute } from "../types.ts";
 import type { ProxyWorker, WorkerCall, WorkerMessage, WorkerSettings } from "./proxy_worker.ts";
+import { setReplyTimeout, starvedMsOf } from "./reply_timeout.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
 
-/** Timeout for a worker's reply, in milliseconds. After that, the worker counts as crashed. */
+/** Timeout for a worker's reply, in milliseconds. After that, the worker counts as crashed; see `setReplyTimeout`. */
 const REPLY_TIMEOUT_MS = 15_000;
 /** Timeout for starting a worker, milliseconds: loading its modules takes time on a busy machine. */
 const START_TIMEOUT_MS = 60_000;
 /** Interval at which a worker's counters are fetched, milliseconds. After a crash, the last fetched values are used. */
 const SAMPLE_MS = 1_000;
+/** Number of samples that are skipped after one without a change, so that an idle worker sleeps. */
+const IDLE_SKIPS = 4;
 
 export interface WorkerHandleOptions {
   createWorker(): Worker;
-  /** Called if the worker crashes or does not respond. `last` contains its last fetched counters, up to a second old. */
+  /** Called if the worker crashes or does not respond. `last` contains its last fetched counters, up to five seconds old. */
   onDeath(reason: string, last?: ProxyStats): void;
   onStale?(route: StaleRoute): void;
   onNotice(notice: Notice): void;
@@ -42,18 +47,22 @@ export class WorkerHandle {
   readonly #worker: Worker;
   /** Functions that end the pending calls, by id. */
   readonly #waiting = new Map<number, (result: unknown) => void>();
-  readonly #sampler: ReturnType<typeof setInterval>;
+  readonly #sampler: Disposable;
   readonly #handshakes = new MainHandshakes((answer) => this.#ended ?? this.#worker.postMessage(answer));
   #nextId = 1;
   /** Reason why the thread has ended; undefined while it runs. */
   #ended?: string;
   #started = false;
   #last?: ProxyStats;
+  #skips = 0;
+  /** The worker's directory below /proc, once it has reported that. */
+  #thread?: string;
 
   constructor(private readonly options: WorkerHandleOptions) {
     this.#worker = options.createWorker();
     this.#worker.addEventListener("message", ({ data }: MessageEvent<WorkerMessage>) => {
       if (data.type === "stale") options.onStale?.(data.route);
+      else if (data.type === "thread") this.#thread = data.directory;
       else if (data.type === "notice") options.onNotice(data.notice);
       else if (data.type === "crowded") options.onCrowded();
       else if (data.type === "wanted") options.onWanted(data.address);
@@ -67,7 +76,7 @@ export class WorkerHandle {
       this.#die(event.message);
     });
     this.#worker.addEventListener("messageerror", () => this.#die("a message could not be read"));
-    this.#sampler = setInterval(() => this.#started && this.stats(), SAMPLE_MS);
+    this.#sampler = everyTick(SAMPLE_MS, () => void this.#sample());
   }
 
   get isStarted(): boolean {
@@ -105,6 +114,14 @@ export class WorkerHandle {
     this.#end("it has been stopped");
   }
 
+  async #sample(): Promise<void> {
+    if (!this.#started || this.#skips-- > 0) return;
+    const before = this.#last;
+    // A worker that is slow to reply gets no further questions.
+    this.#skips = Infinity;
+    this.#skips = isDeepStrictEqual(await this.stats(), before) ? IDLE_SKIPS : 0;
+  }
+
   async #verify({ password, hash }: PasswordQuestion): Promise<void> {
     const answer: PasswordAnswer = {
       type: "passwordChecked",
@@ -124,12 +141,15 @@ export class WorkerHandle {
     const id = this.#nextId++;
     const { promise, resolve } = Promise.withResolvers();
     this.#waiting.set(id, resolve);
-    const timer = setTimeout(() => this.#die(`no reply to "${type}" in ${timeoutMs} ms`), timeoutMs);
+    const cancel = setReplyTimeout(() => this.#die(`no reply to "${type}" in ${timeoutMs} ms`), {
+      timeoutMs,
+      starvedMs: () => starvedMsOf(this.#thread),
+    });
     try {
       this.#worker.postMessage({ type, id, args });
       return await promise;
     } finally {
-      clearTimeout(timer);
+      cancel();
       this.#waiting.delete(id);
     }
   }
@@ -142,7 +162,7 @@ export class WorkerHandle {
 
   #end(reason: string): void {
     this.#ended = reason;
-    clearInterval(this.#sampler);
+    this.#sampler[Symbol.dispose]();
     this.#worker.terminate();
     for (const resolve of this.#waiting.values()) resolve(undefined);
   }

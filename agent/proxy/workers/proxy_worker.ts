@@ -73,6 +73,8 @@ export type WorkerCall =
 /** Message from a worker to the main thread. */
 export type WorkerMessage =
   | { type: "result"; id: number; result: unknown }
+  /** Sent first; see `ownThread`. */
+  | { type: "thread"; directory: string | undefined }
   | { type: "stale"; route: StaleRoute }
   | { type: "notice"; notice: Notice }
   /** Complete lines of the access log. */

@@ -6,6 +6,7 @@ import type { Verify } from "../rules/password_checks.ts";
 import { verifyPassword } from "../rules/password_hash.ts";
 import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.ts";
 import { ProxyWorker, type WorkerCall, type WorkerMessage } from "./proxy_worker.ts";
+import { ownThread } from "./reply_timeout.ts";
 
 type Received = WorkerCall | HandshakeAnswer | PasswordAnswer | PasswordQuestion;
 
@@ -34,5 +35,6 @@ self.addEventListener("message", ({ data }: MessageEvent<Received>) => {
 
 function execute(call: WorkerCall): unknown {
   if (call.type !== "start") return Reflect.apply(worker[call.type], worker, call.args);
+  post({ type: "thread", directory: ownThread() });
   worker = new ProxyWorker(...call.args, { post, beginHandshake: handshakes.begin, verify });
 }
