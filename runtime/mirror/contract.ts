@@ -107,8 +107,13 @@ export interface Holder {
    * synchronous when this resolves, so add it to the set AFTERWARDS. After a {@linkcode PeerError}, writes may wait until the next call.
    */
   serve(peers: readonly Peer[]): Promise<void>;
-  /** Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during other calls. */
+  /**
+   * Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during
+   * other calls, or less often while it {@linkcode isIdle}.
+   */
   check(stallMs: number): Promise<HolderState>;
+  /** Reports whether the mounted volume has had no request since the previous call, and none waits. It costs far less than a check. */
+  isIdle(): boolean;
   /** Returns the time since the latest heartbeat that all served copies have answered was sent, milliseconds; infinity without one. */
   unansweredMs(): Promise<number>;
   /**

@@ -26,6 +26,8 @@ import type { SystemCalls } from "./system_calls.ts";
 
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
+/** Index of the number of waiting requests in a block device's `stat`. */
+const IN_FLIGHT_FIELD = 8;
 const POLL_MS = 10;
 const SECTOR_BYTES = 512;
 /** Name of the directory with the volume's files. They are not in the root, whose `lost+found` databases refuse. */
@@ -57,6 +59,8 @@ export class FileSystem {
   /** Name of the loop device, once it was looked up. */
   #loop: string | undefined;
   /** Whether the next mount begins with a check, even if the kernel could not record its error. */
+  /** The loop device's `stat` at the latest {@linkcode isIdle}. */
+  #counters = "";
   #needsCheck = false;
 
   constructor(
@@ -207,6 +211,13 @@ export class FileSystem {
   /** Reports whether the kernel waits for requests to the volume. */
   isBusy(): boolean {
     return /[1-9]/.test(readCounters(`/sys/block/${this.#loopName()}/inflight`));
+  }
+
+  /** Implements `Holder.isIdle` by the counters of the loop device. */
+  isIdle(): boolean {
+    const before = this.#counters;
+    this.#counters = readCounters(`/sys/block/${this.#loopName()}/stat`);
+    return this.#counters === before && before.trim().split(/\s+/)[IN_FLIGHT_FIELD] === "0";
   }
 
   /** Returns the number of reads and writes that the loop device has completed; see the kernel's Documentation/block/stat.rst. */

@@ -41,6 +41,18 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
     await until("the mirror sees them", async () => await b.copy.mirror.idleMs() < MAX_HEARTBEAT_GAP_MS);
   });
 
+  await step("heartbeats and checks leave a volume idle, and a write does not", async () => {
+    const { holder } = a.copy;
+    await until("the volume stays idle", async () => {
+      holder.isIdle();
+      await Promise.all([holder.check(DEADLINE_MS), nextHeartbeat()]);
+      return holder.isIdle();
+    });
+    await Deno.writeTextFile(`${a.data}/row`, "1");
+    await holder.flush();
+    assert.equal(holder.isIdle(), false);
+  });
+
   await step("the next agent starts a heartbeat that is missing", async () => {
     const pid = parseInt(await Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/heartbeat/ready`));
     Deno.kill(pid, "SIGKILL");

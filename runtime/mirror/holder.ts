@@ -149,6 +149,10 @@ export class HolderStack implements Holder {
     return state !== undefined && isSteady() ? state : { kind: "changing" };
   }
 
+  isIdle(): boolean {
+    return this.#fileSystem.isIdle();
+  }
+
   async unansweredMs(): Promise<number> {
     const nowMs = uptimeMs();
     return nowMs - (await heartbeatSentMs(this.#context.dir) ?? -Infinity);

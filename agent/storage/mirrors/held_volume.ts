@@ -2,6 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import { capacityOf, copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
@@ -18,6 +19,8 @@ import { BEING_SENT } from "../volumes/volume_copies.ts";
 
 /** Intervals of the checks of the data path, of the mirrors, and for due conversions and free space; milliseconds. */
 const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
+/** Interval of the checks of a healthy data path without requests, milliseconds. A request is noticed within {@linkcode WATCH_MS}. */
+const IDLE_WATCH_MS = 2_000;
 /** Delay after a conversion, comparison or move that has failed, milliseconds. */
 const RETRY_MS = 60_000;
 /** Interval of comparisons, milliseconds. */
@@ -44,6 +47,8 @@ export class HeldVolume {
   /** Times of a monotonic clock, milliseconds. */
   #servedMs = performance.now();
   #nextMoveMs = 0;
+  /** Time until which an idle volume is not checked again. */
+  #healthyUntilMs = 0;
   /** Set while {@linkcode MAX_SHORT_MS} is running. */
   #shortSinceMs: number | undefined;
 
@@ -179,16 +184,18 @@ export class HeldVolume {
 
   async #repeat(
     loop: string,
-    { everyMs, retryMs = everyMs, work }: {
+    { everyMs, retryMs, work }: {
       everyMs: number;
       retryMs?: number;
       work: () => Promise<void> | undefined;
     },
   ): Promise<void> {
     const { signal } = this.#ended;
-    while (
-      await setTimeout(this.#failures.has(loop) ? retryMs : everyMs, true, { signal }).catch(() => false)
-    ) {
+    const pause = () =>
+      retryMs === undefined
+        ? nextTick(everyMs, signal)
+        : setTimeout(this.#failures.has(loop) ? retryMs : everyMs, true, { signal }).catch(() => false);
+    while (await pause()) {
       try {
         if (this.isHeld) await work();
         this.#failures.delete(loop);
@@ -211,7 +218,13 @@ export class HeldVolume {
     if (!mount.isOpen) return await this.#reopen();
     this.#shortSinceMs = undefined;
     try {
+      if (mount.copy.holder.isIdle() && performance.now() < this.#healthyUntilMs) return;
+      this.#healthyUntilMs = 0;
       const state = await mount.dropFailedMirrors();
+      if (state?.kind === "serving" && state.stalled.length === 0) {
+        // Ends between two ticks.
+        this.#healthyUntilMs = performance.now() + IDLE_WATCH_MS - WATCH_MS / 2;
+      }
       if (state?.kind === "broken" || state?.kind === "unmounted") {
         await this.#restart("its mount has failed");
       }

@@ -21,6 +21,8 @@ const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
 /** Number of failed repairs after which a caller stops waiting. */
 const MAX_FAILURES = 3;
 const POLL_MS = 100;
+/** Minimum interval at which the placement of complete copies is reviewed, which looks at all nodes and volumes; milliseconds. */
+const REVIEW_MS = 2_500;
 /** Key of the repair that adds and removes copies. */
 const PLACEMENT = "placement";
 
@@ -35,6 +37,7 @@ export class Repairs {
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
   #movePeer: { nodeId: string; untilMs: number } | undefined;
+  #reviewMs = 0;
   /** Catch-ups in progress, by the id of their copy. */
   readonly #catchUps = new Map<string, Promise<void>>();
   /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
@@ -96,6 +99,8 @@ export class Repairs {
 
   /** Does the repairs that are due. Catch-ups continue in the background. Calls must not overlap. Never throws. */
   async run(): Promise<void> {
+    if (this.#isComplete && performance.now() < this.#reviewMs) return;
+    this.#reviewMs = performance.now() + REVIEW_MS;
     await this.#attempt(undefined, () => this.#changeCopies());
     const behind = copiesOf(this.#mount.value).filter(({ isInSync, nodeId }) =>
       !isInSync && this.#context.nodes.isLive(nodeId)
@@ -164,6 +169,13 @@ export class Repairs {
     }
     await mount.change(amend(primary, { comparedAtMs: Date.now(), differingBlocks }));
     return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
+  }
+
+  /** Whether exactly the wanted copies exist and are in sync, and no move or failed repair needs attention. */
+  get #isComplete(): boolean {
+    const { value } = this.#mount, copies = copiesOf(value);
+    return copies.length === value.mirroring?.wanted && copies.every(({ isInSync }) => isInSync) &&
+      this.#failures.size === 0 && performance.now() >= (this.#movePeer?.untilMs ?? 0);
   }
 
   #resetBackoff(): void {

@@ -145,6 +145,11 @@ export class MemoryHolder implements Holder {
     });
   }
 
+  /** Always false, because it does not see the requests. */
+  isIdle(): boolean {
+    return false;
+  }
+
   unansweredMs(): Promise<number> {
     return Promise.resolve(this.#mount && this.#stalled(this.#mount.links).length === 0 ? 0 : Infinity);
   }
