@@ -73,7 +73,10 @@ Deno.test("services that start together are spread, although one node has their 
   };
 
   await t.step("twelve mirrored databases, and their mirrors", async () => {
-    await Promise.all(names.slice(1).map((name) => shop.deploy("db:1", name)));
+    // Four at a time, because all nodes share one thread.
+    for (let at = 1; at < names.length; at += 4) {
+      await Promise.all(names.slice(at, at + 4).map((name) => shop.deploy("db:1", name)));
+    }
     await assertEven(12);
     const registers = () => nodes[0].running.volumeRecords.registers();
     await until(
@@ -99,14 +102,15 @@ Deno.test("services that start together are spread, although one node has their 
 
   await t.step("the workloads of a failed node", async () => {
     await untilRecordsAgree(nodes);
-    const survivors = nodes.slice(0, 2), before = await countsOn(survivors);
+    const survivors = nodes.slice(0, 2);
     const lost = (await nodes[2].engine.list()).filter(({ image }) => image !== "db:1").map(({ id }) => id);
     shop.fail(nodes[2]);
-    const counts = await until("they run elsewhere", async () => {
+    await until("they run elsewhere", async () => {
       const all = await Promise.all(survivors.map(({ engine }) => engine.list()));
-      const counts = all.map((here) => here.filter(({ id }) => lost.includes(id)).length);
-      return counts[0] + counts[1] === lost.length ? counts : undefined;
+      return all.flat().filter(({ id }) => lost.includes(id)).length === lost.length;
     });
-    assert.ok(Math.min(...counts) >= lost.length / 4, `${counts} beside ${before}`);
+    // The databases follow their mirrors, at their own pace.
+    const [first, second] = await countsOn(survivors);
+    assert.ok(Math.abs(first - second) <= 4, `${first} and ${second}`);
   });
 });
