@@ -36,7 +36,7 @@ export interface AtomicWriteOptions {
  */
 export async function writeAtomically(
   path: string,
-  content: string | Uint8Array,
+  content: string | Uint8Array | ReadableStream<Uint8Array>,
   options: AtomicWriteOptions = {},
 ): Promise<void> {
   const { mode = 0o600, createNew = false, isVolatile = false } = options;

@@ -44,7 +44,7 @@ async function storedApplications(): Promise<{ store: AppStore; heapMiB: number 
   const disk = {
     read: () => Promise.resolve(undefined),
     append: () => Promise.resolve(),
-    replace: () => Promise.resolve(),
+    replace: () => Promise.resolve(0),
     setAside: () => Promise.resolve(),
   };
   const hasGc = "gc" in globalThis;

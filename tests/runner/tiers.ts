@@ -35,6 +35,7 @@ export const LONG_TASKS = [
   "seeds",
   "sid",
   "sim:long",
+  "sim:store",
   "site",
   "soak",
   "stalls",

@@ -11,6 +11,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { peerApi } from "../../rpc/access.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import type { Amount } from "./core/quotas.ts";
 import { RecordFile } from "./record_file.ts";
 import { recordService, RecordSync } from "./record_sync.ts";
 import { RecordStore } from "./records.ts";
@@ -54,13 +55,14 @@ export function serveRecords(records: RecordStore): Feature {
 
 function addMetrics(registry: Registry, { table }: RecordStore): void {
   const { gauge } = polledMetrics(registry);
-  const { general, requests } = table.usage;
+  const { requests, ...others } = table.usage;
+  const total = (unit: keyof Amount) => Object.values(others).reduce((sum, each) => sum + each[unit], 0);
   gauge(
     "hypercore_records",
     "Records on this node except requests, including tombstones",
-    () => general.size,
+    () => total("size"),
   );
-  gauge("hypercore_record_bytes", "Size of all records except requests", () => general.bytes);
+  gauge("hypercore_record_bytes", "Size of all records except requests", () => total("bytes"));
   gauge(
     "hypercore_request_records",
     "Stored requests for failover, including tombstones",

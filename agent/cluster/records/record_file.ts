@@ -8,8 +8,8 @@ export interface RecordDisk {
   read(): Promise<Uint8Array | undefined>;
   /** Appends bytes. Resolves after they are synced to disk. If an error occurs, the content is unchanged. */
   append(bytes: Uint8Array): Promise<void>;
-  /** Replaces the content. Resolves after it is synced to disk. */
-  replace(bytes: Uint8Array): Promise<void>;
+  /** Replaces the content, and reads each piece only when the previous one is written. Returns the new size after the sync to disk. */
+  replace(pieces: Iterable<Uint8Array>): Promise<number>;
   /** Saves a copy of the file. Called when the file is found to be damaged. */
   setAside(): Promise<void>;
 }
@@ -70,10 +70,15 @@ export class RecordFile implements RecordDisk {
     this.#size += bytes.length;
   }
 
-  async replace(bytes: Uint8Array): Promise<void> {
-    await writeAtomically(this.path, bytes, { draft: `${this.path}.new` });
-    this.#size = bytes.length;
+  async replace(pieces: Iterable<Uint8Array>): Promise<number> {
+    let size = 0;
+    const counted = Iterator.from(pieces).map((piece) => {
+      size += piece.length;
+      return piece;
+    });
+    await writeAtomically(this.path, ReadableStream.from(counted), { draft: `${this.path}.new` });
     this.#isTorn = false;
+    return this.#size = size;
   }
 
   async setAside(): Promise<void> {

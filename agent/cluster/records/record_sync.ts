@@ -2,6 +2,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { Client, ServiceImpl } from "@connectrpc/connect";
 import type { Random } from "../../../gossip/random.ts";
 import {
+  type ListVersionsResponse,
   type Record,
   RecordSchema,
   type RecordService,
@@ -9,9 +10,18 @@ import {
 } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { bucketsOf, compareWith, freshnessOf, versionsFor } from "./core/comparison.ts";
+import {
+  bucketsOf,
+  compareWith,
+  differingParts,
+  freshnessOf,
+  versionsFor,
+  versionsIn,
+} from "./core/comparison.ts";
+import { EXPIRY_STEP_MS } from "./core/limits.ts";
 import { isMemberKey, MEMBER_PREFIX, type SignedRecord } from "./core/record.ts";
 import { SyncPlan } from "./core/sync_plan.ts";
+import { lastExpiryMs } from "./core/table.ts";
 import type { RecordStore } from "./records.ts";
 import { decryptBytes, encryptBytes, type SealingKeys } from "./sealing.ts";
 import { toWire } from "./wire.ts";
@@ -24,8 +34,10 @@ const CATCH_UP_MS = 2_000;
 const MERGE_BYTES = 1 << 20;
 /** Maximum number of received records that are merged in one batch. */
 const MERGE_RECORDS = 128;
-/** Interval at which expired tombstones are removed, milliseconds. */
-const EXPIRE_MS = 3_600_000;
+/** Maximum number of parts of buckets that one call lists, so that the response fits into a message. */
+const LISTED_PARTS = 256;
+/** Maximum number of keys that one call fetches, so that the request fits into a message. */
+const FETCHED_KEYS = 8_192;
 
 export interface RecordSyncOptions {
   store: RecordStore;
@@ -53,7 +65,8 @@ export class RecordSync implements Disposable {
   readonly #plan: SyncPlan;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isStarted = false;
-  #expireMs: number;
+  /** Time at which tombstones have last expired, milliseconds since the epoch. */
+  #expiredMs = -Infinity;
   /** Counters of all transfers, failed transfers, accepted records and refused records. */
   readonly counters = { pulls: 0, failed: 0, taken: 0, refused: 0 };
   #hasCompared = false;
@@ -63,7 +76,6 @@ export class RecordSync implements Disposable {
   constructor(options: RecordSyncOptions) {
     this.#options = options;
     this.#plan = new SyncPlan(options.random);
-    this.#expireMs = options.steadyMs() + EXPIRE_MS;
     options.store.onWritten = (record) => options.send(recordMessage(record, options.store.keys));
     // Members that have refused the dropped revisions still have the earlier ones, which this node did not want until now.
     options.store.onDropped = () => {
@@ -150,7 +162,7 @@ export class RecordSync implements Disposable {
   /** Like {@linkcode catchUp}, for records whose keys are unknown: fetches all that the member has in a newer version. */
   async catchUpAll(nodeId: string): Promise<void> {
     try {
-      await this.#fetch(nodeId, AbortSignal.any([this.#options.signal, AbortSignal.timeout(CATCH_UP_MS)]));
+      await this.fetch(nodeId, AbortSignal.any([this.#options.signal, AbortSignal.timeout(CATCH_UP_MS)]));
     } catch {
       this.counters.failed++;
     }
@@ -167,9 +179,9 @@ export class RecordSync implements Disposable {
   /** Removes expired tombstones and runs all transfers that are due. Resolves when the transfers have ended. */
   async tick(): Promise<void> {
     const { store, steadyMs } = this.#options;
-    const nowMs = steadyMs();
-    if (nowMs >= this.#expireMs) {
-      this.#expireMs = nowMs + EXPIRE_MS;
+    const nowMs = steadyMs(), expiryMs = lastExpiryMs(this.#options.nowMs());
+    if (expiryMs !== this.#expiredMs) {
+      this.#expiredMs = expiryMs;
       await store.expire();
     }
     await Promise.all(this.#plan.due(nowMs, store.table.digest).map((nodeId) => this.#pull(nodeId)));
@@ -184,7 +196,8 @@ export class RecordSync implements Disposable {
     clearTimeout(this.#timer);
     if (!this.#isStarted || signal.aborted) return;
     const nowMs = steadyMs();
-    const nextMs = Math.min(this.#plan.nextMs(nowMs), this.#expireMs);
+    const untilExpiryMs = Math.min(this.#expiredMs + EXPIRY_STEP_MS - this.#options.nowMs(), EXPIRY_STEP_MS);
+    const nextMs = Math.min(this.#plan.nextMs(nowMs), nowMs + untilExpiryMs);
     this.#timer = setTimeout(() => {
       this.tick().catch((error) => log.error("cannot compare records", { reason: reasonOf(error) }));
       this.#arm();
@@ -196,7 +209,7 @@ export class RecordSync implements Disposable {
     this.counters.pulls++;
     let digest: bigint | undefined;
     try {
-      digest = await this.#fetch(nodeId, AbortSignal.any([signal, AbortSignal.timeout(PULL_TIMEOUT_MS)]));
+      digest = await this.fetch(nodeId, AbortSignal.any([signal, AbortSignal.timeout(PULL_TIMEOUT_MS)]));
     } catch (error) {
       this.counters.failed++;
       if (!signal.aborted) log.warn("cannot fetch records", { node: nodeId, reason: reasonOf(error) });
@@ -206,10 +219,10 @@ export class RecordSync implements Disposable {
   }
 
   /** Fetches missing records from another member. Returns the digest of that member's records. */
-  async #fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
-    const { store, client, nowMs } = this.#options;
+  async fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
+    const { store, nowMs } = this.#options;
     const buckets = bucketsOf(store.table, nowMs());
-    const answer = await client(nodeId).listVersions({ buckets }, { signal });
+    const answer = await this.#list(nodeId, buckets, signal);
     const { wanted, extra, isCurrent, inheritedMs } = compareWith(store.table, {
       entries: answer.entries.map(({ key, counter, writer, digest }) => ({
         key,
@@ -221,11 +234,25 @@ export class RecordSync implements Disposable {
       isComplete: buckets.length === 0,
     }, nowMs());
     if (inheritedMs !== undefined) store.synced(inheritedMs);
-    if (wanted.length > 0) await this.#transfer(nodeId, membersFirst(wanted), signal);
+    for (const keys of pagesOf(membersFirst(wanted), FETCHED_KEYS)) {
+      await this.#transfer(nodeId, keys, signal);
+    }
     if (extra.length > 0) await store.demote(extra);
     if (isCurrent) store.synced();
     this.#hasCompared = true;
     return answer.digest;
+  }
+
+  /** Returns a member's versions in the buckets that differ from `buckets`; of large buckets, those in the parts that differ. */
+  async #list(nodeId: string, buckets: bigint[], signal: AbortSignal): Promise<ListVersionsResponse> {
+    const { store: { table }, client } = this.#options;
+    const answer = await client(nodeId).listVersions({ buckets, maySplit: true }, { signal });
+    const differing = differingParts(table, { split: answer.split, isComplete: buckets.length === 0 });
+    const entries = [answer.entries];
+    for (const parts of pagesOf(differing, LISTED_PARTS)) {
+      entries.push((await client(nodeId).listVersions({ parts }, { signal })).entries);
+    }
+    return { ...answer, entries: entries.flat() };
   }
 
   async #take(records: readonly Record[], options?: { isVouched: boolean }): Promise<void> {
@@ -265,23 +292,36 @@ function membersFirst(keys: readonly string[]): string[] {
   return [...keys.filter(isMemberKey).sort(), ...keys.filter((key) => !isMemberKey(key))];
 }
 
+function pagesOf<T>(items: readonly T[], length: number): T[][] {
+  return Array.from(
+    { length: Math.ceil(items.length / length) },
+    (_, i) => items.slice(i * length, (i + 1) * length),
+  );
+}
+
 /** Returns the service from which other members fetch records. */
 export function recordService(
   { table }: Pick<RecordStore, "table">,
   nowMs: () => number,
 ): ServiceImpl<typeof RecordService> {
   return {
-    listVersions: ({ buckets }) => ({
-      entries: versionsFor(table, buckets).map(({ key, version, digest }) => ({
-        key,
-        counter: BigInt(version.counter),
-        writer: version.writer,
-        digest,
-      })),
-      digest: table.digest,
-      syncedAtMs: BigInt(table.syncedAtMs),
-      nowMs: BigInt(nowMs()),
-    }),
+    listVersions({ parts, ...request }) {
+      const { entries, split } = parts.length > 0
+        ? { entries: versionsIn(table, parts), split: [] }
+        : versionsFor(table, request);
+      return {
+        entries: entries.map(({ key, version: { counter, writer }, digest }) => ({
+          key,
+          counter: BigInt(counter),
+          writer,
+          digest,
+        })),
+        split,
+        digest: table.digest,
+        syncedAtMs: BigInt(table.syncedAtMs),
+        nowMs: BigInt(nowMs()),
+      };
+    },
     async *fetchRecords({ keys }) {
       for (const key of keys) {
         const record = table.get(key);

@@ -3,7 +3,8 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
-import { MAX_VALUE_BYTES, SYNCED_STEP_MS } from "./core/limits.ts";
+import { MAX_VALUE_BYTES, SHORT_TOMBSTONE_MS, SYNCED_STEP_MS, TOMBSTONE_MS } from "./core/limits.ts";
+import { levelOf, type Quota, type QuotaLevel } from "./core/quotas.ts";
 import {
   compareRecords,
   DENIED_PREFIX,
@@ -20,7 +21,7 @@ import { Writers } from "./core/writers.ts";
 import type { RecordDisk } from "./record_file.ts";
 import { reseal, seal, type SealingKeys, unseal } from "./sealing.ts";
 import { checkSignature, type RecordAuthor, signedBytes, type VerifyRecord } from "./signing.ts";
-import { decodeEntry, encodeEntry, fromWire, keyProblem } from "./wire.ts";
+import { decodeEntry, encodeEntry, fromWire, keyProblem, SEALING_BYTES } from "./wire.ts";
 
 /**
  * Minimum growth of the record file before it is compacted, in bytes. If the file is larger than this after a compaction, its size
@@ -29,6 +30,8 @@ import { decodeEntry, encodeEntry, fromWire, keyProblem } from "./wire.ts";
 const REWRITE_BYTES = 1 << 20;
 /** Maximum number of changes in one batch. Preparing a batch blocks the event loop. */
 const BATCH_CHANGES = 128;
+/** Size of the pieces in which the file is compacted, bytes. Encoding one blocks the event loop. */
+const PIECE_BYTES = 1 << 18;
 
 export interface PutOptions {
   /** Encrypts the value with a key that only members have. */
@@ -40,7 +43,20 @@ export interface PutOptions {
   replaces?: RecordVersion;
   /** Id of a revoked node from whose unconfirmed record the value is derived. The new record is then unconfirmed too. */
   revokedWriter?: string;
+  /** The record was removed by mistake. It may exceed its quota as far as the records of other members may. */
+  isRestored?: boolean;
 }
+
+export interface RemoveOptions {
+  /**
+   * The record only makes way for newer ones, and would be evicted again if a member brought it back. Its tombstone then lives for
+   * {@linkcode SHORT_TOMBSTONE_MS}. It is dated back for that, so that version 0.1.0 lets it expire too.
+   */
+  isEvicted?: boolean;
+}
+
+/** Listener for changes of a record. `before` is the record that was in force until then, if any. */
+export type RecordListener = (record: StoredRecord, before?: StoredRecord) => void;
 
 /** Value of {@linkcode PutOptions.replaces} for a record that must not exist yet. */
 export const NO_VERSION: RecordVersion = { counter: 0, writer: "" };
@@ -56,18 +72,20 @@ export interface Records {
   list(prefix: string): StoredRecord[];
   /**
    * Writes a record. Resolves when it is on this node's disk; replication to the other members is asynchronous. Throws `invalid`
-   * (also if the value is too large), `exhausted` if the store is full, or `precondition` if `replaces` is not the current version.
+   * (also if the value is too large), `exhausted` if its quota is full, or `precondition` if `replaces` is not the current version.
    */
   put(key: string, value: Uint8Array, options?: PutOptions): Promise<StoredRecord>;
   /** Removes a record, if it exists. Throws `invalid` for keys below `denied/`, which revoke nodes permanently. */
-  remove(key: string): Promise<void>;
+  remove(key: string, options?: RemoveOptions): Promise<void>;
+  /** Returns how full a quota is. */
+  level(quota: Quota): QuotaLevel;
   /** Returns the value of a record, decrypted if it is sealed. Throws `unavailable` without the sealing key. */
   open(record: StoredRecord): Uint8Array;
   /**
    * Calls `changed` whenever any member changes a record whose key starts with `prefix`. A removed record has no value. Returns a
    * function that removes the listener.
    */
-  listen(prefix: string, changed: (record: StoredRecord) => void): () => void;
+  listen(prefix: string, changed: RecordListener): () => void;
 }
 
 export interface RecordStoreOptions {
@@ -115,6 +133,8 @@ export class RecordStore implements Records, AsyncDisposable {
   onDropped: () => void = () => {};
   /** Called with each revision that is moved to the history, for example because a concurrent one has won. */
   onLost: (lost: LostRecord) => void = () => {};
+  /** Returns the name of a member with version 0.1.0, whose limits then apply too; undefined if there is none. */
+  earlierMember: () => string | undefined = () => undefined;
 
   private constructor(options: RecordStoreOptions, table: RecordTable) {
     this.#options = options;
@@ -129,11 +149,11 @@ export class RecordStore implements Records, AsyncDisposable {
    * the damaged file is kept. Throws an Error if the file cannot be read or written.
    */
   static async open(options: RecordStoreOptions): Promise<RecordStore> {
-    const { table, fileBytes, isDamaged } = await loadTable(options);
+    const { table, fileBytes, outdatedBytes, isDamaged } = await loadTable(options);
     table.expire(options.nowMs());
     const store = new RecordStore(options, table);
     if (fileBytes === undefined) await store.#rewrite();
-    else store.#rewritten = fileBytes;
+    else [store.#rewritten, store.#appended] = [fileBytes - outdatedBytes, outdatedBytes];
     await store.#rewriteIf(isDamaged);
     return store;
   }
@@ -149,8 +169,11 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   list(prefix: string): StoredRecord[] {
-    return this.table.withPrefix(prefix).filter((record) => this.#isInForce(record))
-      .sort((a, b) => a.key < b.key ? -1 : 1);
+    return this.table.withPrefix(prefix).filter((record) => this.#isInForce(record));
+  }
+
+  level(quota: Quota): QuotaLevel {
+    return levelOf(quota, { usage: this.table.usage, earlierMember: this.earlierMember() });
   }
 
   async put(key: string, value: Uint8Array, options: PutOptions = {}): Promise<StoredRecord> {
@@ -162,11 +185,11 @@ export class RecordStore implements Records, AsyncDisposable {
     return (await this.#write(key, { value: value.slice(), ...options }))!;
   }
 
-  async remove(key: string): Promise<void> {
+  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
     if (key.startsWith(DENIED_PREFIX)) {
       throw new RuntimeError("invalid", `Cannot remove record "${key}": a revocation is permanent`);
     }
-    if (this.table.get(key)?.value !== undefined) await this.#write(key, {});
+    if (this.table.get(key)?.value !== undefined) await this.#write(key, options);
   }
 
   open(record: StoredRecord): Uint8Array {
@@ -175,7 +198,7 @@ export class RecordStore implements Records, AsyncDisposable {
     throw new RuntimeError("not-found", `Cannot open record "${record.key}": it was removed`);
   }
 
-  listen(prefix: string, changed: (record: StoredRecord) => void): () => void {
+  listen(prefix: string, changed: RecordListener): () => void {
     return this.#listeners.add(prefix, changed);
   }
 
@@ -321,9 +344,9 @@ export class RecordStore implements Records, AsyncDisposable {
   /** Writes a record, or without `value` a tombstone. With `basis`, does nothing if the record has another version. */
   async #write(
     key: string,
-    options: PutOptions & { value?: Uint8Array; basis?: RecordVersion },
+    options: PutOptions & RemoveOptions & { value?: Uint8Array; basis?: RecordVersion },
   ): Promise<StoredRecord | undefined> {
-    const { value, isSecret = false, replaces, revokedWriter = "", basis } = options;
+    const { value, isSecret = false, replaces, revokedWriter = "", basis, isEvicted, isRestored } = options;
     const { author, keys, nowMs } = this.#options;
     let written: SignedRecord | undefined;
     await this.#submit((batch) => {
@@ -333,7 +356,9 @@ export class RecordStore implements Records, AsyncDisposable {
       if (replaces !== undefined && !isSameVersion(replaces, current)) {
         throw refusal("precondition", { key, reason: "it was changed in the meantime" });
       }
-      const overflow = value && batch.refusal(key, key.length + value.length);
+      const bytes = key.length + (value?.length ?? 0) + (isSecret ? SEALING_BYTES : 0);
+      const overflow = value &&
+        batch.refusal(key, bytes, { earlierMember: this.earlierMember(), isRestored });
       if (overflow !== undefined) throw refusal("exhausted", { key, reason: overflow });
       const version = { counter: batch.nextCounter, writer: author.nodeId };
       const content = value !== undefined && isSecret
@@ -343,7 +368,7 @@ export class RecordStore implements Records, AsyncDisposable {
         key,
         version,
         // At least the time of the previous revision. If this node's clock is behind, a tombstone would otherwise expire early.
-        atMs: Math.max(nowMs(), before?.atMs ?? 0),
+        atMs: Math.max(nowMs(), before?.atMs ?? 0) - (isEvicted ? TOMBSTONE_MS - SHORT_TOMBSTONE_MS : 0),
         isSealed: content.sealedWith !== "",
         ...content,
         ancestors: descend(before),
@@ -393,9 +418,11 @@ export class RecordStore implements Records, AsyncDisposable {
     const changed = this.#apply(batch);
     for (const { resolve } of decided) resolve();
     for (const lost of batch.lost) this.#listeners.call(lost.record.key, () => this.onLost(lost));
-    for (const key of changed) {
+    for (const [key, before] of changed) {
       const record = this.table.get(key);
-      if (record !== undefined) this.#listeners.notify(this.get(key) ?? { ...record, value: undefined });
+      if (record !== undefined) {
+        this.#listeners.notify(this.get(key) ?? { ...record, value: undefined }, before);
+      }
     }
     await this.#rewriteIf(this.#appended > Math.max(REWRITE_BYTES, this.#rewritten));
   }
@@ -408,9 +435,7 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   async #rewrite(): Promise<void> {
-    const bytes = journalBytes([...this.table.entries()].map(encodeEntry));
-    await this.#options.disk.replace(bytes);
-    this.#rewritten = bytes.length;
+    this.#rewritten = await this.#options.disk.replace(piecesOf(this.table.entries()));
   }
 
   async #rewriteIf(isNeeded: boolean): Promise<void> {
@@ -424,18 +449,36 @@ export class RecordStore implements Records, AsyncDisposable {
     }
   }
 
-  /** Applies a batch that is on disk. Returns the keys of the records that it has changed, suspended or put in force again. */
-  #apply(batch: Batch): Set<string> {
-    const changesWriters = batch.keys.some(isMemberKey);
+  /**
+   * Applies a batch that is on disk. Returns the keys of the records that it has changed, suspended or put in force again, each with
+   * the record that the batch has replaced.
+   */
+  #apply(batch: Batch): Map<string, StoredRecord | undefined> {
+    const changesWriters = batch.keys.some((key) => this.writers.decidesAboutOthers(key));
     const suspended = () => changesWriters ? this.writers.suspendedKeys() : new Set<string>();
     const before = suspended();
+    const changed = new Map(batch.records.map(({ key }) => [key, this.get(key)]));
     for (const entry of batch.entries) this.table.apply(entry);
-    return new Set([...batch.records.map(({ key }) => key), ...before.symmetricDifference(suspended())]);
+    for (const key of before.symmetricDifference(suspended())) changed.set(key, changed.get(key));
+    return changed;
   }
 
   #isInForce(record: SignedRecord | undefined): record is SignedRecord {
     return record?.value !== undefined && !this.writers.isSuspended(record);
   }
+}
+
+/** Encodes the entries of a journal in pieces of about {@linkcode PIECE_BYTES}. */
+function* piecesOf(entries: Iterable<TableEntry>): Generator<Uint8Array> {
+  let piece: Uint8Array[] = [], bytes = 0;
+  for (const entry of entries) {
+    piece.push(encodeEntry(entry));
+    bytes += piece.at(-1)!.length;
+    if (bytes < PIECE_BYTES) continue;
+    yield journalBytes(piece);
+    [piece, bytes] = [[], 0];
+  }
+  yield journalBytes(piece);
 }
 
 function refusal(
@@ -447,20 +490,20 @@ function refusal(
 
 /** Listeners for changes of records, each for the keys with a prefix. */
 export class RecordListeners {
-  readonly #listeners = new Set<{ prefix: string; changed: (record: StoredRecord) => void }>();
+  readonly #listeners = new Set<{ prefix: string; changed: RecordListener }>();
 
   constructor(private readonly log: Log) {}
 
   /** Returns a function that removes the listener. */
-  add(prefix: string, changed: (record: StoredRecord) => void): () => void {
+  add(prefix: string, changed: RecordListener): () => void {
     const listener = { prefix, changed };
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
   }
 
-  notify(record: StoredRecord): void {
+  notify(record: StoredRecord, before?: StoredRecord): void {
     for (const { prefix, changed } of this.#listeners) {
-      if (record.key.startsWith(prefix)) this.call(record.key, () => changed(record));
+      if (record.key.startsWith(prefix)) this.call(record.key, () => changed(record, before));
     }
   }
 
@@ -478,6 +521,8 @@ export interface LoadedTable {
   table: RecordTable;
   /** Size of the file; undefined if there is none. */
   fileBytes: number | undefined;
+  /** Size of the file's records that later entries replace, bytes. */
+  outdatedBytes: number;
   /** Whether the file has damaged or incomplete entries. */
   isDamaged: boolean;
 }
@@ -489,13 +534,17 @@ export async function loadTable(
   const table = new RecordTable();
   const bytes = await disk.read();
   const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
-  let invalid = damaged;
+  let invalid = damaged, outdatedBytes = 0;
+  const entryBytes = new Map<string, number>();
   for (const entry of entries) {
     try {
       const decoded = decodeEntry(entry);
       // If the file is damaged, bytes within a value can be mistaken for an entry. Verifying the signatures rejects such entries.
       if (damaged > 0 && decoded?.kind === "record") checkSignature(decoded.record, verify);
       if (decoded !== undefined) table.apply(decoded);
+      if (decoded?.kind !== "record") continue;
+      outdatedBytes += entryBytes.get(decoded.record.key) ?? 0;
+      entryBytes.set(decoded.record.key, entry.length);
     } catch {
       invalid++;
     }
@@ -507,5 +556,5 @@ export async function loadTable(
     );
     await disk.setAside();
   }
-  return { table, fileBytes: bytes?.length, isDamaged: invalid > 0 || tornBytes > 0 };
+  return { table, fileBytes: bytes?.length, outdatedBytes, isDamaged: invalid > 0 || tornBytes > 0 };
 }

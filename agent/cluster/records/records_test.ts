@@ -51,7 +51,7 @@ Deno.test("concurrent writes share a disk access, and the file is rarely rewritt
   }
   assert.ok(disk.appends <= 25, `${disk.appends}`);
   assert.ok(disk.written.replaced < 2 * disk.written.appended, JSON.stringify(disk.written));
-  assert.ok(disk.content!.length < 2.5 * store.table.usage.general.bytes);
+  assert.ok(disk.content!.length < 2.5 * store.table.usage.applications.bytes);
   assert.equal((await memoryStore({ disk })).table.digest, store.table.digest);
 });
 
@@ -174,5 +174,27 @@ Deno.test("a write at any moment after another one is not forgotten", async () =
     await store.expire();
     for (let i = 0; i < gap; i++) await Promise.resolve();
     await store.expire();
+  }
+});
+
+Deno.test("the file is rewritten even if the agent restarts before each doubling", async () => {
+  const disk = new MemoryMeasures();
+  for (let start = 0; start < 12; start++) {
+    await using store = await memoryStore({ disk });
+    await store.put("app/x", new Uint8Array(400_000));
+  }
+  assert.ok(disk.content!.length < 2_000_000, `${disk.content!.length}`);
+});
+
+Deno.test("records are listed by any prefix, in the order of their keys", async () => {
+  const store = await memoryStore();
+  const keys = ["app-x/a", "app/a", "app/a-b/c", "app/a/b", "app/a/b/c", "app/ab", "secret/a"];
+  for (const key of keys.toReversed()) await store.put(key, bytes("1"));
+  for (const removed of ["", "app/a/b"]) {
+    await store.remove(removed);
+    for (const prefix of ["", "ap", "app/", "app/a", "app/a/", "app/a/b/", "app/b/", "none/"]) {
+      const wanted = keys.filter((key) => key.startsWith(prefix) && key !== removed);
+      assert.deepEqual(store.list(prefix).map(({ key }) => key), wanted, prefix);
+    }
   }
 });

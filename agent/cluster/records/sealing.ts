@@ -63,9 +63,16 @@ export function reseal(record: SignedRecord, keys: SealingKeys): SignedRecord {
 
 /** Derives the sealing keys with HKDF from the secrets that all members share, or from an all-zero secret if there are none. */
 export function derivedKeys(secrets: () => readonly Uint8Array[]): SealingKeys {
+  const none = [new Uint8Array(KEY_BYTES)];
+  // A derivation costs more than the decryption of a record.
+  let known = new Map<string, SealingKey>();
   const all = () => {
     const given = secrets();
-    return (given.length === 0 ? [new Uint8Array(KEY_BYTES)] : given).map(derive);
+    known = new Map((given.length === 0 ? none : given).map((secret) => {
+      const text = secret.toHex();
+      return [text, known.get(text) ?? derive(secret)];
+    }));
+    return [...known.values()];
   };
   return { current: () => all()[0], find: (id) => all().find((each) => each.id === id) };
 }

@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { recordAuthor, verifyRecord } from "../../trust/beacon/signatures.ts";
 import { memoryIdentity } from "../../trust/beacon/testing.ts";
@@ -29,10 +30,11 @@ export class MemoryMeasures implements RecordDisk {
     this.content.set(bytes, before.length);
   }
 
-  async replace(bytes: Uint8Array): Promise<void> {
+  async replace(pieces: Iterable<Uint8Array>): Promise<number> {
     await this.#write();
-    this.written.replaced += bytes.length;
-    this.content = bytes.slice();
+    this.content = new Uint8Array(Buffer.concat([...pieces]));
+    this.written.replaced += this.content.length;
+    return this.content.length;
   }
 
   async setAside(): Promise<void> {

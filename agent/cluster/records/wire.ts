@@ -9,7 +9,7 @@ import type { SignedRecord } from "./core/record.ts";
 import type { TableEntry } from "./core/table.ts";
 
 /** Number of bytes that sealing (encryption) adds to a value. */
-const SEALING_BYTES = 44;
+export const SEALING_BYTES = 44;
 const SIGNATURE_BYTES = 64;
 /** Maximum length of a record's text fields other than the key. */
 const MAX_TEXT = 1_024;

@@ -38,6 +38,7 @@ import { type LimitSources, limitUses } from "./limits.ts";
 import { lossPeerService, lossService, withoutRules } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
+import { storeLimits } from "./store_limits.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 
 export interface LossOptions {
@@ -93,7 +94,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     offsite,
     log,
   });
-  const limits = async () => [...await limitUses(options)];
+  const limits = async () => [...await limitUses(options), ...storeLimits(records)];
   const check = new ClusterCheck({
     config,
     dataDir,

@@ -33,6 +33,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { AppCopies } from "./app_copies.ts";
 import { AppFolders, sourceNodes } from "./app_folders.ts";
+import type { AppGarbage } from "./app_garbage.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
@@ -51,7 +52,7 @@ import {
 import type { AppsView } from "./core/apps_core.ts";
 import { isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
 import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
-import { MAX_APPLICATIONS } from "./core/limits.ts";
+import { MAX_APPLICATIONS, MAX_REVISIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import {
   changesTemplate,
@@ -77,6 +78,7 @@ export interface AppChangesOptions {
   store: AppStore;
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
+  garbage: Pick<AppGarbage, "reserve">;
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
@@ -496,6 +498,9 @@ export class AppChanges {
         plan.volumeNodes = volumeNodes;
         plan.warnings.push(...warnings);
       }
+      const growth = store.growthOf(name, { key, value: revision }, contents);
+      using room = await this.#options.garbage.reserve(name, growth, options);
+      plan.warnings.push(...room.warnings);
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
       await store.putHostnames(name, inherited);
@@ -641,16 +646,34 @@ export class AppChanges {
     { key: desired, rollout }: Current,
     { name, number, action }: { name: string; number: number; action: string },
   ): AppRevision {
-    const revisions = this.#options.store.revisions(name);
-    if (number > 0) {
-      const found = revisions.find(({ value }) => Number(value.number) === number);
-      if (found !== undefined) return found.value;
-      const known = revisions.map(({ value }) => value.number).join(", ");
+    const { store } = this.#options, revisions = store.revisions(name);
+    const found = number > 0
+      ? revisions.find(({ value }) => Number(value.number) === number)?.value
+      : earlierRevision(revisions, { desired, rollout });
+    if (found !== undefined && store.hasContents(found)) return found;
+    const known = revisions.map(({ value }) => value.number).join(", ");
+    const policy = `the cluster keeps the last ${MAX_REVISIONS}, and fewer if it lacks room`;
+    const advice = "deploy the earlier files again";
+    if (found !== undefined) {
+      throw refusal(
+        action,
+        "not-found",
+        `this node does not have the files of revision ${found.number}; ${advice}`,
+      );
+    }
+    if (number > numberOf(desired)) {
       throw refusal(action, "not-found", `there is no revision ${number}, only ${known}`);
     }
-    const before = earlierRevision(revisions, { desired, rollout });
-    if (before !== undefined) return before;
-    throw refusal(action, "precondition", "no earlier revision with other settings has received requests");
+    if (number > 0) {
+      const reason =
+        `revision ${number} was removed, because ${policy}; choose one of ${known}, or ${advice}`;
+      throw refusal(action, "not-found", reason);
+    }
+    const reason = revisions.length < numberOf(desired)
+      ? `none of the remaining revisions (${known}) has received requests with other settings, and the others were removed, ` +
+        `because ${policy}; ${advice}`
+      : "no earlier revision with other settings has received requests";
+    throw refusal(action, "precondition", reason);
   }
 }
 

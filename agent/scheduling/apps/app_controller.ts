@@ -10,7 +10,6 @@ import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { ClusterMoves } from "../moves/cluster_moves.ts";
-import type { Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { Replacement } from "../placement/replacement_check.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
@@ -19,11 +18,11 @@ import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import { hasLiveMajority } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
-import type { AppStore, StoredRevision } from "./app_store.ts";
+import type { AppGarbage } from "./app_garbage.ts";
+import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
-import { MAX_REVISIONS } from "./core/limits.ts";
 import type { AbsentHolder, AppStep } from "./core/situation.ts";
 
 /**
@@ -325,54 +324,4 @@ export class LiveAppsView implements AppsView {
   get hasQuorum(): boolean {
     return this.#options.config.quorum === "any" || this.#options.core.hasMajority;
   }
-}
-
-/**
- * Minimum age of orphaned records before they are deleted, in milliseconds. Records are orphaned if their application no longer
- * exists.
- */
-const ORPHAN_MS = 24 * 3_600_000;
-
-/**
- * Garbage collector for the records of applications: removes old revisions, and file contents that no remaining revision refers to.
- */
-export class AppGarbage {
-  readonly #options: { store: AppStore; locks: Pick<Locks, "take"> };
-
-  constructor(options: { store: AppStore; locks: Pick<Locks, "take"> }) {
-    this.#options = options;
-  }
-
-  /**
-   * Removes the unused records of an application, and old records of applications that no longer exist. Does nothing while the
-   * application is being changed, because the next rollout triggers another collection.
-   */
-  async collect(application: string): Promise<void> {
-    const { store, locks } = this.#options;
-    const lock = await locks.take(`app/${application}`, "the removal of old revisions");
-    if (lock.kind === "held") return;
-    try {
-      // Another node has just changed the application. The new revision may arrive here after the file contents that it refers to.
-      if (lock.changedOn !== undefined) return;
-      const revisions = store.revisions(application);
-      const needed = [store.record(application)?.revision, store.rollout(application)?.value.serving];
-      // Nodes that come and go must not push out the revisions to which one may roll back.
-      needed.push(
-        ...revisions.filter(({ value }) => !value.followsNodes).slice(0, MAX_REVISIONS).map(({ key }) => key),
-      );
-      const kept = revisions.filter(({ key }, at) => at < MAX_REVISIONS || needed.includes(key));
-      for (const { key } of revisions) {
-        if (!kept.some((each) => each.key === key)) await store.removeRevision(application, key);
-      }
-      const used = new Set(kept.flatMap(contentsOf));
-      await store.removeContents(application, (record) => used.has(record));
-      await store.removeOrphans(Date.now() - ORPHAN_MS);
-    } finally {
-      await lock.release();
-    }
-  }
-}
-
-function contentsOf({ value }: StoredRevision): string[] {
-  return value.services.flatMap(({ service }) => service!.template!.files.map(({ record }) => record));
 }

@@ -23,8 +23,10 @@ import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { ApplicationRules, StoredRules } from "../../cluster/state/service_rules.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
-import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import type { Amount, Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
+import { sizeOf, type StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
+import { SEALING_BYTES } from "../../cluster/records/wire.ts";
 import type { ServiceGroup, ServiceGroups } from "../../spec/service_groups.ts";
 import { otherMembers, type SetReplica, statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -34,6 +36,7 @@ import type { Origin } from "./core/apps_core.ts";
 import type { InheritedNames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
+import type { Garbage, Holdings, RevisionSummary, Room } from "./core/retention.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/names.ts";
 import { desiredReplicas } from "./core/situation.ts";
@@ -55,6 +58,13 @@ export interface StoredRevision {
   value: AppRevision;
 }
 
+/** What a change adds to the record store. */
+export interface Growth {
+  added: Room & { applications: Amount };
+  /** Keys of all contents that it refers to, also of those that exist. */
+  contents: readonly string[];
+}
+
 /** Typed access to the records of applications, which all members store. */
 export class AppStore
   implements AddressOwners, ServiceGroups, StoredRules, Pick<StoredRequests, "templateOf"> {
@@ -64,6 +74,7 @@ export class AppStore
   readonly #decoded = new WeakMap<StoredRecord, AppRecord | AppRollout>();
   /** Decoded revisions, least recently used first. */
   readonly #revisions = new Map<StoredRecord, AppRevision | undefined>();
+  readonly #summaries = new WeakMap<StoredRecord, RevisionSummary>();
   /** Groups by application, until one of its records changes. */
   readonly #groups = new Map<string, ServiceGroup[]>();
   /** Rules by application, until one of its records changes. */
@@ -80,9 +91,18 @@ export class AppStore
     this.#watchers.push(changed);
   }
 
+  /** Calls `removed` with each revision or content that this node or another one removes, and the name of its application. */
+  watchRemovals(removed: (name: string, record: StoredRecord) => void): void {
+    for (const prefix of [REVISION, CONTENT]) {
+      this.#records.listen(prefix, ({ key, value }, before) => {
+        if (value === undefined && before !== undefined) removed(ownerOf(key), before);
+      });
+    }
+  }
+
   /** Handles a record that is on this node's disk now, whichever member has written it. */
   #stored({ key, value }: StoredRecord): void {
-    const [, name] = key.split("/");
+    const name = ownerOf(key);
     if (key.startsWith(APP) && value === undefined) this.#names.delete(name);
     else if (key.startsWith(APP)) this.#names.add(name);
     this.#groups.delete(name);
@@ -229,7 +249,31 @@ export class AppStore
     return this.#records.list(prefix).flatMap((record) => {
       const value = this.#open(record);
       return value === undefined ? [] : { key: record.key.slice(prefix.length), value };
-    }).sort((a, b) => numberOf(b.key) - numberOf(a.key) || (a.key < b.key ? 1 : -1));
+    }).sort(newestFirst);
+  }
+
+  /** Returns what {@linkcode addRevision} and {@linkcode putRecord} would add. */
+  growthOf(name: string, { key, value }: StoredRevision, contents: readonly Content[]): Growth {
+    const sealed = (key: string, { length }: Uint8Array) => key.length + length + SEALING_BYTES;
+    const sizes = new Map(contents.map(({ digest, data }) => [`${CONTENT}${name}/${digest}`, data]));
+    const missing = [...sizes].filter(([key]) => this.#records.get(key) === undefined);
+    const isNew = !this.#names.has(name);
+    return {
+      added: {
+        applications: { size: isNew ? 1 : 0, bytes: isNew ? APP.length + name.length + key.length : 0 },
+        revisions: {
+          size: 1,
+          bytes: sealed(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value)),
+        },
+        contents: { size: missing.length, bytes: missing.reduce((sum, each) => sum + sealed(...each), 0) },
+      },
+      contents: contentsOf(value),
+    };
+  }
+
+  /** Reports whether this node has all file contents of a revision. */
+  hasContents(revision: AppRevision): boolean {
+    return contentsOf(revision).every((key) => this.#records.get(key) !== undefined);
   }
 
   /** Stores the file contents that a new revision refers to, then the revision. */
@@ -348,8 +392,69 @@ export class AppStore
     await (value.length === 0 ? this.#records.remove(key) : this.#records.put(key, value));
   }
 
-  async removeRevision(name: string, key: string): Promise<void> {
-    await this.#records.remove(`${REVISION}${name}/${key}`);
+  level(quota: Quota): QuotaLevel {
+    return this.#records.level(quota);
+  }
+
+  /** Returns the names of the applications with records in these quotas, also of removed ones: first those with the most bytes. */
+  largestHolders(quotas: readonly (keyof Room)[]): string[] {
+    const sums = new Map<string, number>();
+    for (
+      const record of quotas.flatMap((quota) => this.#records.list(quota === "contents" ? CONTENT : REVISION))
+    ) {
+      const name = ownerOf(record.key);
+      sums.set(name, (sums.get(name) ?? 0) + sizeOf(record));
+    }
+    return [...sums].sort((a, b) => b[1] - a[1]).map(([name]) => name);
+  }
+
+  revisionCount(name: string): number {
+    return this.#records.list(`${REVISION}${name}/`).length;
+  }
+
+  /** Returns the revisions and contents of an application; undefined while this node cannot read its desired or serving revision. */
+  holdings(name: string): Holdings | undefined {
+    const revisions = this.#records.list(`${REVISION}${name}/`).flatMap((record) =>
+      this.#summary(record) ?? []
+    )
+      .sort(newestFirst);
+    const desired = this.record(name)?.revision ?? "";
+    const { serving = "", failures = [] } = (desired === "" ? undefined : this.rollout(name)?.value) ?? {};
+    if ([desired, serving].some((key) => key !== "" && !revisions.some((each) => each.key === key))) {
+      return undefined;
+    }
+    const contents = this.#records.list(`${CONTENT}${name}/`)
+      .map((record) => [record.key, { bytes: record.value!.length, atMs: record.atMs }] as const);
+    return {
+      revisions,
+      contents: new Map(contents),
+      desired,
+      serving,
+      failed: failures.map((each) => each.revision),
+    };
+  }
+
+  /** Deletes revisions, and then contents. */
+  async removeParts(name: string, { revisions, contents }: Garbage): Promise<void> {
+    for (const keys of [revisions.map((key) => `${REVISION}${name}/${key}`), contents]) {
+      await Promise.all(keys.map((key) => this.#records.remove(key)));
+    }
+  }
+
+  /** Reports whether the record with this key is the desired or the serving revision of an application, or a content of one. */
+  needs(name: string, key: string): boolean {
+    const record = this.record(name);
+    if (record === undefined || record.isRemoving) return false;
+    return [record.revision, this.rollout(name)?.value.serving].some((revision) => {
+      const own = `${REVISION}${name}/${revision}`, stored = this.#records.get(own);
+      return own === key || (stored !== undefined && this.#summary(stored)?.contents.includes(key) === true);
+    });
+  }
+
+  /** Stores a removed revision or content again, unless it is back already. */
+  async restore(removed: StoredRecord): Promise<void> {
+    if (this.#records.get(removed.key) !== undefined) return;
+    await this.#records.put(removed.key, this.#records.open(removed), { isSecret: true, isRestored: true });
   }
 
   /**
@@ -358,14 +463,7 @@ export class AppStore
    */
   async removeOrphans(beforeMs: number): Promise<void> {
     for (const { key, atMs } of [...this.#records.list(REVISION), ...this.#records.list(CONTENT)]) {
-      if (atMs < beforeMs && !this.#names.has(key.split("/")[1])) await this.#records.remove(key);
-    }
-  }
-
-  /** Deletes the unused file contents of an application. `isUsed` is called with the key of each record. */
-  async removeContents(name: string, isUsed: (record: string) => boolean): Promise<void> {
-    for (const { key } of this.#records.list(`${CONTENT}${name}/`)) {
-      if (!isUsed(key)) await this.#records.remove(key);
+      if (atMs < beforeMs && !this.#names.has(ownerOf(key))) await this.#records.remove(key);
     }
   }
 
@@ -395,6 +493,25 @@ export class AppStore
     }
   }
 
+  /** Returns undefined for a revision that cannot be read. Summaries are small, so all stay cached. */
+  #summary(record: StoredRecord): RevisionSummary | undefined {
+    const known = this.#summaries.get(record);
+    if (known !== undefined) return known;
+    const revision = this.#revisions.get(record) ?? this.#read(record);
+    if (revision === undefined) return undefined;
+    const { contentKey, followsNodes } = revision;
+    const summary = {
+      key: record.key.slice(record.key.lastIndexOf("/") + 1),
+      bytes: record.value!.length,
+      atMs: record.atMs,
+      contents: contentsOf(revision),
+      followsNodes,
+      lineage: contentKey.toHex(),
+    };
+    this.#summaries.set(record, summary);
+    return summary;
+  }
+
   #open(record: StoredRecord): AppRevision | undefined {
     const isKnown = this.#revisions.has(record);
     const revision = isKnown ? this.#revisions.get(record) : this.#read(record);
@@ -412,6 +529,21 @@ export class AppStore
       return undefined; // sealed with a key that this node lacks, or malformed
     }
   }
+}
+
+/** Returns the name of the application to which a record belongs. */
+function ownerOf(key: string): string {
+  return key.split("/", 2)[1];
+}
+
+function newestFirst(a: { key: string }, b: { key: string }): number {
+  return numberOf(b.key) - numberOf(a.key) || (a.key < b.key ? 1 : -1);
+}
+
+/** Returns the keys of the records with the files of a revision, each once, without those of the cluster's secrets. */
+function contentsOf({ services }: AppRevision): string[] {
+  const records = services.flatMap(({ service }) => service!.template!.files.map(({ record }) => record));
+  return [...new Set(records)].filter((key) => key.startsWith(CONTENT));
 }
 
 function originOf(record: StoredRecord | undefined): Origin | undefined {

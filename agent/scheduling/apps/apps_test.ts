@@ -11,6 +11,7 @@ import {
   TakeOverSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { slotId } from "../../../runtime/volumes/names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
@@ -19,7 +20,7 @@ import { ANN, BOB } from "../../proxy/testing/users.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { toWire } from "../../cluster/records/wire.ts";
 import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
-import { AppGarbage } from "./app_controller.ts";
+import { AppGarbage, type AppGarbageOptions } from "./app_garbage.ts";
 import { AppStates } from "./app_states.ts";
 import { AppStore } from "./app_store.ts";
 import { checkApplication } from "./check_application.ts";
@@ -149,9 +150,15 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   await assert.rejects(deploy, /Cannot deploy "shop": the limit of 1024 applications is reached/);
 });
 
+function garbageOf(store: AppStore, take: AppGarbageOptions["locks"]["take"] = granted): AppGarbage {
+  const core = { replicas: () => [] };
+  return new AppGarbage({ nodeId: "n1", store, locks: { take }, core, nowMs: Date.now, log: silentLog });
+}
+
 function changesOf(store: AppStore, nodes: LiveNode[] = []): AppChanges {
   return new AppChanges(fake<AppChangesOptions>({
     view: { liveNodes: () => nodes },
+    garbage: garbageOf(store),
     store,
     locks: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
@@ -389,9 +396,9 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
   }
   await store.putRecord("shop", { revision: "1-a" } as never);
   const changed = () => granted().then((lock) => ({ ...lock, changedOn: "n2" }));
-  await new AppGarbage({ store, locks: { take: changed } }).collect("shop");
+  await garbageOf(store, changed).collect("shop");
   assert.equal(store.revisions("shop").length, MAX_REVISIONS + 2, "another node has just changed it");
-  await new AppGarbage({ store, locks: { take: granted } }).collect("shop");
+  await garbageOf(store).collect("shop");
   const kept = store.revisions("shop").map(({ value }) => Number(value.number));
   assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
   assert.equal(records.list("content/shop/").length, kept.length);

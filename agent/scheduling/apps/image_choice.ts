@@ -100,7 +100,7 @@ export class ImageChoice {
         versions.put(application, [
           ...pulled,
           ...takenVersions(versions.list(application).filter(isUnasked), services),
-        ]),
+        ], services.map(({ template }) => template!.imageRef)),
     };
   }
 

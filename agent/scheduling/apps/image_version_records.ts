@@ -2,7 +2,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { AppImagesSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { KnownVersion } from "./core/image_versions.ts";
-import { MAX_APPLICATIONS, MAX_SERVICES } from "./core/limits.ts";
+import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "./core/limits.ts";
 
 export const VERSIONS_PREFIX = "app-images/";
 
@@ -23,19 +23,33 @@ export class ImageVersionRecords {
     return this.list(application).find((version) => version.imageRef === imageRef);
   }
 
-  /** Adds or replaces entries, under the application's lock; returns false for none. Evicts the oldest beyond the limits. */
-  async put(application: string, changed: readonly KnownVersion[]): Promise<boolean> {
+  /**
+   * Adds or replaces entries, under the application's lock; returns false for none. Evicts the oldest beyond the limits. If `used` has
+   * the tags of all services, it keeps only {@linkcode MAX_REVISIONS} others: a pipeline can deploy a new tag each time.
+   */
+  async put(
+    application: string,
+    changed: readonly KnownVersion[],
+    used?: readonly string[],
+  ): Promise<boolean> {
     if (changed.length === 0) return false;
     const others = this.list(application).filter(({ imageRef }) =>
       !changed.some((each) => each.imageRef === imageRef)
     );
-    const versions = [...changed, ...others].slice(0, MAX_SERVICES);
+    const unused = others.filter(({ imageRef, isPending }) =>
+      used?.includes(imageRef) === false && !isPending
+    );
+    const evicted = unused.slice(MAX_REVISIONS);
+    const versions = [...changed, ...others.filter((each) => !evicted.includes(each))].slice(0, MAX_SERVICES);
+    const isNew = this.#records.get(VERSIONS_PREFIX + application) === undefined;
     await this.#records.put(
       VERSIONS_PREFIX + application,
       toBinary(AppImagesSchema, create(AppImagesSchema, { versions })),
     );
-    const newestFirst = this.#records.list(VERSIONS_PREFIX).sort((a, b) => b.atMs - a.atMs);
-    for (const { key } of newestFirst.slice(MAX_APPLICATIONS)) await this.#records.remove(key);
+    const newestFirst = isNew ? this.#records.list(VERSIONS_PREFIX).sort((a, b) => b.atMs - a.atMs) : [];
+    for (const { key } of newestFirst.slice(MAX_APPLICATIONS)) {
+      await this.#records.remove(key, { isEvicted: true });
+    }
     return true;
   }
 }

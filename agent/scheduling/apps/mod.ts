@@ -28,7 +28,8 @@ import {
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { AppGarbage, LiveAppsView } from "./app_controller.ts";
+import { LiveAppsView } from "./app_controller.ts";
+import { AppGarbage } from "./app_garbage.ts";
 import { AppUrls } from "./app_states.ts";
 import type { NodeBackups } from "../../storage/backups/mod.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
@@ -163,7 +164,9 @@ export function openApps(options: AppsOptions): Apps {
     volumeRecords,
     recordSync,
   });
+  const garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
   const changes = new AppChanges({
+    garbage,
     view: appsView,
     store,
     locks: appLocks,
@@ -186,7 +189,7 @@ export function openApps(options: AppsOptions): Apps {
       store,
       view: appsView,
       changes,
-      garbage: new AppGarbage({ store, locks }),
+      garbage,
       appVolumes,
       placer,
       checkReplacement: (replacement) =>

@@ -48,8 +48,7 @@ export class ImageRecords {
 
   /** Returns all images that were last loaded under their names, like {@linkcode get}. */
   list(): NamedImage[] {
-    return this.#records.table.withPrefix(IMAGE_PREFIX).sort((a, b) => a.key < b.key ? -1 : 1)
-      .flatMap((record) => this.#decode(record) ?? []);
+    return this.#records.table.withPrefix(IMAGE_PREFIX).flatMap((record) => this.#decode(record) ?? []);
   }
 
   /** Returns the digests of the images of {@linkcode list}. */
@@ -63,7 +62,7 @@ export class ImageRecords {
     const others = this.#records.list(IMAGE_PREFIX).filter((record) => record.key !== key);
     const oldestFirst = others.sort((a, b) => a.atMs - b.atMs);
     for (const old of oldestFirst.slice(0, Math.max(0, others.length + 1 - MAX_LOADED_IMAGES))) {
-      await this.#records.remove(old.key);
+      await this.#records.remove(old.key, { isEvicted: true });
     }
   }
 

@@ -128,7 +128,7 @@ export class VoteStore implements AsyncDisposable {
     const votes = Array.from(this.#unsaved, (id) => this.#votes.get(id)!);
     try {
       if (this.#appended > REWRITE_ENTRIES + 2 * this.#votes.size) {
-        await disk.replace(encode([this.id, ...this.#votes.values()]));
+        await disk.replace([encode([this.id, ...this.#votes.values()])]);
         this.#appended = 0;
       } else if (votes.length > 0) await disk.append(encode(votes));
     } catch (cause) {

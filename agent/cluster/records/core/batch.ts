@@ -1,15 +1,29 @@
-import { MAX_COUNTER_STEP, MAX_RECORDS, MAX_TOTAL_BYTES, MERGE_FACTOR } from "./limits.ts";
+import { MAX_COUNTER_STEP, MERGE_FACTOR } from "./limits.ts";
+import {
+  type Amount,
+  kindOf,
+  levelOf,
+  overflowOf,
+  type Quota,
+  quotaOf,
+  QUOTAS,
+  type Usage,
+  usageOfAll,
+} from "./quotas.ts";
 import {
   compareRecords,
   DENIED_PREFIX,
   isConcurrent,
   MEMBER_PREFIX,
-  type Quota,
-  quotaOf,
   type SignedRecord,
   sizeOf,
 } from "./record.ts";
-import { isExpired, type LostRecord, type RecordTable, type TableEntry, type Usage } from "./table.ts";
+import { addUsage, isExpired, type LostRecord, type RecordTable, type TableEntry } from "./table.ts";
+
+/** Kinds of records that a full quota does not refuse: a node can always be revoked, and a rollout can always end. */
+const ALWAYS_WRITTEN = new Set(["denied", "app-rollout"]);
+/** Kinds of records that can still be replaced in a full quota, for a removal, a failover or a renewal. */
+const ALWAYS_REPLACED = new Set(["app", "app-revision", "app-images", "volume", "domain-certificate"]);
 
 export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refused"; reason: string };
 
@@ -28,7 +42,7 @@ export class Batch {
   constructor(table: RecordTable) {
     this.#table = table;
     this.#counter = table.counter;
-    this.#usage = { general: { ...table.usage.general }, requests: { ...table.usage.requests } };
+    this.#usage = usageOfAll(table.usage);
   }
 
   /** Returns the latest revision of a record, including pending changes. It can be a tombstone. */
@@ -56,13 +70,19 @@ export class Batch {
   }
 
   /**
-   * Checks whether a client's write fits within the limits of the record store. Returns an error message if not; otherwise
-   * undefined.
+   * Returns why this node may not write a record with `bytes` of key and value, with the remedy; undefined if its quota has room.
+   * See {@linkcode levelOf} for `earlierMember`.
    */
-  refusal(key: string, bytes: number): string | undefined {
-    // Revocations may exceed the limits, so that a node can be revoked even when the store is full.
-    const factor = key.startsWith(DENIED_PREFIX) ? MERGE_FACTOR : 1;
-    return this.#overflow({ key, bytes, factor });
+  refusal(
+    key: string,
+    bytes: number,
+    { earlierMember, isRestored }: { earlierMember?: string; isRestored?: boolean } = {},
+  ): string | undefined {
+    const kind = kindOf(key), exists = this.get(key)?.value !== undefined;
+    if (isRestored || ALWAYS_WRITTEN.has(kind) || (exists && ALWAYS_REPLACED.has(kind))) {
+      return this.#mergeRefusal(key, bytes);
+    }
+    return overflowOf(levelOf(quotaOf(key), { usage: this.#usage, earlierMember }), this.#growth(key, bytes));
   }
 
   /** Adds a record that this node has written. It must be newer than the current revision. */
@@ -88,7 +108,7 @@ export class Batch {
     if (counter > this.#counter + MAX_COUNTER_STEP) {
       return { kind: "refused", reason: `its counter ${counter} is implausible` };
     }
-    const overflow = this.#overflow({ key, bytes: sizeOf(record), factor: MERGE_FACTOR });
+    const overflow = this.#mergeRefusal(key, sizeOf(record));
     if (overflow !== undefined) return { kind: "refused", reason: overflow };
     if (before?.value !== undefined && isConcurrent(record, before) && !isSameContent(record, before)) {
       const reason = `node ${record.version.writer} ${
@@ -104,39 +124,33 @@ export class Batch {
   demote(record: SignedRecord, reason: string): void {
     this.#lose({ record, reason });
     this.entries.push({ kind: "forgotten", key: record.key });
-    const usage = this.#usage[quotaOf(record.key)];
-    usage.size--;
-    usage.bytes -= sizeOf(record);
+    addUsage(this.#usage, record, -1);
     this.#changed.set(record.key, undefined);
   }
 
   /** Adds a revision to the history, unless it is a request: no user has written it, and it would evict those that users have. */
   #lose(lost: LostRecord): void {
-    if (quotaOf(lost.record.key) === "general") this.entries.push({ kind: "lost", lost });
+    if (quotaOf(lost.record.key) !== "requests") this.entries.push({ kind: "lost", lost });
   }
 
   #set(record: SignedRecord): void {
     const before = this.get(record.key);
-    const usage = this.#usage[quotaOf(record.key)];
-    usage.size += before === undefined ? 1 : 0;
-    usage.bytes += sizeOf(record) - (before === undefined ? 0 : sizeOf(before));
+    if (before !== undefined) addUsage(this.#usage, before, -1);
+    addUsage(this.#usage, record, 1);
     this.#counter = Math.max(this.#counter, record.version.counter);
     this.#changed.set(record.key, record);
     this.entries.push({ kind: "record", record });
   }
 
-  #overflow({ key, bytes, factor }: { key: string; bytes: number; factor: number }): string | undefined {
+  #mergeRefusal(key: string, bytes: number): string | undefined {
+    const quota = quotaOf(key), own = QUOTAS[quota].limit;
+    const limit = { size: MERGE_FACTOR * own.size, bytes: MERGE_FACTOR * own.bytes };
+    return overflowOf({ quota, used: this.#usage[quota], limit }, this.#growth(key, bytes));
+  }
+
+  #growth(key: string, bytes: number): Amount {
     const before = this.get(key);
-    const quota = quotaOf(key);
-    const usage = this.#usage[quota];
-    const what = quota === "general" ? "records" : "stored requests";
-    if (before === undefined && usage.size >= factor * MAX_RECORDS) {
-      return `there are ${usage.size} ${what}, the limit is ${factor * MAX_RECORDS}`;
-    }
-    const growth = bytes - (before === undefined ? 0 : sizeOf(before));
-    if (growth > 0 && usage.bytes + growth > factor * MAX_TOTAL_BYTES) {
-      return `all ${what} would have ${usage.bytes + growth} bytes, the limit is ${factor * MAX_TOTAL_BYTES}`;
-    }
+    return before === undefined ? { size: 1, bytes } : { size: 0, bytes: bytes - sizeOf(before) };
   }
 }
 

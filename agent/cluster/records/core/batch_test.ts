@@ -1,15 +1,16 @@
 import assert from "node:assert/strict";
 import { Batch } from "./batch.ts";
 import {
+  EARLIER_MAX_BYTES,
+  EARLIER_MAX_RECORDS,
   MAX_ANCESTORS,
   MAX_COUNTER_STEP,
   MAX_HISTORY,
   MAX_HISTORY_BYTES,
-  MAX_RECORDS,
-  MAX_TOTAL_BYTES,
   MAX_VALUE_BYTES,
   MERGE_FACTOR,
 } from "./limits.ts";
+import { QUOTA_NAMES, QUOTAS } from "./quotas.ts";
 import { descend, isConcurrent, type SignedRecord } from "./record.ts";
 import { RecordTable } from "./table.ts";
 
@@ -79,34 +80,83 @@ Deno.test("an exclusion cannot be removed, and fits while other records are refu
   assert.deepEqual(merge(record("denied/x", 2, { value: undefined })), ["a revocation cannot be removed"]);
   assert.deepEqual(merge(record("app/x", 2), record("app/x", 3, { value: undefined })), ["taken", "taken"]);
   assert.equal(own.expire(40 * 24 * 3_600_000), 1);
-  assert.equal(own.usage.general.size, 1);
+  assert.equal(own.usage.members.size, 1);
 });
 
 Deno.test("rule 8: the number of records is limited; those of other members may exceed it", () => {
-  const { table: own, merge } = table();
-  merge(...Array.from({ length: MAX_RECORDS }, (_, i) => record(`app/${i}`, 1)));
+  const { table: own, merge } = table(), { size } = QUOTAS.secrets.limit;
+  const model = record("secret/x", 1), tombstone = record("secret/removed", 1, { value: undefined });
+  const add = (from: number, to: number) => {
+    for (let i = from; i < to; i++) own.apply({ kind: "record", record: { ...model, key: `secret/${i}` } });
+  };
+  add(1, size);
+  merge(tombstone);
   const batch = new Batch(own);
-  assert.match(batch.refusal("app/x", 1)!, /^there are 16384 records, the limit is 16384$/);
-  assert.equal(batch.refusal("app/1", 1), undefined);
-  assert.equal(batch.refusal("denied/x", 1), undefined);
-  const more = Array.from({ length: (MERGE_FACTOR - 1) * MAX_RECORDS + 1 }, (_, i) => record(`more/${i}`, 1));
-  const outcomes = merge(...more);
-  assert.match(outcomes.pop()!, /the limit is 32768$/);
-  assert.ok(outcomes.every((outcome) => outcome === "taken"));
+  assert.match(
+    batch.refusal("secret/x", 1)!,
+    /65536 records, and the limit is 65536; .*; 1 of the records stand/,
+  );
+  assert.equal(batch.refusal("secret/1", 1), undefined);
+  add(size, MERGE_FACTOR * size - 1);
+  const [last, beyond] = merge(record("secret/a", 1), record("secret/b", 1));
+  assert.equal(last, "taken");
+  assert.match(beyond, /the limit is 131072;/);
 });
 
-Deno.test("rule 8: the size of all records is limited; those of other members may exceed it", () => {
-  const { table: own, merge } = table();
+Deno.test("rule 8: the size of each quota is limited; records of other members may exceed it", () => {
   const value = new Uint8Array(MAX_VALUE_BYTES);
-  const count = MAX_TOTAL_BYTES / MAX_VALUE_BYTES - 1;
-  merge(...Array.from({ length: count }, (_, i) => record(`app/${i}`, 1, { value })));
-  const batch = new Batch(own);
-  assert.equal(batch.refusal("app/x", 1), undefined);
-  assert.match(batch.refusal("app/x", MAX_VALUE_BYTES)!, /the limit is 33554432$/);
-  assert.equal(batch.refusal("app/0", MAX_VALUE_BYTES), undefined);
-  const outcomes = merge(...Array.from({ length: 2 * count }, (_, i) => record(`more/${i}`, 1, { value })));
-  assert.match(outcomes.pop()!, /the limit is 67108864$/);
-  assert.equal(outcomes[0], "taken");
+  const keyOf = (quota: keyof typeof QUOTAS, name: string | number) =>
+    `${QUOTAS[quota].kinds.at(-1) ?? "other"}/${name}`;
+  for (const quota of QUOTA_NAMES) {
+    const { table: own, merge } = table(),
+      { bytes } = QUOTAS[quota].limit,
+      count = bytes / MAX_VALUE_BYTES - 1;
+    const add = (name: string) =>
+      merge(...Array.from({ length: count }, (_, i) => record(keyOf(quota, name + i), 1, { value })));
+    add("a");
+    const batch = new Batch(own);
+    const refused = QUOTA_NAMES.filter((each) =>
+      batch.refusal(keyOf(each, "x"), MAX_VALUE_BYTES) !== undefined
+    );
+    assert.deepEqual(refused, [quota]);
+    assert.equal(batch.refusal(keyOf(quota, "x"), 1), undefined);
+    assert.equal(batch.refusal(keyOf(quota, "a0"), MAX_VALUE_BYTES), undefined);
+    assert.deepEqual(new Set(add("b")), new Set(["taken"]));
+    assert.match(add("c").pop()!, new RegExp(`the limit is ${MERGE_FACTOR * bytes >> 20}.0 MiB`));
+  }
+});
+
+Deno.test("a full quota still takes a revocation, a rollout and the removal of an application", () => {
+  const { table: own, merge } = table(), value = new Uint8Array(MAX_VALUE_BYTES);
+  for (const kind of ["app", "member"]) {
+    merge(
+      record(`${kind}/x`, 1),
+      ...Array.from({ length: 64 }, (_, i) => record(`${kind}/${i}`, 1, { value })),
+    );
+  }
+  const batch = new Batch(own), keys = ["app/x", "app/new", "app-rollout/x", "member/new", "denied/x"];
+  assert.deepEqual(keys.filter((key) => batch.refusal(key, 100) !== undefined), ["app/new", "member/new"]);
+});
+
+Deno.test("rule 8: beside a member of 0.1.0 its limits apply, with a reserve for secrets", () => {
+  const value = new Uint8Array(MAX_VALUE_BYTES);
+  const fillings = [[EARLIER_MAX_RECORDS, {}], [EARLIER_MAX_BYTES / MAX_VALUE_BYTES, { value }]] as const;
+  for (const [count, fields] of fillings) {
+    const { table: own, merge } = table();
+    const add = (kind: string, length: number) =>
+      merge(...Array.from({ length }, (_, i) => record(`${kind}/a/${i}`, 1, fields)));
+    const refused = (earlierMember?: string) =>
+      ["content", "app-revision", "secret", "request"].filter((kind) => {
+        const reason = new Batch(own).refusal(`${kind}/new`, 100, { earlierMember });
+        return reason?.includes('upgrade the nodes with version 0.1.0, such as "n2"');
+      });
+    add("content", count * 7 / 8);
+    assert.deepEqual(refused("n2"), ["content", "app-revision"]);
+    add("volume", count / 8);
+    assert.deepEqual(refused("n2"), ["content", "app-revision", "secret"]);
+    add("request", count);
+    assert.deepEqual([refused("n2").length, new Batch(own).refusal("content/new", 100)], [4, undefined]);
+  }
 });
 
 Deno.test("rule 8: the history is limited in revisions and bytes; the oldest are evicted", () => {
@@ -126,15 +176,9 @@ Deno.test("rule 8: a record with an implausible counter is refused", () => {
   assert.deepEqual(merge(record("app/x", MAX_COUNTER_STEP)), ["taken"]);
 });
 
-Deno.test("rule 8: stored requests have their own limits, and leave the history alone", () => {
-  const large = { value: new Uint8Array(MAX_VALUE_BYTES) };
-  for (const [count, fields] of [[MAX_RECORDS, {}], [MAX_TOTAL_BYTES / MAX_VALUE_BYTES, large]] as const) {
-    const { table: own, merge } = table();
-    merge(...Array.from({ length: count }, (_, i) => record(`request/a/${i}`, i + 1, fields)));
-    const batch = new Batch(own);
-    assert.match(batch.refusal("request/a/new", 100)!, /stored requests.* the limit is/);
-    assert.equal(batch.refusal("secret/db", MAX_VALUE_BYTES), undefined);
-    assert.deepEqual(merge(record("request/a/0", 2, { writer: "b", value: EMPTY })), ["taken"]);
-    assert.deepEqual([own.history, own.withPrefix("").length, own.withPrefix("secret/")], [[], count, []]);
-  }
+Deno.test("stored requests leave the history alone", () => {
+  const { table: own, merge } = table();
+  merge(record("request/a/0", 1));
+  assert.deepEqual(merge(record("request/a/0", 2, { writer: "b", value: EMPTY })), ["taken"]);
+  assert.deepEqual(own.history, []);
 });

@@ -1,5 +1,5 @@
-import { BUCKETS, TOMBSTONE_MS } from "./limits.ts";
-import { DENIED_PREFIX, digestOf, type RecordVersion, type SignedRecord } from "./record.ts";
+import { BUCKETS, PARTS, TOMBSTONE_MS } from "./limits.ts";
+import { DENIED_PREFIX, digestOf, type RecordVersion, REQUEST_PREFIX, type SignedRecord } from "./record.ts";
 import type { RecordTable } from "./table.ts";
 
 /** Version and digest of a record, without its value. */
@@ -42,16 +42,72 @@ export function bucketsOf(table: RecordTable, nowMs: number): bigint[] {
   return nowMs - table.syncedAtMs > TOMBSTONE_MS ? [] : [...table.buckets];
 }
 
+/** A hash bucket with the XOR of the records' digests for each of its parts. */
+export interface SplitBucket {
+  bucket: number;
+  digests: bigint[];
+}
+
 /**
  * Returns the versions of this node's records in all hash buckets that differ from another member's. `buckets` contains the digests
- * of that member's buckets. If it is empty, returns the versions of all records.
+ * of that member's buckets; if it is empty, all differ. With `maySplit`, a large bucket is in `split` instead.
  */
-export function versionsFor(table: RecordTable, buckets: readonly bigint[]): ListedVersion[] {
-  const differs = (bucket: number) => buckets.length !== BUCKETS || buckets[bucket] !== table.buckets[bucket];
-  return Array.from(
-    table.inBuckets(differs),
-    (record) => ({ key: record.key, version: record.version, digest: digestOf(record) }),
+export function versionsFor(
+  table: RecordTable,
+  { buckets, maySplit }: { buckets: readonly bigint[]; maySplit: boolean },
+): { entries: ListedVersion[]; split: SplitBucket[] } {
+  const differing = [...table.buckets.keys()].filter((bucket) =>
+    buckets.length !== BUCKETS || buckets[bucket] !== table.buckets[bucket]
   );
+  const isSplit = (bucket: number) => maySplit && table.inBucket(bucket).size > PARTS;
+  const records = differing.flatMap((bucket) => isSplit(bucket) ? [] : [...table.inBucket(bucket).keys()]);
+  return {
+    entries: records.sort(inFetchOrder).map(listed),
+    split: differing.filter(isSplit).map((bucket) => ({ bucket, digests: partDigests(table, bucket) })),
+  };
+}
+
+/**
+ * Returns the numbers (`bucket * PARTS + part`) of the parts in which this node's records differ from another member's, or with
+ * `isComplete` those of all parts.
+ */
+export function differingParts(
+  table: RecordTable,
+  { split, isComplete }: { split: readonly SplitBucket[]; isComplete: boolean },
+): number[] {
+  const theirs = new Map(split.map(({ bucket, digests }) => [bucket, digests]));
+  return [...table.buckets.keys()].filter((bucket) => theirs.has(bucket)).flatMap((bucket) =>
+    partDigests(table, bucket).flatMap((own, part) =>
+      isComplete || own !== theirs.get(bucket)![part] ? bucket * PARTS + part : []
+    )
+  );
+}
+
+/** Returns the versions of this node's records in the parts with these numbers, see {@linkcode differingParts}. */
+export function versionsIn(table: RecordTable, parts: readonly number[]): ListedVersion[] {
+  const wanted = new Set(parts.filter((number) => number < BUCKETS * PARTS));
+  const buckets = new Set(Array.from(wanted, (number) => Math.floor(number / PARTS)));
+  return [...buckets].flatMap((bucket) =>
+    [...table.inBucket(bucket)].flatMap(([record, part]) =>
+      wanted.has(bucket * PARTS + part) ? listed(record) : []
+    )
+  );
+}
+
+function partDigests(table: RecordTable, bucket: number): bigint[] {
+  const digests = new BigUint64Array(PARTS);
+  for (const [record, part] of table.inBucket(bucket)) digests[part] ^= digestOf(record);
+  return [...digests];
+}
+
+function listed(record: SignedRecord): ListedVersion {
+  return { key: record.key, version: record.version, digest: digestOf(record) };
+}
+
+/** Orders records as they were written, so that a revision arrives before the record that names it. Requests come last. */
+function inFetchOrder(a: Pick<ListedVersion, "key" | "version">, b: typeof a): number {
+  return Number(a.key.startsWith(REQUEST_PREFIX)) - Number(b.key.startsWith(REQUEST_PREFIX)) ||
+    a.version.counter - b.version.counter;
 }
 
 /**
@@ -72,10 +128,10 @@ export function compareWith(table: RecordTable, listing: Listing, nowMs: number)
   const earlierMs = Math.min(nowMs, listing.nowMs);
   const own = freshnessOf(table.syncedAtMs, earlierMs);
   const other = freshnessOf(listing.syncedAtMs, earlierMs);
-  const listed = new Set<string>();
+  const listedKeys = new Set<string>();
   const wanted: string[] = [];
-  for (const { key, version, digest } of listing.entries) {
-    listed.add(key);
+  for (const { key, version, digest } of listing.entries.toSorted(inFetchOrder)) {
+    listedKeys.add(key);
     const known = table.get(key);
     if (known !== undefined && isAtLeast(known, { version, digest })) continue;
     if (other === "outdated" && own === "current" && !key.startsWith(DENIED_PREFIX)) continue;
@@ -89,7 +145,7 @@ export function compareWith(table: RecordTable, listing: Listing, nowMs: number)
     return { wanted, extra: [], isCurrent };
   }
   const extra = [...table.records].filter(({ key, value }) =>
-    value !== undefined && !listed.has(key) && !key.startsWith(DENIED_PREFIX)
+    value !== undefined && !listedKeys.has(key) && !key.startsWith(DENIED_PREFIX)
   );
   return { wanted, extra, isCurrent };
 }

@@ -4,13 +4,13 @@
 export const MAX_KEY_LENGTH = 256;
 /** Maximum size of a record's value, bytes. */
 export const MAX_VALUE_BYTES = 524_288;
-/** Maximum number of records of each quota, including tombstones. At the limit, clients cannot add keys. */
-export const MAX_RECORDS = 16_384;
-/** Maximum total size of the keys and values of each quota, bytes. At the limit, clients cannot add data. */
-export const MAX_TOTAL_BYTES = 33_554_432;
+/** Maximum number of records and tombstones in version 0.1.0, which counts only its requests apart. quotas.ts has today's limits. */
+export const EARLIER_MAX_RECORDS = 16_384;
+/** Maximum total size of the keys and values of those records, bytes. */
+export const EARLIER_MAX_BYTES = 33_554_432;
 /**
- * Factor by which {@linkcode MAX_RECORDS} and {@linkcode MAX_TOTAL_BYTES} are higher for records from other members. During a
- * partition, each side can reach the limits on its own, and the records of both must fit afterwards.
+ * Factor by which the limits of the quotas are higher for records from other members. Concurrently, or during a partition, two nodes
+ * can each fill a quota, and the records of both must fit afterwards.
  */
 export const MERGE_FACTOR = 2;
 /**
@@ -30,16 +30,23 @@ export const MAX_COUNTER_STEP = 4_294_967_296;
 /** Lifetime of the tombstone of a removed record, milliseconds. */
 export const TOMBSTONE_MS = 30 * 24 * 3_600_000;
 /**
- * Lifetime of the tombstones of old application revisions, their file contents, and volumes, in milliseconds. It is short because
- * there are many such tombstones. A member that was offline for longer can restore removed records; garbage collection then removes
- * them again.
+ * Lifetime of the tombstones of old application revisions, their file contents, volumes and evicted records, in milliseconds. It is
+ * short because each deployment leaves some. A member that was offline for longer can restore removed records; garbage collection
+ * then removes them again.
  */
-export const REVISION_TOMBSTONE_MS = 24 * 3_600_000;
+export const SHORT_TOMBSTONE_MS = 24 * 3_600_000;
+/**
+ * Tombstones expire when the time since the epoch is a multiple of this, in milliseconds. So all members remove them at the same
+ * moment, and their digests stay equal.
+ */
+export const EXPIRY_STEP_MS = 3_600_000;
 /** Minimum interval between two writes of the last sync time to disk, in milliseconds. */
 export const SYNCED_STEP_MS = 24 * 3_600_000;
 
 /** Number of hash buckets that records are divided into. Members compare the buckets' digests to find differing records. */
 export const BUCKETS = 256;
+/** Number of parts of a bucket. If a bucket has more records than this, members compare its parts before they list any versions. */
+export const PARTS = 32;
 /** Maximum number of tracked members whose records differ from this node's. The oldest entry is evicted. */
 export const MAX_DIFFERING = 4_096;
 /** Maximum number of concurrent transfers of records from other members. */

@@ -56,16 +56,6 @@ export function isMemberKey(key: string): boolean {
 /** Key prefix of the records with the spawn requests of workloads that can fail over. */
 export const REQUEST_PREFIX = "request/";
 
-/**
- * Group of records that counts towards the limits of the store by itself. The number of `requests` grows with the workloads, and
- * must never leave the `general` ones, such as secrets and members, without room.
- */
-export type Quota = "general" | "requests";
-
-export function quotaOf(key: string): Quota {
-  return key.startsWith(REQUEST_PREFIX) ? "requests" : "general";
-}
-
 /** Compares two revisions of a record: positive if `a` wins, negative if `b` wins, 0 if they are the same. */
 export function compareRecords(a: SignedRecord, b: SignedRecord): number {
   return a.version.counter - b.version.counter || compareTexts(a.version.writer, b.version.writer) ||

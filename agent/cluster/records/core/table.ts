@@ -1,14 +1,19 @@
 import { crc32 } from "node:zlib";
-import { BUCKETS, MAX_HISTORY, MAX_HISTORY_BYTES, REVISION_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
 import {
-  DENIED_PREFIX,
-  digestOf,
-  type Quota,
-  quotaOf,
-  REQUEST_PREFIX,
-  type SignedRecord,
-  sizeOf,
-} from "./record.ts";
+  BUCKETS,
+  EXPIRY_STEP_MS,
+  MAX_HISTORY,
+  MAX_HISTORY_BYTES,
+  PARTS,
+  SHORT_TOMBSTONE_MS,
+  TOMBSTONE_MS,
+} from "./limits.ts";
+import { PrefixIndex } from "./prefix_index.ts";
+import { kindOf, type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";
+import { DENIED_PREFIX, digestOf, type SignedRecord, sizeOf } from "./record.ts";
+
+/** Kinds of records whose tombstones live for {@linkcode SHORT_TOMBSTONE_MS}. All versions must agree on them. */
+const SHORT_LIVED = new Set(["app-revision", "content", "volume"]);
 
 /** A revision in the history. It lost a conflict with a concurrent revision, or was removed without a tombstone. */
 export interface LostRecord {
@@ -25,19 +30,16 @@ export type TableEntry =
   /** Time of the last sync with another member, milliseconds since the epoch, and the highest known Lamport counter. */
   | { kind: "progress"; syncedAtMs: number; counter: number };
 
-/** Number of a quota's records and tombstones, and the size of their keys and values. */
-export interface Usage {
-  size: number;
-  bytes: number;
-}
-
 /** All records of this node, with digests for the comparison with other members. */
 export class RecordTable {
-  /** Records of the general quota, in the order of their arrival. */
-  readonly #general = new Map<string, SignedRecord>();
-  /** Requests by hash bucket. They are many and change often, so listings and comparisons must not have to read them all. */
-  readonly #requests = new Map<number, Map<string, SignedRecord>>();
-  readonly #usage: Record<Quota, Usage> = { general: { size: 0, bytes: 0 }, requests: { size: 0, bytes: 0 } };
+  /** Records and tombstones, in the order of their arrival. */
+  readonly #records = new Map<string, SignedRecord>();
+  /** For each hash bucket, its records and tombstones with the index of their part. */
+  readonly #inBuckets = Array.from({ length: BUCKETS }, () => new Map<SignedRecord, number>());
+  readonly #values = new PrefixIndex<SignedRecord>();
+  /** Number of records and tombstones by the id of their writer. */
+  readonly #written = new Map<string, number>();
+  readonly #usage = usageOfAll();
   readonly #buckets = new BigUint64Array(BUCKETS);
   #digest = 0n;
   #history: LostRecord[] = [];
@@ -47,26 +49,27 @@ export class RecordTable {
 
   /** Returns the latest revision of a record, which can be a tombstone. */
   get(key: string): SignedRecord | undefined {
-    return (quotaOf(key) === "general" ? this.#general : this.#requests.get(bucketOf(key)))?.get(key);
+    return this.#records.get(key);
   }
 
   /** All records and tombstones. */
   get records(): Iterable<SignedRecord> {
-    return [this.#general, ...this.#requests.values()].values().flatMap((records) => records.values());
+    return this.#records.values();
   }
 
-  /** Yields the records and tombstones in the hash buckets that `isWanted` accepts. Requests come last. */
-  *inBuckets(isWanted: (bucket: number) => boolean): Generator<SignedRecord> {
-    for (const record of this.#general.values()) if (isWanted(bucketOf(record.key))) yield record;
-    for (const [bucket, records] of this.#requests) if (isWanted(bucket)) yield* records.values();
+  /** Returns the records and tombstones of a hash bucket, each with the index of its part. */
+  inBucket(bucket: number): ReadonlyMap<SignedRecord, number> {
+    return this.#inBuckets[bucket];
   }
 
-  /** Returns the records and tombstones whose key starts with `prefix`, unordered. */
-  withPrefix(prefix: string): SignedRecord[] {
-    const hasRequests = quotaOf(prefix) === "requests" || REQUEST_PREFIX.startsWith(prefix);
-    return [...hasRequests ? this.records : this.#general.values()].filter(({ key }) =>
-      key.startsWith(prefix)
-    );
+  /** Returns the records whose key starts with `prefix`, ordered by key, without tombstones. */
+  withPrefix(prefix: string): readonly SignedRecord[] {
+    return this.#values.list(prefix);
+  }
+
+  /** Reports whether a node has written one of the records or tombstones. */
+  hasWriter(nodeId: string): boolean {
+    return this.#written.has(nodeId);
   }
 
   get usage(): Readonly<Record<Quota, Readonly<Usage>>> {
@@ -135,25 +138,29 @@ export class RecordTable {
 
   #set(key: string, record: SignedRecord | undefined): void {
     const before = this.get(key);
-    const bucket = bucketOf(key);
-    const change = (before === undefined ? 0n : digestOf(before)) ^
-      (record === undefined ? 0n : digestOf(record));
-    this.#buckets[bucket] ^= change;
-    this.#digest ^= change;
-    const quota = quotaOf(key);
-    const usage = this.#usage[quota];
-    if (quota === "requests" && !this.#requests.has(bucket)) this.#requests.set(bucket, new Map());
-    const records = quota === "general" ? this.#general : this.#requests.get(bucket)!;
     if (before !== undefined) {
-      usage.size--;
-      usage.bytes -= sizeOf(before);
-      records.delete(key);
+      this.#records.delete(key);
+      this.#values.delete(key);
+      this.#count(before, -1);
     }
     if (record === undefined) return;
-    records.set(key, record);
-    usage.size++;
-    usage.bytes += sizeOf(record);
+    this.#records.set(key, record);
+    if (record.value !== undefined) this.#values.add(record);
+    this.#count(record, 1);
     this.#counter = Math.max(this.#counter, record.version.counter);
+  }
+
+  /** Adds a record to the digests, buckets and sums, or takes it out of them. */
+  #count(record: SignedRecord, sign: 1 | -1): void {
+    const hash = crc32(record.key), bucket = hash % BUCKETS, digest = digestOf(record);
+    this.#buckets[bucket] ^= digest;
+    this.#digest ^= digest;
+    if (sign > 0) this.#inBuckets[bucket].set(record, Math.floor(hash / BUCKETS) % PARTS);
+    else this.#inBuckets[bucket].delete(record);
+    addUsage(this.#usage, record, sign);
+    const { writer } = record.version, written = (this.#written.get(writer) ?? 0) + sign;
+    if (written > 0) this.#written.set(writer, written);
+    else this.#written.delete(writer);
   }
 
   #remember(lost: LostRecord): void {
@@ -166,14 +173,22 @@ export class RecordTable {
   }
 }
 
-/** Returns the index of a key's hash bucket. */
-export function bucketOf(key: string): number {
-  return crc32(key) % BUCKETS;
+/** Adds a record to the usage of its quota, or takes it out. */
+export function addUsage(all: Record<Quota, Usage>, record: SignedRecord, sign: 1 | -1): void {
+  const usage = all[quotaOf(record.key)];
+  usage.size += sign;
+  usage.bytes += sign * sizeOf(record);
+  if (record.value === undefined) usage.tombstones += sign;
 }
 
 /** Reports whether a record is a tombstone whose lifetime has ended. Tombstones of revocations never expire. */
 export function isExpired({ key, value, atMs }: SignedRecord, nowMs: number): boolean {
-  const isFrequent = ["app-revision/", "content/", "volume/"].some((prefix) => key.startsWith(prefix));
-  const lifetimeMs = isFrequent ? REVISION_TOMBSTONE_MS : TOMBSTONE_MS;
-  return value === undefined && nowMs - atMs > lifetimeMs && !key.startsWith(DENIED_PREFIX);
+  if (value !== undefined || key.startsWith(DENIED_PREFIX)) return false;
+  const lifetimeMs = SHORT_LIVED.has(kindOf(key)) ? SHORT_TOMBSTONE_MS : TOMBSTONE_MS;
+  return lastExpiryMs(nowMs) - atMs > lifetimeMs;
+}
+
+/** Returns the last time at which tombstones have expired, see {@linkcode EXPIRY_STEP_MS}. */
+export function lastExpiryMs(nowMs: number): number {
+  return Math.floor(nowMs / EXPIRY_STEP_MS) * EXPIRY_STEP_MS;
 }

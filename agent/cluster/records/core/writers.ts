@@ -1,3 +1,4 @@
+import { kindOf } from "./quotas.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, REQUEST_PREFIX, type SignedRecord } from "./record.ts";
 import type { RecordTable } from "./table.ts";
 
@@ -88,6 +89,12 @@ export class Writers {
     return treatmentOfKind(record.key) === "suspended" && this.unconfirmedWriter(record) !== undefined;
   }
 
+  /** Reports whether a change of the record with this key can suspend others, or put them in force again. */
+  decidesAboutOthers(key: string): boolean {
+    if (key.startsWith(MEMBER_PREFIX)) return this.#table.hasWriter(key.slice(MEMBER_PREFIX.length));
+    return key.startsWith(DENIED_PREFIX);
+  }
+
   /** Returns the keys of all suspended records. */
   suspendedKeys(): Set<string> {
     const suspended = Iterator.from(this.#table.records).filter((record) => this.isSuspended(record));
@@ -96,5 +103,5 @@ export class Writers {
 }
 
 function treatmentOfKind(key: string): Treatment {
-  return TREATMENTS.get(key.slice(0, key.indexOf("/"))) ?? TREATMENTS.get(key) ?? "suspended";
+  return TREATMENTS.get(kindOf(key)) ?? TREATMENTS.get(key) ?? "suspended";
 }

@@ -24,6 +24,8 @@ export const TAG = {
   furtherSubnets: "hc.sn",
   /** "1" if the agent sends its heartbeats to its watchers. Version 0.1.0 gossips them, and expects that of all others. */
   watchers: "hc.w",
+  /** "1" if the agent has a quota for each group of records. Version 0.1.0 has less room for all of them together. */
+  quotas: "hc.q",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -89,4 +91,9 @@ export function ignoresRoutes(tags: Readonly<Record<string, string>> = {}): bool
 /** Reports whether a member with these tags runs an agent that knows only the first subnet of each node. */
 export function ignoresFurtherSubnets(tags: Readonly<Record<string, string>> = {}): boolean {
   return !isForeign({ tags }) && tags[TAG.furtherSubnets] === undefined;
+}
+
+/** Reports whether a member runs an agent with the smaller record store of version 0.1.0. */
+export function lacksQuotas({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
+  return !isForeign({ tags }) && tags[TAG.quotas] === undefined;
 }

@@ -10,6 +10,12 @@ export const MAX_APP_REPLICAS = 1_024;
 export const MAX_CONTENTS = 256;
 /** Number of revisions that are kept per application. */
 export const MAX_REVISIONS = 10;
+/** Share of the quotas for revisions and contents beyond which old revisions are removed early. Below that at which `check` warns. */
+export const EVICTION_START = 0.75;
+/** Share down to which they are then removed, so that not each rollout has to search for some. */
+export const EVICTION_END = 0.7;
+/** Age from which a revision or content that no application refers to cannot belong to a change in progress, milliseconds. */
+export const ORPHAN_MS = 24 * 3_600_000;
 
 /** Maximum time between the start of a replica and its first successful health check, milliseconds. */
 export const READY_MS = 300_000;

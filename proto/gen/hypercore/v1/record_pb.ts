@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/record.proto.
  */
 export const file_hypercore_v1_record: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvcmVjb3JkLnByb3RvEgxoeXBlcmNvcmUudjEiJgoTTGlzdFZlcnNpb25zUmVxdWVzdBIPCgdidWNrZXRzGAEgAygGIs4BChRMaXN0VmVyc2lvbnNSZXNwb25zZRI5CgdlbnRyaWVzGAEgAygLMiguaHlwZXJjb3JlLnYxLkxpc3RWZXJzaW9uc1Jlc3BvbnNlLkVudHJ5Eg4KBmRpZ2VzdBgCIAEoBhIUCgxzeW5jZWRfYXRfbXMYAyABKAMSDgoGbm93X21zGAQgASgDGkUKBUVudHJ5EgsKA2tleRgBIAEoCRIPCgdjb3VudGVyGAIgASgEEg4KBndyaXRlchgDIAEoCRIOCgZkaWdlc3QYBCABKAYiPQoNUmVjb3JkVmVyc2lvbhILCgNrZXkYASABKAkSDwoHY291bnRlchgCIAEoBBIOCgZ3cml0ZXIYAyABKAkiIwoTRmV0Y2hSZWNvcmRzUmVxdWVzdBIMCgRrZXlzGAEgAygJIvMBCgZSZWNvcmQSCwoDa2V5GAEgASgJEg8KB2NvdW50ZXIYAiABKAQSDgoGd3JpdGVyGAMgASgJEg0KBWF0X21zGAQgASgDEhIKBXZhbHVlGAUgASgMSACIAQESEwoLc2VhbGVkX3dpdGgYBiABKAkSFAoMY29udGVudF9oYXNoGAcgASgMEhEKCWFuY2VzdG9ycxgIIAEoCRISCgpwdWJsaWNfa2V5GAkgASgMEhEKCXJvdGF0aW9ucxgKIAMoCRIRCglzaWduYXR1cmUYCyABKAwSFgoOcmV2b2tlZF93cml0ZXIYDCABKAlCCAoGX3ZhbHVlIrgCCg9SZWNvcmRGaWxlRW50cnkSJgoGcmVjb3JkGAEgASgLMhQuaHlwZXJjb3JlLnYxLlJlY29yZEgAEjIKBGxvc3QYAiABKAsyIi5oeXBlcmNvcmUudjEuUmVjb3JkRmlsZUVudHJ5Lkxvc3RIABITCglmb3Jnb3R0ZW4YAyABKAlIABI6Cghwcm9ncmVzcxgEIAEoCzImLmh5cGVyY29yZS52MS5SZWNvcmRGaWxlRW50cnkuUHJvZ3Jlc3NIABo8CgRMb3N0EiQKBnJlY29yZBgBIAEoCzIULmh5cGVyY29yZS52MS5SZWNvcmQSDgoGcmVhc29uGAIgASgJGjEKCFByb2dyZXNzEhQKDHN5bmNlZF9hdF9tcxgBIAEoAxIPCgdjb3VudGVyGAIgASgEQgcKBWVudHJ5MrEBCg1SZWNvcmRTZXJ2aWNlElUKDExpc3RWZXJzaW9ucxIhLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RWZXJzaW9uc1Jlc3BvbnNlEkkKDEZldGNoUmVjb3JkcxIhLmh5cGVyY29yZS52MS5GZXRjaFJlY29yZHNSZXF1ZXN0GhQuaHlwZXJjb3JlLnYxLlJlY29yZDABYgZwcm90bzM");
+  fileDesc("ChloeXBlcmNvcmUvdjEvcmVjb3JkLnByb3RvEgxoeXBlcmNvcmUudjEiSAoTTGlzdFZlcnNpb25zUmVxdWVzdBIPCgdidWNrZXRzGAEgAygGEhEKCW1heV9zcGxpdBgCIAEoCBINCgVwYXJ0cxgDIAMoDSK9AgoUTGlzdFZlcnNpb25zUmVzcG9uc2USOQoHZW50cmllcxgBIAMoCzIoLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZS5FbnRyeRIOCgZkaWdlc3QYAiABKAYSFAoMc3luY2VkX2F0X21zGAMgASgDEg4KBm5vd19tcxgEIAEoAxI9CgVzcGxpdBgFIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZS5TcGxpdEJ1Y2tldBpFCgVFbnRyeRILCgNrZXkYASABKAkSDwoHY291bnRlchgCIAEoBBIOCgZ3cml0ZXIYAyABKAkSDgoGZGlnZXN0GAQgASgGGi4KC1NwbGl0QnVja2V0Eg4KBmJ1Y2tldBgBIAEoDRIPCgdkaWdlc3RzGAIgAygGIj0KDVJlY29yZFZlcnNpb24SCwoDa2V5GAEgASgJEg8KB2NvdW50ZXIYAiABKAQSDgoGd3JpdGVyGAMgASgJIiMKE0ZldGNoUmVjb3Jkc1JlcXVlc3QSDAoEa2V5cxgBIAMoCSLzAQoGUmVjb3JkEgsKA2tleRgBIAEoCRIPCgdjb3VudGVyGAIgASgEEg4KBndyaXRlchgDIAEoCRINCgVhdF9tcxgEIAEoAxISCgV2YWx1ZRgFIAEoDEgAiAEBEhMKC3NlYWxlZF93aXRoGAYgASgJEhQKDGNvbnRlbnRfaGFzaBgHIAEoDBIRCglhbmNlc3RvcnMYCCABKAkSEgoKcHVibGljX2tleRgJIAEoDBIRCglyb3RhdGlvbnMYCiADKAkSEQoJc2lnbmF0dXJlGAsgASgMEhYKDnJldm9rZWRfd3JpdGVyGAwgASgJQggKBl92YWx1ZSK4AgoPUmVjb3JkRmlsZUVudHJ5EiYKBnJlY29yZBgBIAEoCzIULmh5cGVyY29yZS52MS5SZWNvcmRIABIyCgRsb3N0GAIgASgLMiIuaHlwZXJjb3JlLnYxLlJlY29yZEZpbGVFbnRyeS5Mb3N0SAASEwoJZm9yZ290dGVuGAMgASgJSAASOgoIcHJvZ3Jlc3MYBCABKAsyJi5oeXBlcmNvcmUudjEuUmVjb3JkRmlsZUVudHJ5LlByb2dyZXNzSAAaPAoETG9zdBIkCgZyZWNvcmQYASABKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkEg4KBnJlYXNvbhgCIAEoCRoxCghQcm9ncmVzcxIUCgxzeW5jZWRfYXRfbXMYASABKAMSDwoHY291bnRlchgCIAEoBEIHCgVlbnRyeTKxAQoNUmVjb3JkU2VydmljZRJVCgxMaXN0VmVyc2lvbnMSIS5oeXBlcmNvcmUudjEuTGlzdFZlcnNpb25zUmVxdWVzdBoiLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZRJJCgxGZXRjaFJlY29yZHMSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZWNvcmRzUmVxdWVzdBoULmh5cGVyY29yZS52MS5SZWNvcmQwAWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.ListVersionsRequest
@@ -24,6 +24,21 @@ export type ListVersionsRequest = Message<"hypercore.v1.ListVersionsRequest"> & 
    * @generated from field: repeated fixed64 buckets = 1;
    */
   buckets: bigint[];
+
+  /**
+   * Allows the callee to return large buckets in `split`. Version 0.1.0 ignores it.
+   *
+   * @generated from field: bool may_split = 2;
+   */
+  maySplit: boolean;
+
+  /**
+   * If there are any, only the versions in these parts of buckets are listed. The number of a part is 32 times its bucket, plus its
+   * index: the CRC-32 of the key divided by the number of buckets, modulo 32.
+   *
+   * @generated from field: repeated uint32 parts = 3;
+   */
+  parts: number[];
 };
 
 /**
@@ -60,6 +75,13 @@ export type ListVersionsResponse = Message<"hypercore.v1.ListVersionsResponse"> 
    * @generated from field: int64 now_ms = 4;
    */
   nowMs: bigint;
+
+  /**
+   * Buckets that differ, and whose versions are not in `entries`.
+   *
+   * @generated from field: repeated hypercore.v1.ListVersionsResponse.SplitBucket split = 5;
+   */
+  split: ListVersionsResponse_SplitBucket[];
 };
 
 /**
@@ -102,6 +124,30 @@ export type ListVersionsResponse_Entry = Message<"hypercore.v1.ListVersionsRespo
  */
 export const ListVersionsResponse_EntrySchema: GenMessage<ListVersionsResponse_Entry> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_record, 1, 0);
+
+/**
+ * @generated from message hypercore.v1.ListVersionsResponse.SplitBucket
+ */
+export type ListVersionsResponse_SplitBucket = Message<"hypercore.v1.ListVersionsResponse.SplitBucket"> & {
+  /**
+   * @generated from field: uint32 bucket = 1;
+   */
+  bucket: number;
+
+  /**
+   * XOR of the digests of each part's records.
+   *
+   * @generated from field: repeated fixed64 digests = 2;
+   */
+  digests: bigint[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListVersionsResponse.SplitBucket.
+ * Use `create(ListVersionsResponse_SplitBucketSchema)` to create a new message.
+ */
+export const ListVersionsResponse_SplitBucketSchema: GenMessage<ListVersionsResponse_SplitBucket> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_record, 1, 1);
 
 /**
  * Version of a record, see Record.

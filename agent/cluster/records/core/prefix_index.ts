@@ -1,0 +1,52 @@
+import { kindOf } from "./quotas.ts";
+
+/** The entries of one kind. */
+interface Group<T> {
+  entries: Map<string, T>;
+  /** The entries ordered by key; undefined until they are first listed, so that loading many sorts them only once. */
+  sorted?: T[];
+}
+
+/** Finds entries by the prefix of their key, such as "secret/" or "content/shop/", without reading the others. */
+export class PrefixIndex<T extends { key: string }> {
+  readonly #kinds = new Map<string, Group<T>>();
+
+  /** Adds an entry whose key is not in the index. */
+  add(entry: T): void {
+    const kind = kindOf(entry.key);
+    if (!this.#kinds.has(kind)) this.#kinds.set(kind, { entries: new Map() });
+    const { entries, sorted } = this.#kinds.get(kind)!;
+    entries.set(entry.key, entry);
+    sorted?.splice(positionOf(entry.key, sorted), 0, entry);
+  }
+
+  delete(key: string): void {
+    const group = this.#kinds.get(kindOf(key));
+    if (!group?.entries.delete(key)) return;
+    group.sorted?.splice(positionOf(key, group.sorted), 1);
+    if (group.entries.size === 0) this.#kinds.delete(kindOf(key));
+  }
+
+  /** Returns the entries whose key starts with `prefix`, ordered by key. */
+  list(prefix: string): T[] {
+    if (!prefix.includes("/")) {
+      const prefixes = Array.from(this.#kinds.keys(), (kind) => `${kind}/`);
+      return prefixes.filter((each) => each.startsWith(prefix)).sort().flatMap((each) => this.list(each));
+    }
+    const group = this.#kinds.get(kindOf(prefix));
+    if (group === undefined) return [];
+    const sorted = group.sorted ??= [...group.entries.values()].sort((a, b) => a.key < b.key ? -1 : 1);
+    return sorted.slice(positionOf(prefix, sorted), positionOf(`${prefix}\uffff`, sorted));
+  }
+}
+
+/** Returns the number of sorted entries whose key is less than `key`. */
+function positionOf(key: string, sorted: readonly { key: string }[]): number {
+  let low = 0, high = sorted.length;
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (sorted[middle].key < key) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}

@@ -1,0 +1,170 @@
+import { EARLIER_MAX_BYTES, EARLIER_MAX_RECORDS } from "./limits.ts";
+
+const MIB = 1 << 20;
+
+/** Number of records, including tombstones, and the size of their keys and values. */
+export interface Amount {
+  size: number;
+  bytes: number;
+}
+
+/** What the records of a quota take. `tombstones` is a part of `size`. */
+export interface Usage extends Amount {
+  tombstones: number;
+}
+
+interface QuotaDefinition {
+  /** First parts of the keys of its records. */
+  kinds: readonly string[];
+  limit: Amount;
+  /** What users call its records. */
+  what: string;
+  /** How an operator makes room. */
+  remedy: string;
+}
+
+/**
+ * Groups of records with their own limits, so that none can leave another without room. tests/sim/store/store_test.ts shows that the
+ * maxima of all features fit.
+ */
+export const QUOTAS = {
+  members: {
+    kinds: ["member", "denied", "subnet", "tunnel", "join-token"],
+    limit: { size: 131_072, bytes: 32 * MIB },
+    what: "members and join tokens",
+    remedy: "remove the nodes that are gone and the join tokens that are used up",
+  },
+  secrets: {
+    kinds: ["secret"],
+    limit: { size: 65_536, bytes: 32 * MIB },
+    what: "secrets",
+    remedy: 'remove large or unused ones with "hypercore secret remove"',
+  },
+  certificates: {
+    kinds: ["domain-certificate", "certificate-order", "certificate-request", "acme-account"],
+    limit: { size: 65_536, bytes: 32 * MIB },
+    what: "certificates",
+    remedy:
+      "use fewer domains, or a wildcard; the certificate of an unused domain is removed when it expires",
+  },
+  applications: {
+    kinds: ["app", "app-rollout", "app-images", "app-hostnames", "app-folders", "folder"],
+    limit: { size: 131_072, bytes: 32 * MIB },
+    what: "applications",
+    remedy: "remove unused applications, and give new ones the names of removed ones",
+  },
+  revisions: {
+    kinds: ["app-revision"],
+    limit: { size: 65_536, bytes: 64 * MIB },
+    what: "revisions of applications",
+    remedy: "remove unused applications, or move large variables into secrets",
+  },
+  contents: {
+    kinds: ["content"],
+    limit: { size: 65_536, bytes: 64 * MIB },
+    what: "files of applications",
+    remedy: "remove unused applications, or move large files into images or volumes",
+  },
+  volumes: {
+    kinds: ["volume", "backup", "backup-key", "sent-folder"],
+    limit: { size: 131_072, bytes: 32 * MIB },
+    what: "volumes and backups",
+    remedy: "remove unused volumes and their backups",
+  },
+  requests: {
+    kinds: ["request"],
+    limit: { size: 65_536, bytes: 64 * MIB },
+    what: "stored requests of workloads",
+    remedy: "stop unused workloads, or run them as services of applications",
+  },
+  /** All kinds that no other quota lists. */
+  general: {
+    kinds: [],
+    limit: { size: 65_536, bytes: 32 * MIB },
+    what: "tokens, schedules, image names and settings",
+    remedy: "remove expired tokens and unused schedules",
+  },
+} as const satisfies Record<string, QuotaDefinition>;
+
+export type Quota = keyof typeof QUOTAS;
+
+export const QUOTA_NAMES = Object.keys(QUOTAS) as Quota[];
+
+const BY_KIND = new Map<string, Quota>(
+  QUOTA_NAMES.flatMap((quota) => QUOTAS[quota].kinds.map((kind) => [kind, quota] as const)),
+);
+
+/** Share of the limits of version 0.1.0 that revisions and contents may fill. The rest remains for secrets, certificates and members. */
+const EARLIER_APPLICATION_SHARE = 7 / 8;
+
+/** Returns the first part of a record's key, such as "secret". */
+export function kindOf(key: string): string {
+  return key.slice(0, key.indexOf("/"));
+}
+
+export function quotaOf(key: string): Quota {
+  return BY_KIND.get(kindOf(key)) ?? "general";
+}
+
+/** Returns a copy of the usage of all quotas; without an argument, that of an empty store. */
+export function usageOfAll(from?: Readonly<Record<Quota, Usage>>): Record<Quota, Usage> {
+  const all = QUOTA_NAMES.map((quota) => [quota, { size: 0, bytes: 0, tombstones: 0, ...from?.[quota] }]);
+  return Object.fromEntries(all);
+}
+
+/** How full a quota is. */
+export interface QuotaLevel {
+  quota: Quota;
+  used: Readonly<Usage>;
+  limit: Amount;
+  /** Name of a member with version 0.1.0, whose smaller store reduces the limit; absent if there is none. */
+  earlierMember?: string;
+}
+
+/**
+ * Returns the level of a quota. A member with version 0.1.0 has one limit for requests and one for all other records, and would
+ * refuse what exceeds them by far. So these limits apply too, as long as `earlierMember` names one.
+ */
+export function levelOf(
+  quota: Quota,
+  { usage, earlierMember }: { usage: Readonly<Record<Quota, Usage>>; earlierMember?: string },
+): QuotaLevel {
+  const used = usage[quota], { limit } = QUOTAS[quota];
+  if (earlierMember === undefined) return { quota, used, limit };
+  const others = quota === "requests"
+    ? []
+    : QUOTA_NAMES.filter((each) => each !== quota && each !== "requests");
+  const share = quota === "revisions" || quota === "contents" ? EARLIER_APPLICATION_SHARE : 1;
+  const left = (unit: keyof Amount, total: number) =>
+    Math.max(0, others.reduce((rest, each) => rest - usage[each][unit], share * total));
+  const reduced = { size: left("size", EARLIER_MAX_RECORDS), bytes: left("bytes", EARLIER_MAX_BYTES) };
+  return { quota, used, limit: reduced, earlierMember };
+}
+
+/** Returns why a quota has no room for `added`, with the remedy; undefined if it has. */
+export function overflowOf(level: QuotaLevel, added: Amount): string | undefined {
+  const { quota, used, limit } = level;
+  const unit = (["size", "bytes"] as const).find((unit) =>
+    added[unit] > 0 && used[unit] + added[unit] > limit[unit]
+  );
+  if (unit === undefined) return undefined;
+  const amounts = unit === "size"
+    ? `they take ${used.size} records, and the limit is ${limit.size}`
+    : `they take ${mibText(used.bytes)} and need ${Math.ceil(added.bytes / 1_024)} KiB more, ` +
+      `and the limit is ${mibText(limit.bytes)}`;
+  return `the cluster has no room for more ${QUOTAS[quota].what}: ${amounts}; ${remedyOf(level, unit)}`;
+}
+
+/** Returns what an operator can do if a quota lacks records or bytes. */
+export function remedyOf({ quota, used, earlierMember }: QuotaLevel, unit: keyof Amount): string {
+  const { remedy } = QUOTAS[quota];
+  if (earlierMember !== undefined) {
+    return `upgrade the nodes with version 0.1.0, such as "${earlierMember}", which have less room; or ${remedy}`;
+  }
+  if (unit === "bytes" || used.tombstones === 0) return remedy;
+  return `${remedy}; ${used.tombstones} of the records stand for removed ones, and expire within 30 days`;
+}
+
+function mibText(bytes: number): string {
+  return `${(bytes / MIB).toFixed(1)} MiB`;
+}

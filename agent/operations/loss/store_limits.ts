@@ -1,0 +1,43 @@
+import { QUOTA_NAMES, QUOTAS, remedyOf } from "../../cluster/records/core/quotas.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
+import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts";
+import { MAX_APPLICATIONS } from "../../scheduling/apps/core/limits.ts";
+import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
+import type { LimitUse } from "../../spec/limit_use.ts";
+
+/** Things of which a cluster has a limited number, with the prefix of their records. */
+const COUNTED = [
+  { name: "applications", prefix: "app/", max: MAX_APPLICATIONS, remedy: "remove unused applications" },
+  { name: "secrets", prefix: "secret/", max: MAX_SECRETS, remedy: "remove unused secrets" },
+  { name: "schedules", prefix: "schedule/", max: MAX_SCHEDULES, remedy: "remove unused schedules" },
+  {
+    name: "certificates",
+    prefix: "domain-certificate/",
+    max: MAX_SECURED_DOMAINS,
+    remedy: "use fewer domains",
+  },
+];
+
+/** Returns the use of everything in the record store that can run out. */
+export function storeLimits(records: Pick<Records, "list" | "level">): LimitUse[] {
+  const counted = COUNTED.map(({ prefix, ...limit }) => ({ ...limit, used: records.list(prefix).length }));
+  const quotas = QUOTA_NAMES.flatMap((quota) => {
+    const level = records.level(quota), { used, limit } = level, { what } = QUOTAS[quota];
+    return [
+      { name: `records for ${what}`, used: used.size, max: limit.size, remedy: remedyOf(level, "size") },
+      {
+        name: `MiB for ${what}`,
+        used: mib(used.bytes),
+        max: mib(limit.bytes),
+        remedy: remedyOf(level, "bytes"),
+      },
+    ];
+  });
+  return [...counted, ...quotas].map((use) => ({ ...use, isOfCluster: true }));
+}
+
+/** Converts bytes to MiB with one decimal. */
+function mib(bytes: number): number {
+  return Math.round(10 * bytes / 2 ** 20) / 10;
+}

@@ -1,0 +1,228 @@
+import { setImmediate } from "node:timers/promises";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { overflowOf } from "../../cluster/records/core/quotas.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+import type { AppStore, Growth } from "./app_store.ts";
+import { refusal } from "./check_application.ts";
+import { EVICTION_END, EVICTION_START, MAX_REVISIONS, ORPHAN_MS } from "./core/limits.ts";
+import {
+  EVICTED_QUOTAS,
+  evictionOf,
+  type EvictionOptions,
+  excessOf,
+  type Garbage,
+  garbageOf,
+  isLacking,
+  type Room,
+  roomOf,
+} from "./core/retention.ts";
+
+/** Minimum interval between two searches for the records of removed applications, milliseconds. */
+const SEARCH_MS = 3_600_000;
+
+export interface AppGarbageOptions {
+  nodeId: string;
+  store: AppStore;
+  locks: Pick<Locks, "take">;
+  core: Pick<ClusterCore, "replicas">;
+  /** Returns the current time, milliseconds since the epoch. */
+  nowMs: () => number;
+  log: Log;
+}
+
+/** Room for a change of an application. Until its disposal, the contents that the change refers to stay. */
+export interface Reservation extends Disposable {
+  /** Sentences for the plan of the change. */
+  warnings: string[];
+}
+
+/**
+ * Numbers of earlier revisions that each application keeps in the passes of an eviction. So first go those that a returning member has
+ * brought back, and last, only for a change that would be refused otherwise, the one to which `rollback` returns.
+ */
+const SPARED = [MAX_REVISIONS - 1, 1, 0];
+
+/** Result of an eviction: the number of removed revisions, and the room that is still lacking. */
+interface Evicted {
+  removed: number;
+  lack: Room;
+}
+
+interface Search {
+  /** Elements of {@linkcode SPARED}. */
+  passes: readonly number[];
+  /** Application whose lock the caller holds. */
+  locked?: string;
+  isDryRun?: boolean;
+}
+
+/**
+ * Garbage collector for the records of applications. Removes old revisions and their file contents: those beyond the limit of each
+ * application, and more while the record store lacks room. core/retention.ts chooses them.
+ */
+export class AppGarbage {
+  readonly #options: AppGarbageOptions;
+  /** Keys of the contents that the changes in progress refer to. */
+  readonly #reserved = new Set<readonly string[]>();
+  readonly #restoring = new KeyedLock();
+  #searchedMs = -Infinity;
+  #isEvicting = false;
+
+  constructor(options: AppGarbageOptions) {
+    this.#options = options;
+    options.store.watchRemovals((name, removed) => {
+      // In order, because the contents of a revision are needed only once it is back.
+      this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
+        options.log.error("cannot restore a needed record", { key: removed.key, reason: reasonOf(error) })
+      );
+    });
+  }
+
+  /**
+   * Removes the unused records of an application after its rollout, old records of applications that no longer exist, and old
+   * revisions of any application if their quotas are nearly full. Skips applications that are being changed, because their next rollout
+   * triggers another collection.
+   */
+  async collect(application: string): Promise<void> {
+    const { store, nowMs } = this.#options;
+    await this.#whileUnchanged(application, async () => {
+      const holdings = store.holdings(application);
+      if (holdings !== undefined) await store.removeParts(application, garbageOf(holdings, nowMs()));
+    });
+    if (Math.abs(nowMs() - this.#searchedMs) >= SEARCH_MS) {
+      this.#searchedMs = nowMs();
+      await store.removeOrphans(nowMs() - ORPHAN_MS);
+    }
+    const excess = (share: number) => excessOf((quota) => store.level(quota), share);
+    if (this.#isEvicting || !isLacking(excess(EVICTION_START))) return;
+    this.#isEvicting = true;
+    try {
+      await this.#evict(excess(EVICTION_END), { passes: SPARED.slice(0, -1) });
+    } finally {
+      this.#isEvicting = false;
+    }
+  }
+
+  /**
+   * Makes room for new records of an application, by removing old revisions if necessary. A dry run only counts them. Throws
+   * `exhausted` with the remedy, and removes nothing, if that is not enough. The caller must hold the application's lock.
+   */
+  async reserve(
+    name: string,
+    { added, contents }: Growth,
+    { action, isDryRun }: { action: string; isDryRun?: boolean },
+  ): Promise<Reservation> {
+    const { store } = this.#options;
+    const check = (quota: keyof Growth["added"], freedBytes = 0) => {
+      const level = store.level(quota), used = { ...level.used, bytes: level.used.bytes - freedBytes };
+      const reason = overflowOf({ ...level, used }, added[quota]);
+      if (reason !== undefined) throw refusal(action, "exhausted", reason);
+    };
+    using stack = new DisposableStack();
+    this.#reserved.add(contents);
+    stack.defer(() => this.#reserved.delete(contents));
+    check("applications");
+    // Removals free no records until their tombstones expire.
+    const lack = roomOf((quota) => {
+      const { used, limit } = store.level(quota), { bytes } = added[quota];
+      return { size: 0, bytes: bytes > 0 ? used.bytes + bytes - limit.bytes : 0 };
+    });
+    const { lack: left, removed } = await this.#evict(lack, { passes: SPARED, locked: name, isDryRun: true });
+    for (const quota of EVICTED_QUOTAS) check(quota, lack[quota].bytes - left[quota].bytes);
+    if (!isDryRun && isLacking(lack)) {
+      await this.#evict(lack, { passes: SPARED, locked: name });
+      for (const quota of EVICTED_QUOTAS) check(quota);
+    }
+    const warning =
+      `the cluster lacks room for this change, so old revisions of applications are removed (${removed}); ` +
+      'see "hypercore check"';
+    const kept = stack.move();
+    return { warnings: removed > 0 ? [warning] : [], [Symbol.dispose]: () => kept.dispose() };
+  }
+
+  /** Removes old revisions until they have freed `lack`. */
+  async #evict(lack: Room, search: Search): Promise<Evicted> {
+    let result: Evicted = { lack, removed: 0 };
+    for (const spared of search.passes) {
+      if (!isLacking(result.lack)) break;
+      // A dry run has removed nothing, and finds the revisions of its earlier passes again.
+      result = await this.#evictOnce(search.isDryRun ? { lack, removed: 0 } : result, { ...search, spared });
+    }
+    const count = search.isDryRun ? 0 : result.removed;
+    if (count > 0) this.#options.log.info("removed old revisions to make room", { count });
+    return result;
+  }
+
+  /** Makes one pass over the applications, beginning with those that take the most. */
+  async #evictOnce(
+    before: Evicted,
+    { locked, isDryRun, spared }: Search & { spared: number },
+  ): Promise<Evicted> {
+    const { store } = this.#options, result = { ...before }, { lack } = before;
+    const quotas = EVICTED_QUOTAS.filter((quota) => lack[quota].size > 0 || lack[quota].bytes > 0);
+    for (const name of store.largestHolders(quotas)) {
+      if (!isLacking(result.lack)) break;
+      if (spared > 0 && store.names.has(name) && store.revisionCount(name) <= spared + 1) continue;
+      // Revisions are decoded on the way, and the agent must do its other work in between.
+      await setImmediate();
+      const plan = () => this.#evictionOf(name, { lack: result.lack, spared });
+      const evict = async () => {
+        const eviction = plan();
+        if (eviction === undefined) return;
+        if (!isDryRun) await store.removeParts(name, eviction);
+        result.lack = eviction.lack;
+        result.removed += eviction.revisions.length;
+      };
+      if (isDryRun || name === locked) await evict();
+      else if (plan() !== undefined) await this.#whileUnchanged(name, evict);
+    }
+    return result;
+  }
+
+  /** Returns what an application can give up; undefined if that is nothing. */
+  #evictionOf(
+    name: string,
+    options: Pick<EvictionOptions, "lack" | "spared">,
+  ): Garbage & { lack: Room } | undefined {
+    const { store, core, nowMs } = this.#options;
+    const holdings = store.holdings(name);
+    if (holdings === undefined) return undefined;
+    // A replica of a replaced update may still serve, and restart.
+    const servingIds = new Set(store.rollout(name)?.value.servingIds);
+    const running = core.replicas(name).filter(({ workload }) =>
+      !servingIds.has(workload.id) && !hasEnded(workload)
+    )
+      .map(({ workload }) => workload.sourceRequest?.replica?.revision ?? "");
+    const needed = new Set([...running, ...[...this.#reserved].flat()]);
+    const eviction = evictionOf(holdings, { ...options, needed, nowMs: nowMs() });
+    return eviction.revisions.length + eviction.contents.length > 0 ? eviction : undefined;
+  }
+
+  /** Runs `work` under the lock of an application, unless that is being changed. */
+  async #whileUnchanged(name: string, work: () => Promise<void>): Promise<void> {
+    const lock = await this.#options.locks.take(`app/${name}`, "the removal of old revisions");
+    if (lock.kind === "held") return;
+    try {
+      // Another node has just changed the application. The new revision may arrive here after the file contents that it refers to.
+      if (lock.changedOn === undefined) await work();
+    } finally {
+      await lock.release();
+    }
+  }
+
+  /**
+   * Stores a removed revision or content again if it is needed. A member that has not learned of the latest change, for example during a
+   * partition, can take it for garbage. Only the node that has made this change restores it.
+   */
+  async #restore(name: string, removed: StoredRecord): Promise<void> {
+    const { store, nodeId } = this.#options;
+    const isReserved = [...this.#reserved].some((keys) => keys.includes(removed.key));
+    const isNeeded = isReserved || (store.origin(name)?.writer === nodeId && store.needs(name, removed.key));
+    if (isNeeded) await store.restore(removed);
+  }
+}
