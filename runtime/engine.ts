@@ -114,9 +114,9 @@ export interface ContainerEngine extends AsyncDisposable {
   watch(signal: AbortSignal): AsyncIterable<ContainerEvent>;
   /**
    * Removes leases, network namespaces, interfaces, snapshots, rules and logs that belong to no container.
-   * Can be called at any time.
+   * Can be called at any time. Aborting `signal` skips the remaining steps.
    */
-  collectGarbage(): Promise<GarbageReport>;
+  collectGarbage(signal?: AbortSignal): Promise<GarbageReport>;
   /** Returns the names of the runtimes whose requirements this machine meets, such as `runc`, `vm`, and `vm/qemu` for a provider. */
   runtimes(): Promise<string[]>;
   /** Throws `precondition` with the remedy if this machine lacks a requirement of a runtime, and `invalid` for invalid options. */

@@ -11,8 +11,9 @@ export function collectPeriodically(
   log: Log,
 ): AsyncDisposable {
   let running: Promise<void> | undefined;
+  const closing = new AbortController();
   const collect = () => {
-    running ??= engine.collectGarbage().then((report) => {
+    running ??= engine.collectGarbage(closing.signal).then((report) => {
       if (Object.values(report).some((count) => count > 0)) log.info("garbage collected", { ...report });
     }).catch((error) => {
       log.warn("cannot collect garbage", { error: reasonOf(error) });
@@ -23,6 +24,7 @@ export function collectPeriodically(
   return {
     async [Symbol.asyncDispose]() {
       clearInterval(timer);
+      closing.abort();
       await running;
     },
   };

@@ -156,6 +156,10 @@ Deno.test("garbage collection removes the leftovers of an agent killed during cr
     await stuck.promise;
     const engine = await bench.newAgent();
     assert.deepEqual(await engine.list(), [], "a half-made container is not shown");
+    const containers = async () => (await bench.client.containers.list({})).containers.length;
+    const before = await containers();
+    await engine.collectGarbage(AbortSignal.abort());
+    assert.equal(await containers(), before, "a stopping agent leaves the work to the next one");
     await engine.collectGarbage();
     // The leases of a killed agent must have an expiry.
     const { leases } = await bench.client.leases.list({});

@@ -24,15 +24,17 @@ const MAX_COLLECTIONS = 5;
 
 /**
  * Removes orphaned resources, such as leftovers of killed agents and of manual changes. Skips containers with an operation in
- * progress. If a removal fails, continues with the others and throws the first error at the end.
+ * progress. If a removal fails, continues with the others and throws the first error at the end. Once `signal` aborts, it begins nothing more.
  */
 export async function collectGarbage(
   context: EngineContext,
   mutex: KeyedLock,
+  signal?: AbortSignal,
 ): Promise<GarbageReport> {
   const report: GarbageReport = { netns: 0, addresses: 0, veths: 0, rules: 0, snapshots: 0, logs: 0 };
   const failures: unknown[] = [];
   const attempt = async (what: string, work: () => Promise<void>) => {
+    if (signal?.aborted) return;
     try {
       await work();
     } catch (error) {
@@ -64,6 +66,7 @@ export async function collectGarbage(
       await exclusively(id, () => context.ramFiles.release(id));
     }
   });
+  if (signal?.aborted) return report;
   for (const id of await unfinished(context, live)) {
     await exclusively(id, () => removeContainer(context, id));
   }
@@ -76,7 +79,7 @@ export async function collectGarbage(
     }
   });
   await attempt("networks", async () => {
-    Object.assign(report, await context.network.collectGarbage(() => Promise.resolve(live)));
+    Object.assign(report, await context.network.collectGarbage(() => Promise.resolve(live), signal));
   });
   await attempt("own disks", async () => {
     for (const id of await context.ownDisks.owners()) {

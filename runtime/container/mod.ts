@@ -355,8 +355,8 @@ export class ContainerdEngine implements ContainerEngine {
     }
   }
 
-  collectGarbage(): Promise<GarbageReport> {
-    return collectGarbage(this.#context, this.#mutex);
+  collectGarbage(signal?: AbortSignal): Promise<GarbageReport> {
+    return collectGarbage(this.#context, this.#mutex, signal);
   }
 
   async runtimes(): Promise<string[]> {

@@ -84,7 +84,7 @@ export interface Network {
   /**
    * Removes the networks of containers that no longer exist. Skips networks that are being attached or detached. `live` returns the
    * ids of existing containers, including those being created. It is called after the networks are listed, so that the network of a
-   * new container is not removed.
+   * new container is not removed. Aborting `signal` leaves the remaining networks.
    */
-  collectGarbage(live: () => Promise<ReadonlySet<string>>): Promise<NetworkGarbage>;
+  collectGarbage(live: () => Promise<ReadonlySet<string>>, signal?: AbortSignal): Promise<NetworkGarbage>;
 }

@@ -478,7 +478,10 @@ export class ContainerNetworks implements Network {
     });
   }
 
-  async collectGarbage(live: () => Promise<ReadonlySet<string>>): Promise<NetworkGarbage> {
+  async collectGarbage(
+    live: () => Promise<ReadonlySet<string>>,
+    signal?: AbortSignal,
+  ): Promise<NetworkGarbage> {
     const total: NetworkGarbage = { netns: 0, addresses: 0, veths: 0, rules: 0 };
     const leases = await this.#leases();
     const owners = await this.#records.owners();
@@ -488,6 +491,7 @@ export class ContainerNetworks implements Network {
     ]);
     const liveIds = await live();
     for (const id of candidates) {
+      if (signal?.aborted) return total;
       const isOwn = id === this.#probeId || this.#prepared?.has(id);
       if (liveIds.has(id) || this.#containers.isBusy(id) || isOwn || !isValidId(id)) continue;
       const removed = await this.#change(id, () => this.#detach(id));

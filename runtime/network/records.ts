@@ -175,13 +175,12 @@ export interface Lease {
  * the container id.
  */
 export async function readLeases(dir: string): Promise<Lease[]> {
-  const leases: Lease[] = [];
-  for (const name of await fileNames(dir)) {
-    if (!/^\d+\.\d+\.\d+\.\d+$/.test(name)) continue;
-    const text = await readIfExists(`${dir}/${name}`);
-    if (text !== undefined) leases.push({ address: name, id: text.split(/\r?\n/, 1)[0] });
-  }
-  return leases;
+  const addresses = (await fileNames(dir)).filter((name) => /^\d+\.\d+\.\d+\.\d+$/.test(name));
+  const leases = await Promise.all(addresses.map(async (address) => {
+    const text = await readIfExists(`${dir}/${address}`);
+    return text === undefined ? [] : [{ address, id: text.split(/\r?\n/, 1)[0] }];
+  }));
+  return leases.flat();
 }
 
 /**
