@@ -10,6 +10,7 @@ import { type RunCommand, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
+import { FlowRemoval } from "./changes/flow_removal.ts";
 import {
   type CniCall,
   CniDriver,
@@ -127,6 +128,7 @@ export class ContainerNetworks implements Network {
   readonly #links: VethLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
+  readonly #flows: FlowRemoval;
   readonly #tables = new Map<string, ManagedTable>();
   readonly #privateChains = new PrivateChains();
   #privateRules?: PrivateNetworkRules;
@@ -166,6 +168,7 @@ export class ContainerNetworks implements Network {
       run,
     });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
+    this.#flows = new FlowRemoval(run);
     this.#log = options.log;
     const hasIpv6 = () => this.#links.hasIpv6;
     this.sleepGates = new SleepGates({ subnet: this.#subnet, run, hasIpv6, log: options.log });
@@ -707,11 +710,7 @@ export class ContainerNetworks implements Network {
     if (link && !isPreparedId(id)) {
       if (!isProbe) this.#resting.add(link.address, performance.now());
       const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
-      await allDone(
-        addresses.flatMap((address) =>
-          ["--orig-src", "--reply-src"].map((end) => conntrack(this.#run, ["-D", end, address]))
-        ),
-      );
+      await allDone(addresses.map((address) => this.#flows.remove(address)));
     }
     await call({ verb: "DEL", prevResult: result });
     for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;

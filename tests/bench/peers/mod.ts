@@ -42,6 +42,7 @@ const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]
   vxlan: overVxlan,
   wireguard: overWireGuard,
   rollouts,
+  twenty: (owned) => rollouts(owned, { isOnlyTwenty: true }),
   commands,
   memory: idleMemory,
   spawn: withEarlierBuild(spawnsOfBoth),
@@ -64,7 +65,7 @@ const ACROSS_NODES = [
  * Throws for invalid settings.
  */
 export async function peersBench(): Promise<string> {
-  const names = Deno.env.get("ROWS")?.split(",") ?? Object.keys(ROWS);
+  const names = Deno.env.get("ROWS")?.split(",") ?? Object.keys(ROWS).filter((name) => name !== "twenty");
   const unknown = names.find((name) => !Object.hasOwn(ROWS, name));
   if (unknown !== undefined) {
     throw new Error(`Cannot measure row "${unknown}": there are ${Object.keys(ROWS).join(", ")}`);

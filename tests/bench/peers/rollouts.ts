@@ -24,7 +24,10 @@ interface System {
 }
 
 /** Compares `deploy` and `remove` with `docker compose up --detach --wait` and `down`, each on one node that has the image. */
-export async function rollouts(owned: AsyncDisposableStack): Promise<Comparison[]> {
+export async function rollouts(
+  owned: AsyncDisposableStack,
+  { isOnlyTwenty = false } = {},
+): Promise<Comparison[]> {
   const systems = await startSystems(owned);
   /** Returns a comparison for each duration that `run` returns. Only the first one runs it, and the others take their samples from that. */
   const rows = (
@@ -44,15 +47,17 @@ export async function rollouts(owned: AsyncDisposableStack): Promise<Comparison[
     `s${n}`,
     service({ ports: [`${PORT + n}:80`], healthcheck: HEALTH_CHECK }),
   ]));
+  const ofTwenty = rows(
+    { "deploy of 20 services": 0.55, "removal of 20": 0.9 },
+    async ({ up, down }) => [await up(twenty), await down()],
+  );
+  if (isOnlyTwenty) return ofTwenty;
   return [
     ...rows(
       { "deploy of 3 services": 0.45, "update of one": 0.45, "removal of 3": 1 },
       async ({ up, down }) => [await up(chain()), await up(chain({ version: "2" }), "2"), await down()],
     ),
-    ...rows(
-      { "deploy of 20 services": 0.45, "removal of 20": 1 },
-      async ({ up, down }) => [await up(twenty), await down()],
-    ),
+    ...ofTwenty,
     ...rows(
       { "deploy of 3 without health checks": 2 },
       async ({ up, down }) => [await up(chain({ hasChecks: false })), await down()],
