@@ -1,7 +1,8 @@
 import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { AppMemory } from "./app_memory.ts";
-import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNRECORDED_MS } from "./limits.ts";
+import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNKNOWN_MS, UNRECORDED_MS } from "./limits.ts";
 import { begin, nextSteps, removalSteps } from "./next_steps.ts";
 import type { AppStep, Situation } from "./situation.ts";
 
@@ -198,6 +199,10 @@ export class AppsCore {
     if (!isBegun && rollout && rollout.counter > counter && nowMs - rollout.atMs < ARRIVAL_MS) return false;
     if (writer === this.#selfId) return true;
     if (!view.isLive(writer)) return isFirst();
+    // The writer has moved on to a newer revision, whose record is late: it can wait behind large contents.
+    const isOvertaken = rollout?.writer === writer && rollout.counter > counter &&
+      numberOf(rollout.value.revision) > numberOf(record.revision);
+    if (isOvertaken && nowMs - rollout.atMs < UNKNOWN_MS) return false;
     return !isBegun && nowMs - atMs >= (view.rank(application) + 1) * TAKEOVER_MS;
   }
 }

@@ -502,6 +502,17 @@ Deno.test("replicas of a newer revision run on until this node knows that it is 
   assert.deepEqual([bench.phase, bench.running], ["done", ["web.1 v2"]]);
 });
 
+Deno.test("a node leaves a newer rollout to its writer while the desired revision is late", () => {
+  const bench = deployed({ web: { image: "web:v1" } }), { app } = bench;
+  bench.deploy({ web: { image: "web:slow" } });
+  bench.advance(1_000);
+  const rolling = bench.latest;
+  Object.assign(bench, { app, controller: "n2" });
+  bench.changed();
+  bench.advance(6 * ARRIVAL_MS);
+  assert.equal(bench.latest, rolling);
+});
+
 Deno.test("an outdated rollback does not take the volume from a replica of a newer revision", () => {
   const db = (tag: string) => ({ db: { image: `db:${tag}`, volume: "data" } });
   const bench = deployed(db("v1"));
