@@ -50,14 +50,12 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
           schedules: { list: () => [{ request: request(scheduled) }] },
           apps: {
             names: new Set(["shop"]),
-            revisions: () =>
+            summaries: () =>
               revisions.map(([app, { manifest }]) => ({
-                value: {
-                  services: [
-                    { service: { name: "app", template: request(app) } },
-                    { service: { name: "built", template: request("test/built", manifest.digest) } },
-                  ],
-                },
+                images: [
+                  { service: "app", ...request(app) },
+                  { service: "built", ...request("test/built", manifest.digest) },
+                ],
               })),
           },
         }),

@@ -1,3 +1,4 @@
+import { setImmediate } from "node:timers/promises";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppStore } from "./apps/app_store.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
@@ -17,7 +18,7 @@ interface Users {
 }
 
 /** Returns the images that workloads, schedules and applications of the cluster need. */
-export function requiredImages({ core, schedules, apps }: Users): RequiredImages {
+export async function requiredImages({ core, schedules, apps }: Users): Promise<RequiredImages> {
   const current = new Set(schedules.list().map(({ request }) => imageKey(request)));
   const history = new Set<string>();
   // If the node of a workload fails, this node may have the only other copy of its image, even if it has pulled that from the member.
@@ -25,16 +26,15 @@ export function requiredImages({ core, schedules, apps }: Users): RequiredImages
     (hasEnded(workload) ? history : current).add(workload.sourceRequest?.imageDigest ?? "");
   }
   for (const application of apps.names) {
+    // New revisions are decoded on the way, and the agent must do its other work in between.
+    await setImmediate();
     const versions = new Map<string, Set<string>>();
-    for (const { value } of apps.revisions(application)) {
-      for (const { service } of value.services) {
-        const { name, template } = service!;
-        const image = imageKey(template!);
-        const latest = versions.get(name) ?? new Set();
-        versions.set(name, latest);
-        if (latest.size < KEPT_VERSIONS) latest.add(image);
-        history.add(image);
-      }
+    for (const { service, ...template } of apps.summaries(application).flatMap(({ images }) => images)) {
+      const image = imageKey(template);
+      const latest = versions.get(service) ?? new Set();
+      versions.set(service, latest);
+      if (latest.size < KEPT_VERSIONS) latest.add(image);
+      history.add(image);
     }
     for (const image of [...versions.values()].flatMap((latest) => [...latest])) current.add(image);
   }

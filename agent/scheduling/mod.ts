@@ -35,7 +35,7 @@ export interface DesiredState {
   /** This node's votes on who starts a scheduled job. */
   runVotes: RunVotes;
   /** See {@linkcode requiredImages}. */
-  requiredImages(core: ClusterCore): RequiredImages;
+  requiredImages(core: ClusterCore): Promise<RequiredImages>;
   /** See {@linkcode secretUsers}. */
   secretUsers(core: ClusterCore): Map<string, string[]>;
 }

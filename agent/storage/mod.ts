@@ -124,7 +124,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
   /** The stored applications and schedules. */
   desired: Pick<ShareImagesOptions, "schedules"> & {
     apps: ServiceGroups & ServiceDependencies;
-    requiredImages(core: ClusterCore): RequiredImages;
+    requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
   later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move"> & { onChange(): void };
 }

@@ -408,16 +408,20 @@ export class AppStore
     return [...sums].sort((a, b) => b[1] - a[1]).map(([name]) => name);
   }
 
+  /** Like {@linkcode revisions}, but decodes each revision only once. */
+  summaries(name: string): RevisionSummary[] {
+    return this.#records.list(`${REVISION}${name}/`).flatMap((record) => this.#summary(record) ?? []).sort(
+      newestFirst,
+    );
+  }
+
   revisionCount(name: string): number {
     return this.#records.list(`${REVISION}${name}/`).length;
   }
 
   /** Returns the revisions and contents of an application; undefined while this node cannot read its desired or serving revision. */
   holdings(name: string): Holdings | undefined {
-    const revisions = this.#records.list(`${REVISION}${name}/`).flatMap((record) =>
-      this.#summary(record) ?? []
-    )
-      .sort(newestFirst);
+    const revisions = this.summaries(name);
     const desired = this.record(name)?.revision ?? "";
     const { serving = "", failures = [] } = (desired === "" ? undefined : this.rollout(name)?.value) ?? {};
     if ([desired, serving].some((key) => key !== "" && !revisions.some((each) => each.key === key))) {
@@ -505,6 +509,10 @@ export class AppStore
       bytes: record.value!.length,
       atMs: record.atMs,
       contents: contentsOf(revision),
+      images: revision.services.map(({ service }) => {
+        const { imageRef, imageDigest } = service!.template!;
+        return { service: service!.name, imageRef, imageDigest };
+      }),
       followsNodes,
       lineage: contentKey.toHex(),
     };

@@ -30,7 +30,7 @@ export interface ImageGarbageOptions {
   events: Pick<ClusterEvents, "emit">;
   /** Fraction of the disk above which unused images are deleted; 1 or more to keep them. */
   imageDiskLimit: number;
-  required: () => RequiredImages;
+  required: () => Promise<RequiredImages>;
   nowMs: () => number;
   signal: AbortSignal;
   log: Log;
@@ -56,7 +56,7 @@ export class ImageGarbage {
     let percent: number | undefined;
     try {
       const loaded = imageRecords.digests();
-      const { current, history } = required();
+      const { current, history } = await required();
       const removed = await images.removeUnused?.({
         isNeeded: ({ name, digest, isPulled }) => {
           // The workloads are listed each time, because they can start during the deletions.

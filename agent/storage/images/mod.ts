@@ -46,7 +46,7 @@ export interface ShareImagesOptions extends Pick<SpareImagesOptions, "volumeReco
   manager: WorkloadManager;
   schedules: SpareImagesOptions["schedules"];
   /** Returns the images that the cluster needs. */
-  required: () => RequiredImages;
+  required: () => Promise<RequiredImages>;
   audit: Audit;
   log: Log;
 }
