@@ -1,6 +1,6 @@
 /**
  * Simulates the record store of a large cluster, and prints Markdown (`deno task sim:store`). `--nodes`, `--applications`, `--deploys`
- * (per day) and `--days` change its size.
+ * (per day) and `--days` change its size, and `--full-days` shortens it (see `StoreScenario`).
  */
 
 import process from "node:process";
@@ -16,6 +16,7 @@ const { values } = parseArgs({
     applications: { type: "string", default: "1000" },
     deploys: { type: "string", default: "5000" },
     days: { type: "string", default: "32" },
+    "full-days": { type: "string", default: "Infinity" },
   },
 });
 const [nodes, applications, deploysPerDay, days] = [
@@ -30,6 +31,7 @@ const report = await runStoreScenario({
   applications,
   deploysPerDay,
   days,
+  fullDays: Number(values["full-days"]),
   onDay(day, { records }) {
     const sizes = QUOTA_NAMES.map((quota) => records.level(quota).used.size).join(" ");
     console.error(
@@ -42,7 +44,9 @@ const kB = (bytes: number) => `${(bytes / 1_000).toFixed(1)} kB`;
 const percent = (used: number, limit: number) => `${Math.round(100 * used / limit)} %`;
 
 console.log(
-  `${nodes} nodes, ${applications * REPLICAS} workloads, ${deploysPerDay} deploys a day for ${days} days.\n`,
+  `${nodes} nodes, ${
+    applications * REPLICAS
+  } workloads, ${deploysPerDay} deploys a day for ${days} days; ${report.deploys} were made.\n`,
 );
 console.log("| quota | most records | of the limit | most bytes | of the limit |\n|---|---|---|---|---|");
 for (const quota of QUOTA_NAMES) {

@@ -32,11 +32,17 @@ export interface StoreScenario {
   deploysPerDay: number;
   /** More than {@linkcode AWAY_DAYS}. */
   days: number;
+  /**
+   * Shortens the run: only so many days at its beginning and at its end have all deployments. The others have only those of new
+   * applications, whose tombstones stay for 30 days. All days by default.
+   */
+  fullDays?: number;
   /** Called at the end of each day. */
   onDay?: (day: number, member: StoreMember) => void;
 }
 
 export interface StoreReport {
+  deploys: number;
   /** Highest use of each quota. */
   peaks: Record<Quota, Amount>;
   /** Number of records and tombstones at the end of each day. */
@@ -96,23 +102,25 @@ export function fileOf(version: number, bytes = FILE_BYTES): Uint8Array {
 
 /** Runs the scenario. Throws if a write is refused, if `check` would warn of a quota, or if a removed record returns. */
 export async function runStoreScenario(scenario: StoreScenario): Promise<StoreReport> {
-  const { deploysPerDay, days } = scenario;
+  const { deploysPerDay, days, fullDays = days } = scenario;
   const run = await Run.start(scenario), { member } = run, { disk } = member.options;
   const sizes: number[] = [];
   let away: { disk: PieceDisk; removed: string[] } | undefined;
   const deployMs = await cpuMsOf(async () => {
     for (let day = 1; day <= days; day++) {
       if (day === days - AWAY_DAYS + 1) away = await run.switchOff();
-      for (let i = 0; i < deploysPerDay; i++) await run.deploy();
+      const isFull = day <= fullDays || day > days - fullDays;
+      for (let i = 0; i < deploysPerDay; i++) await run.deploy({ isOnlyPreview: !isFull });
       sizes.push(QUOTA_NAMES.reduce((sum, quota) => sum + member.records.level(quota).used.size, 0));
       scenario.onDay?.(day, member);
     }
   });
-  const deploys = days * deploysPerDay, { appended, replaced } = disk.written, fileBytes = disk.size;
+  const { deploys } = run, { appended, replaced } = disk.written, fileBytes = disk.size;
   const startMs = await cpuMsOf(() => run.open(new PieceDisk([...disk.pieces])));
   const { transfers, joinMs } = await run.follow();
   await run.welcomeBack(away!);
   return {
+    deploys,
     peaks: run.peaks,
     sizes,
     writtenPerDeploy: { appended: appended / deploys, replaced: replaced / deploys },
@@ -129,7 +137,9 @@ class Run {
     Amount
   >;
   readonly #random = seededRandom(1);
-  #deploys = 0;
+  #turns = 0;
+  /** Number of deployments that were made. */
+  deploys = 0;
 
   private constructor(
     readonly member: StoreMember,
@@ -155,16 +165,17 @@ class Run {
   }
 
   /** Lets the time until the next deployment pass, makes it, and checks the quotas. */
-  async deploy(): Promise<void> {
-    const { member, scenario } = this, version = ++this.#deploys + 1;
+  async deploy({ isOnlyPreview = false } = {}): Promise<void> {
+    const { member, scenario } = this, version = ++this.#turns + 1, isPreview = version % PREVIEW_EVERY === 1;
     this.clock.nowMs += Math.round(DAY_MS / scenario.deploysPerDay);
+    if (isOnlyPreview && !isPreview) return;
+    this.deploys++;
     member.records.synced();
     await member.sync.tick();
     if (version % IMAGE_EVERY === 0) {
       const image = { name: `shop-web:${version}`, digest: `sha256:${hex(version, 64)}` };
       await new ImageRecords(member.records).put({ ...image, nodeId: nodeIdOf(0), nodeName: nodeNameOf(0) });
     }
-    const isPreview = version % PREVIEW_EVERY === 1;
     const name = isPreview ? `preview-${version}` : `shop-${this.#random.int(scenario.applications)}`;
     const data = fileOf(version);
     const warnings = isPreview
