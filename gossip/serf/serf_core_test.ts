@@ -156,3 +156,12 @@ Deno.test("clusters with different labels or keys do not merge", () => {
   assert.match(bench.join("c", "a")!, /Cannot decode/);
   assert.equal(bench.join("d", "a"), undefined);
 });
+
+Deno.test("a direct message reaches only its receivers, and must fit into a packet", () => {
+  const bench = cluster(["a", "b", "c"]), a = bench.cores.get("a")!;
+  a.sendDirect(["b", "unknown"], utf8("hello"));
+  bench.advance(5_000);
+  const received = (name: string) => bench.events.get(name)!.filter(({ kind }) => kind === "direct");
+  assert.deepEqual(["a", "b", "c"].map(received), [[], [{ kind: "direct", payload: utf8("hello") }], []]);
+  assert.throws(() => a.sendDirect(["b"], new Uint8Array(a.packetMessageBytes)), SerfError);
+});

@@ -99,3 +99,11 @@ Deno.test("cached push/pull slots equal freshly encoded ones", () => {
     );
   }
 });
+
+Deno.test("a transient event is delivered once, but is in no push/pull", () => {
+  const events = new UserEvents(8, { transient: ["beat"] });
+  const beat = event(utf8("x"), "beat");
+  assert.deepEqual([events.accept(beat), events.accept(beat), events.slots()], ["new", "known", []]);
+  events.accept(event(utf8("x")));
+  assert.deepEqual(told(events, new UserEvents(8)), ["1: e"]);
+});

@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { CapacitySchema, type Offer } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { ClusterCore } from "../../agent/cluster/state/core/cluster_core.ts";
+import type { ClusterCoreOptions } from "../../agent/cluster/state/core/context.ts";
 import { OfferRanking } from "../../agent/scheduling/placement/offer_ranking.ts";
 import type { ClusterEffect, LocalState } from "../../agent/cluster/state/core/contract.ts";
 import { PROTOCOL_VERSION, TAG } from "../../agent/cluster/state/core/tags.ts";
@@ -49,6 +50,10 @@ export class SimAgent {
   skewMs = 0;
   /** Controller of applications; absent if the simulation has none. */
   apps?: { started(): void; changed(application: string): void };
+  /** Further options of its cores. */
+  coreOptions: Partial<ClusterCoreOptions> = {};
+  /** Adds what the simulated runtime lacks to the state that the agent publishes. */
+  complete = (state: LocalState) => state;
   /** State that survives a restart of the agent. */
   #disk: { tombstones?: string } = {};
   #incarnation = 0n;
@@ -65,7 +70,7 @@ export class SimAgent {
       nowMs: () => world.nowMs,
       after: (delayMs, run) => world.after(delayMs, run),
       wallMs: () => this.wallMs,
-      onChange: () => this.#localChanged(),
+      onChange: () => this.localChanged(),
       keepsGeneration: world.options.canary === "no-generations",
     });
   }
@@ -98,6 +103,7 @@ export class SimAgent {
       tombstones: this.#disk.tombstones,
       requests: world.requests,
       derive: world.derive,
+      ...this.coreOptions,
     });
     this.#hasStarted = true;
     this.isOff = false;
@@ -105,7 +111,7 @@ export class SimAgent {
     this.#wakeMs = Infinity;
     this.#members = new MemberList(world.members);
     this.runtime.supervise();
-    this.#localChanged();
+    this.localChanged();
     this.#membersChanged();
     this.apps?.started();
   }
@@ -114,8 +120,8 @@ export class SimAgent {
   event(event: SerfEvent): void {
     if (event.kind === "user") {
       const { name, payload } = event;
-      this.#feed((nowMs) => this.core.userEvent(nowMs, name, payload));
-    } else if (event.kind === "direct") this.#feed((nowMs) => this.core.direct(nowMs, event.payload));
+      this.feed((nowMs) => this.core.userEvent(nowMs, name, payload));
+    } else if (event.kind === "direct") this.feed((nowMs) => this.core.direct(nowMs, event.payload));
     else if ("members" in event) {
       this.#members.changed(event.members.map(({ name }) => name));
       this.#membersChanged();
@@ -198,14 +204,14 @@ export class SimAgent {
   stop(id: string, reply: (answer: true | Error) => void): void {
     const generation = this.runtime.workloads.get(id)?.generation ?? 0n;
     if (this.world.options.canary !== "no-tombstones") {
-      this.#feed((nowMs) => this.core.tombstone(nowMs, { id, generation }));
+      this.feed((nowMs) => this.core.tombstone(nowMs, { id, generation }));
     }
     this.runtime.stop(id, () => reply(true));
   }
 
   cordon(isCordoned: boolean): void {
     this.isCordoned = isCordoned;
-    this.#localChanged();
+    this.localChanged();
   }
 
   /** Simulates a call to another agent, or to this one. */
@@ -224,7 +230,8 @@ export class SimAgent {
     return this.runtime.workloads.has(id) ? "it has this id already" : undefined;
   }
 
-  #localChanged(): void {
+  /** Publishes this node's current state. */
+  localChanged(): void {
     if (this.core === undefined || !this.node.up) return;
     const state: LocalState = {
       workloads: this.runtime.states(),
@@ -238,7 +245,7 @@ export class SimAgent {
       policy: undefined,
       beacon: undefined,
     };
-    this.#feed((nowMs) => this.core.localChanged(nowMs, state));
+    this.feed((nowMs) => this.core.localChanged(nowMs, this.complete(state)));
   }
 
   #membersChanged(): void {
@@ -249,12 +256,13 @@ export class SimAgent {
       if (!this.node.up) return;
       this.world.whenAwake(this.node, () => {
         const members = this.#members.from(this.node.core.members);
-        this.#feed((nowMs) => this.core.members(nowMs, members));
+        this.feed((nowMs) => this.core.members(nowMs, members));
       });
     });
   }
 
-  #feed(input: (nowMs: number) => ClusterEffect[]): void {
+  /** Passes an input to the core, and performs its effects. */
+  feed(input: (nowMs: number) => ClusterEffect[]): void {
     if (!this.node.up) return;
     const { core } = this;
     for (const effect of input(this.wallMs)) if (this.core === core) this.#perform(effect);
@@ -269,7 +277,7 @@ export class SimAgent {
     world.after(atMs - world.nowMs, () => {
       if (this.core !== core || this.#wakeMs !== atMs) return;
       this.#wakeMs = Infinity;
-      if (node.up) world.whenAwake(node, () => this.#feed((nowMs) => this.core.tick(nowMs)));
+      if (node.up) world.whenAwake(node, () => this.feed((nowMs) => this.core.tick(nowMs)));
     });
   }
 
@@ -285,24 +293,27 @@ export class SimAgent {
           effect.nodeId,
           PEER_MS,
           (to, reply) => reply(world.overTheWire(to.core.ownUpdate(effect.since))),
-          (answer) => this.#feed((nowMs) => core.fetched(nowMs, effect.nodeId, answer)),
+          (answer) => this.feed((nowMs) => core.fetched(nowMs, effect.nodeId, answer)),
         );
       case "fetch-all":
         return this.call<StateUpdate[]>(
           effect.nodeId,
           PEER_MS,
-          (to, reply) => reply(Array.from(to.core.updates(), (update) => world.overTheWire(update))),
+          (to, reply) =>
+            reply(
+              Array.from(world.isForming ? [] : to.core.updates(), (update) => world.overTheWire(update)),
+            ),
           (answer) => {
             const error = answer instanceof Error ? answer : undefined;
             for (const update of answer instanceof Error ? [] : answer) {
-              this.#feed((nowMs) => core.learned(nowMs, update, effect.nodeId));
+              this.feed((nowMs) => core.learned(nowMs, update, effect.nodeId));
             }
-            this.#feed((nowMs) => core.learnedAll(nowMs, effect.nodeId, error));
+            this.feed((nowMs) => core.learnedAll(nowMs, effect.nodeId, error));
           },
         );
       case "probe-machine":
         return world.probeMachine(this, effect, () => {
-          if (this.core === core) this.#feed((nowMs) => core.machineIsSilent(nowMs, effect));
+          if (this.core === core) this.feed((nowMs) => core.machineIsSilent(nowMs, effect));
         });
       case "ask-witness":
         return this.call<string[]>(
@@ -310,7 +321,7 @@ export class SimAgent {
           PEER_MS,
           (to, reply) => reply(to.core.unreachable(effect.about)),
           (answer) => {
-            if (!(answer instanceof Error)) this.#feed((nowMs) => core.witnessed(nowMs, effect, answer));
+            if (!(answer instanceof Error)) this.feed((nowMs) => core.witnessed(nowMs, effect, answer));
           },
         );
       case "end-duplicate":
@@ -324,7 +335,7 @@ export class SimAgent {
         const record: Record = { id, generation, request, createdAtMs, restarts: effect.restarts + 1 };
         world.counts.reschedules++;
         return this.placeSomewhere(record, (error) => {
-          this.#feed((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
+          this.feed((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
         });
       }
       case "store-requests":

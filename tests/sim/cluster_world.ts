@@ -17,6 +17,7 @@ import { clusterTags, EPOCH_MS, idOf, SimAgent } from "./cluster_agent.ts";
 import { SimMembers } from "./cluster_members.ts";
 import type { Record } from "./cluster_runtime.ts";
 import { commonStates } from "./common_states.ts";
+import type { Wire } from "./wire.ts";
 import { type SimNode, World } from "./world.ts";
 
 /** Deliberate bugs; the checks must detect each. */
@@ -43,6 +44,8 @@ export interface ClusterWorldOptions {
   probesMachines?: boolean;
   /** Maximum clock skew, milliseconds. */
   skewMs?: number;
+  /** Returns the tags of a node; by default {@linkcode clusterTags}. */
+  tags?: (name: string) => Map<string, string>;
 }
 
 /** A workload whose spawn was acknowledged. */
@@ -72,6 +75,10 @@ export class ClusterWorld {
   /** Shares the states that agents derive from equal messages. */
   readonly derive: Derive | undefined;
   readonly members = new SimMembers();
+  /** Counts the bytes on the wire; absent unless a simulation needs that. */
+  wire?: Wire;
+  /** Whether gossip events are dropped and no states are relayed, because the nodes' states are handed to each other directly. */
+  isForming = false;
   readonly #received = new WeakMap<StateUpdate, StateUpdate>();
   readonly #byId = new Map<string, SimAgent>();
 
@@ -85,7 +92,7 @@ export class ClusterWorld {
         eventSubject: (event) => clusterEventSubject(event, derive),
         transientEvents: TRANSIENT_EVENTS,
       },
-      tags: clusterTags,
+      tags: options.tags ?? clusterTags,
     });
     this.agents = this.gossip.nodes.map((node) => new SimAgent(this, node, options.memoryMiB ?? 4_096));
     for (const agent of this.agents) {
@@ -154,6 +161,7 @@ export class ClusterWorld {
   }
 
   sendEvent(node: SimNode, event: { name: string; payload: Uint8Array }): void {
+    if (this.isForming) return;
     this.counts.events++;
     this.counts.eventBytes += event.payload.length;
     this.gossip.run(node, () => {
@@ -198,6 +206,7 @@ export class ClusterWorld {
     const timeout = this.after(timeoutMs, () => finish(new Error("did not answer in time")));
     const isCut = (a: SimAgent, b: SimAgent) => a !== b && network.isBlocked(a.node.index, b.node.index);
     if (to === undefined || isCut(from, to) || isCut(to, from)) return;
+    if (to !== from && to.node.up) this.wire?.call(from.node.index, to.node.index);
     this.after(network.stream() + network.stream(), () => {
       if (!to.node.up) return finish(new Error("connection refused"));
       this.whenAwake(to.node, () => {
@@ -230,6 +239,7 @@ export class ClusterWorld {
 
   /** Encodes and decodes an update, as its receiver gets it. */
   overTheWire(update: StateUpdate): StateUpdate {
+    this.wire?.payload(update, () => toBinary(StateUpdateSchema, update).length);
     let received = this.options.isApart ? undefined : this.#received.get(update);
     if (received === undefined) {
       received = fromBinary(StateUpdateSchema, toBinary(StateUpdateSchema, update));

@@ -24,6 +24,8 @@ export class Network {
   /** Total size of all sent packets, including lost ones. */
   bytes = 0;
   streamBytes = 0;
+  /** Called for each message on a stream. `isFirst` is false for a response. */
+  onStream: (message: Uint8Array, isFirst: boolean) => void = () => {};
   readonly #random: Random;
   #blocked: (from: number, to: number) => boolean = () => false;
 

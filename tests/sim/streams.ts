@@ -39,11 +39,13 @@ export class SimStreams {
       if (!effect.reply) finish({ message: undefined });
       const target = to.core;
       network.streamBytes += effect.request.length;
+      network.onStream(effect.request, true);
       input(to, target, () => {
         const id = ++this.#lastId;
         this.#answers.set(`${to.index}/${id}`, (bytes) => {
           if (bytes === undefined) return finish({ error: "closed" });
           network.streamBytes += bytes.length;
+          network.onStream(bytes, false);
           this.#later(network.stream(), () => {
             if (!network.isBlocked(to.index, from.index)) finish(readAnswer(core, bytes));
           });

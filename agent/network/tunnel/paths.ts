@@ -17,6 +17,11 @@ const MISSES_WITHOUT_AGENT = 3;
 /** Size that every IPv4 host accepts (RFC 791), and the distance of the sizes that are tried above it, bytes. */
 const MIN_MTU = 576, MTU_STEP = 32;
 
+/** Returns the interval between the probes of a working path, milliseconds. */
+export function probeIntervalMs(peers: number): number {
+  return Math.max(INTERVAL_MS, peers * INTERVAL_PER_PEER_MS);
+}
+
 /** What this node knows of the way to a peer. */
 interface Path {
   readonly peer: TunnelPeer;
@@ -119,10 +124,9 @@ export class Paths {
       if (this.#paths.get(id) !== path || this.#options.signal.aborted) return;
       const isInDoubt = path.life === "live" ? path.misses > 0 || path.mtu === undefined : !path.isDead;
       const isDying = path.life !== "live" && isInDoubt && path.misses > 0;
-      const [leastMs, perPeerMs] = isInDoubt
-        ? [DOUBT_MS, DOUBT_PER_PEER_MS]
-        : [INTERVAL_MS, INTERVAL_PER_PEER_MS];
-      path.dueMs = nowMs() + (isDying ? 0 : Math.max(leastMs, this.#paths.size * perPeerMs));
+      const { size } = this.#paths;
+      const intervalMs = isInDoubt ? Math.max(DOUBT_MS, size * DOUBT_PER_PEER_MS) : probeIntervalMs(size);
+      path.dueMs = nowMs() + (isDying ? 0 : intervalMs);
       this.#judge(id, path);
     }));
   }

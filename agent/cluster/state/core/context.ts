@@ -11,10 +11,10 @@ import type {
   StoredRequests,
 } from "./contract.ts";
 import { InstanceIndex, ReplicaIndex } from "./instances.ts";
-import { MAX_CLOCK_STEP_MS, QUIET_CHANGE_MS, QUIET_CHANGE_PER_NODE_MS } from "./limits.ts";
-import { OwnState } from "./own_state.ts";
+import { MAX_CLOCK_STEP_MS } from "./limits.ts";
+import { OwnState, type QuietPace, quietPaceOf } from "./own_state.ts";
 import { type Headcount, OwnRank, rankOf } from "./rank.ts";
-import { hashText, Rendezvous } from "./rendezvous.ts";
+import { Rendezvous } from "./rendezvous.ts";
 import { type NodeView, StateTable } from "./state_table.ts";
 import { TAG } from "./tags.ts";
 import { Tombstones } from "./tombstones.ts";
@@ -51,6 +51,8 @@ export interface ClusterCoreOptions {
   requests: StoredRequests;
   /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
   derive?: Derive;
+  /** Replaces `quietPaceOf`, for simulations that are shorter than its interval. */
+  quietPace?: () => QuietPace;
 }
 
 /** State that the state machines of `agent/cluster/state/core/cluster_core.ts` share: time, states of all nodes, and pending effects. */
@@ -86,10 +88,8 @@ export class CoreContext {
   constructor(options: ClusterCoreOptions) {
     const { node, incarnation, isJoining = false, isOnlyMember, verifier, derive } = options;
     const selfId = this.selfId = node.id;
-    // Nodes that have started together should not publish together.
-    const perNodeMs = Math.round(QUIET_CHANGE_PER_NODE_MS * (0.5 + (hashText(selfId)[0] >>> 0) / 2 ** 32));
-    const quietMs = () => QUIET_CHANGE_MS + Math.max(0, this.size - 3) * perNodeMs;
-    const own = this.own = new OwnState({ ...options, quietMs });
+    const { quietPace = () => quietPaceOf(selfId, this.size) } = options;
+    const own = this.own = new OwnState({ ...options, quietPace });
     const table = this.table = new StateTable({ selfId, verifier, derive });
     this.ring = new WatchRing({ selfId, table });
     this.random = options.random;

@@ -29,7 +29,7 @@ export const DOUBT_AFTER_MS = 700;
 /** Maximum number of machines that a node probes at a time. */
 export const MAX_MACHINE_PROBES = 256;
 /** Number of doubts that a node may gossip without receiving a direct message. It keeps a deaf node from doubting all others. */
-export const MAX_DOUBTS = 8;
+export const MAX_DOUBTS = 32;
 /** Minimum interval between the heartbeats with which a node refutes doubts, milliseconds. */
 export const REFUTE_MS = 1_000;
 /** Time for which a watcher leaves a node to the other watchers if only gossip gets through from it, milliseconds. */
@@ -90,6 +90,12 @@ export const MAX_CACHED_UPDATES = 16;
 export const QUIET_CHANGE_MS = 60_000;
 /** Mean time by which each node beyond the third extends that interval, so that the cluster's total rate is constant; milliseconds. */
 export const QUIET_CHANGE_PER_NODE_MS = 60_000;
+/**
+ * Maximum number of proofs in such a change if there are more than {@linkcode MANY_NODES}. It then fits into gossip, so that they do
+ * not all connect to the node to fetch it.
+ */
+export const MAX_QUIET_PROOFS = 4;
+export const MANY_NODES = 50;
 
 /** Maximum number of stored tombstones; beyond it the oldest are evicted. */
 export const MAX_TOMBSTONES = 65_536;

@@ -19,13 +19,17 @@ import {
 import {
   DELTA_PACKET_BYTES,
   HISTORY_VERSIONS,
+  MANY_NODES,
   MAX_CACHED_UPDATES,
   MAX_DELTAS,
+  MAX_QUIET_PROOFS,
   MAX_STATED_TOMBSTONES,
   QUIET_CHANGE_MS,
+  QUIET_CHANGE_PER_NODE_MS,
   TOMBSTONE_MS,
 } from "./limits.ts";
 import type { LocalState, StateSigner, StateVersion } from "./contract.ts";
+import { hashText } from "./rendezvous.ts";
 import { headerDigest, rootHash, signedBytes, stateRoot } from "./state_digest.ts";
 import { type PublishedWorkload, publishedWorkload } from "./published_workload.ts";
 
@@ -36,8 +40,25 @@ export interface OwnStateOptions {
   incarnation: bigint;
   /** Signs the states; without a signer they are unsigned. */
   signer?: StateSigner;
-  /** Returns the minimum interval between changes of beacon data, observations and proofs; by default {@linkcode QUIET_CHANGE_MS}. */
-  quietMs?: () => number;
+  /** Returns how often and how much may be published of beacon data, observations and proofs; by default as by a lone node. */
+  quietPace?: () => QuietPace;
+}
+
+/** Limits for the state versions that change only beacon data, observations or proofs. */
+export interface QuietPace {
+  /** Minimum interval, milliseconds. */
+  intervalMs: number;
+  /** Maximum number of new proofs. */
+  proofs: number;
+}
+
+/** Returns the pace of a node in a cluster of this size. The interval depends on the id, so that nodes do not publish together. */
+export function quietPaceOf(nodeId: string, nodes: number): QuietPace {
+  const perNodeMs = QUIET_CHANGE_PER_NODE_MS * (0.5 + (hashText(nodeId)[0] >>> 0) / 2 ** 32);
+  return {
+    intervalMs: QUIET_CHANGE_MS + Math.round(Math.max(0, nodes - 3) * perNodeMs),
+    proofs: nodes > MANY_NODES ? MAX_QUIET_PROOFS : Infinity,
+  };
 }
 
 /** One of the changes that make up a new version of the state. */
@@ -123,11 +144,11 @@ export class OwnState {
    * Undefined if no changes are deferred.
    */
   get quietDueMs(): number | undefined {
-    return this.#isQuietPending ? this.#quietSinceMs + this.#quietMs : undefined;
+    return this.#isQuietPending ? this.#quietSinceMs + this.#pace.intervalMs : undefined;
   }
 
-  get #quietMs(): number {
-    return this.#options.quietMs?.() ?? QUIET_CHANGE_MS;
+  get #pace(): QuietPace {
+    return this.#options.quietPace?.() ?? quietPaceOf(this.#options.node.id, 1);
   }
 
   get tombstones(): Iterable<Tombstone> {
@@ -139,15 +160,16 @@ export class OwnState {
    * published as the time of the change.
    */
   update(local: LocalState, time: { steadyMs: number; wallMs: number }): StateUpdate[] {
-    const isLoud = time.steadyMs - this.#quietSinceMs >= this.#quietMs;
+    const isLoud = time.steadyMs - this.#quietSinceMs >= this.#pace.intervalMs;
     this.#isQuietPending = false;
     const steps: Step[] = [];
     const header = this.#changedHeader(local, isLoud);
     if (header || this.#version === 0n) steps.push({ kind: "header" });
     const seen = new Set<string>();
+    const proven = isLoud ? this.#dueProofs(local.workloads) : undefined;
     for (const given of local.workloads) {
       seen.add(given.id);
-      const own = this.#changed(given, { isLoud, wallMs: time.wallMs });
+      const own = this.#changed(given, { isLoud: proven?.has(given) === true, wallMs: time.wallMs });
       if (own !== undefined) steps.push({ kind: "put", id: given.id, own });
     }
     for (const id of this.#workloads.keys()) if (!seen.has(id)) steps.push({ kind: "remove", id });
@@ -336,6 +358,14 @@ export class OwnState {
     return update;
   }
 
+  /** Returns the workloads whose new proofs are published now: those whose published ones are the oldest. */
+  #dueProofs(workloads: readonly WorkloadState[]): Set<WorkloadState> {
+    const published = ({ id }: WorkloadState) => this.#workloads.get(id)?.state.proof;
+    const atMs = (each: WorkloadState) => Number(published(each)?.proofTimestamp ?? 0n);
+    const outdated = workloads.filter((each) => !sameProof(published(each), each.proof));
+    return new Set(outdated.sort((a, b) => atMs(a) - atMs(b)).slice(0, this.#pace.proofs));
+  }
+
   /** Returns the published form of a workload if it has changed; otherwise undefined. */
   #changed(given: WorkloadState, options: { isLoud: boolean; wallMs: number }): Own | undefined {
     const old = this.#workloads.get(given.id);
@@ -371,7 +401,7 @@ export class OwnState {
 
   /**
    * Reports whether a change of the header must be published now. If only beacon data and observations have changed, the change is
-   * deferred until `quietMs` after their last publication. `isLoud` means that this time has passed.
+   * deferred until one interval after their last publication. `isLoud` means that this time has passed.
    */
   #changedHeader(local: LocalState, isLoud: boolean): boolean {
     const next = this.#newHeader(local);

@@ -20,7 +20,7 @@ import {
   QUIET_CHANGE_MS,
   TOMBSTONE_MS,
 } from "./limits.ts";
-import { OwnState, type OwnStateOptions } from "./own_state.ts";
+import { OwnState, type OwnStateOptions, quietPaceOf } from "./own_state.ts";
 import { local, sizeOf, spawnRequest, workload } from "./testing.ts";
 
 function ownState(options: Partial<OwnStateOptions> = {}): OwnState {
@@ -256,4 +256,18 @@ Deno.test("rule 8: cached responses for a state are limited", () => {
   own.whole();
   assert.notEqual(since(1), first);
   assert.deepEqual(since(1), first);
+});
+
+Deno.test("rule 8: a large cluster publishes few proofs at a time, the oldest first", () => {
+  const pace = quietPaceOf("a", 2_000), own = ownState({ quietPace: () => pace });
+  assert.deepEqual(quietPaceOf("a", 3), { intervalMs: QUIET_CHANGE_MS, proofs: Infinity });
+  assert(pace.intervalMs > 1_000 * QUIET_CHANGE_MS - QUIET_CHANGE_MS);
+  const publish = (round: number) => {
+    const proof = create(WorkloadProofSchema, { proofTimestamp: BigInt(round) });
+    const state = local([..."abcdef"].map((id) => workload(id, { proof })));
+    return own.update(state, at(round * pace.intervalMs)).flatMap(({ state }) =>
+      state!.workloads.map(({ id }) => id)
+    ).join("");
+  };
+  assert.deepEqual([0, 1, 2].map(publish), ["abcdef", "abcd", "abef"]);
 });

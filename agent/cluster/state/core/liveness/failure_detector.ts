@@ -42,7 +42,7 @@ export interface FailureDetectorOptions {
 /** A live node from which this one expects to hear. Times are monotonic milliseconds. */
 interface Watch {
   view: NodeView;
-  /** `watcher`: this node tells all others of its doubts. `own`: it only judges for itself. `once`: the watch ends when the node is heard. */
+  /** `watcher`: this node tells all others of its doubts. `own`: it judges only for itself, as about version 0.1.0. `once`: the watch ends when the node is heard. */
   role: "watcher" | "own" | "once";
   /** Start of the node's silence. */
   sinceMs: number;
@@ -184,7 +184,7 @@ export class FailureDetector {
     let [silent, trusted] = [0, 0];
     for (const view of ring.predecessors()) {
       if (trusted >= (silent < WATCHERS ? WATCHERS : MAX_WATCHED)) break;
-      if (view.life === "live") roles.set(view, trusted < WATCHERS ? "watcher" : "own");
+      if (view.life === "live") roles.set(view, "watcher");
       if (view.life === "live" && !this.#watches.get(view.id)?.isDoubted) trusted++;
       else if (trusted === 0) silent++;
     }

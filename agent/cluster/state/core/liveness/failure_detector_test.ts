@@ -1,0 +1,99 @@
+import assert from "node:assert/strict";
+import { create, toBinary } from "@bufbuild/protobuf";
+import { DoubtSchema, HeartbeatSchema } from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { ClusterCore } from "../cluster_core.ts";
+import type { ClusterEffect } from "../contract.ts";
+import { HEARTBEAT_MS, MAX_DOUBTS, MAX_MACHINE_PROBES, MAX_WATCHED, WATCHERS } from "../limits.ts";
+import { GOSSIP, TAG } from "../tags.ts";
+import { Bench, core, local, member, START_MS, workload } from "../testing.ts";
+
+const ids = (count: number) => Array.from({ length: count }, (_, i) => `n${String(i).padStart(3, "0")}`);
+const doubt = (nodeId: string) => toBinary(DoubtSchema, create(DoubtSchema, { nodeId, silentMs: 6_200 }));
+
+function settled(nodes: number): Bench {
+  const bench = new Bench();
+  for (const id of ids(nodes)) bench.add(id);
+  for (const [id, each] of bench.cores) bench.feed(id, each.localChanged(bench.nowMs, local([])));
+  bench.advance(20_000);
+  return bench;
+}
+
+/** Returns a node that hears from none of the other members. */
+function deaf(nodes: number): ClusterCore {
+  const self = core("n000");
+  self.localChanged(START_MS, local([]));
+  self.members(START_MS, ids(nodes).map((id) => member(id)));
+  return self;
+}
+
+Deno.test("an idle cluster gossips nothing, and each node watches three others", () => {
+  const bench = settled(12), { eventBytes, log: { length } } = bench;
+  bench.advance(120_000);
+  assert.deepEqual([bench.eventBytes, bench.log.slice(length).filter(isCheck)], [eventBytes, []]);
+  for (const each of bench.cores.values()) assert.equal(each.sizes.watchedNodes, WATCHERS);
+});
+
+Deno.test("rule 2f: no node becomes stale by a doubt alone", () => {
+  const bench = settled(8);
+  for (const [id, each] of bench.cores) {
+    bench.feed(id, each.userEvent(bench.nowMs, GOSSIP.doubt, doubt("n007")));
+  }
+  bench.advance(60_000);
+  assert.deepEqual(bench.log.filter(({ effect }) => effect.kind === "note"), []);
+  for (const each of bench.cores.values()) assert.equal(each.sizes.watchedNodes, WATCHERS);
+});
+
+Deno.test("rule 2c: a node finds a change that it has missed by comparing summaries", () => {
+  const bench = settled(12), owner = bench.cores.get("n000")!;
+  // Not even the owner's watchers receive the change, or the heartbeat that follows it.
+  owner.localChanged(bench.nowMs, local([workload("aaaaaaaaaaaa")]));
+  owner.tick(bench.nowMs + HEARTBEAT_MS);
+  bench.advance(5 * HEARTBEAT_MS);
+  for (const each of bench.cores.values()) assert.equal(each.list().length, 1);
+});
+
+Deno.test("rule 8: a node that hears nobody watches more nodes, but gossips few doubts", () => {
+  const self = deaf(300);
+  let [doubts, most] = [0, 0], pending: ClusterEffect[] = [];
+  for (let nowMs = START_MS; nowMs < START_MS + 20_000; nowMs += 700) {
+    const probes = pending.filter((effect) => effect.kind === "probe-machine");
+    pending = [...probes.flatMap((probe) => self.machineIsSilent(nowMs, probe)), ...self.tick(nowMs)];
+    doubts += pending.filter((effect) => effect.kind === "event" && effect.name === GOSSIP.doubt).length;
+    most = Math.max(most, self.sizes.watchedNodes);
+  }
+  assert.deepEqual([self.hasMajority, doubts], [false, MAX_DOUBTS]);
+  assert(most >= MAX_WATCHED && most <= 2 * MAX_WATCHED + WATCHERS);
+});
+
+Deno.test("rule 8: the number of machines that are probed at a time is limited", () => {
+  const self = deaf(MAX_MACHINE_PROBES + 11), nowMs = START_MS + 3_000;
+  const probes = (effects: ClusterEffect[]) => effects.filter(({ kind }) => kind === "probe-machine").length;
+  const first = ids(MAX_MACHINE_PROBES + 11).flatMap((id) => self.userEvent(nowMs, GOSSIP.doubt, doubt(id)));
+  assert.deepEqual([probes(first), probes(self.tick(nowMs + 1_300))], [MAX_MACHINE_PROBES, 10]);
+});
+
+Deno.test("all nodes gossip heartbeats and watch a member of 0.1.0 until it is upgraded", () => {
+  const bench = settled(6), { [TAG.watchers]: _, ...tags } = member("old").tags;
+  const beat = toBinary(HeartbeatSchema, create(HeartbeatSchema, { nodeId: "old" }));
+  const lives = () => new Set(bench.cores.values().map((each) => each.lifeOf("old")));
+  const gossips = () => {
+    const { eventBytes } = bench;
+    for (const [id, each] of bench.cores) bench.feed(id, each.userEvent(bench.nowMs, GOSSIP.heartbeat, beat));
+    bench.advance(HEARTBEAT_MS);
+    return bench.eventBytes > eventBytes;
+  };
+  bench.members.set("old", member("old", { tags }));
+  bench.shareMembers();
+  for (let i = 0; i < 6; i++) assert(gossips());
+  assert.deepEqual(lives(), new Set(["live"]));
+  bench.advance(3 * HEARTBEAT_MS);
+  assert.deepEqual(lives(), new Set(["stale"]));
+  bench.feed("old", bench.add("old").localChanged(bench.nowMs, local([])));
+  bench.advance(3 * HEARTBEAT_MS);
+  bench.cores.delete("old");
+  assert.deepEqual([lives(), gossips()], [new Set(["live"]), false]);
+});
+
+function isCheck({ effect: { kind } }: { effect: ClusterEffect }): boolean {
+  return kind === "fetch" || kind === "probe-machine";
+}
