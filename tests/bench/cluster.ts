@@ -39,7 +39,7 @@ export async function clusterBench(): Promise<string> {
 
 /** Simulates failures and interruptions of one of three nodes, without and with probes of machines. Returns Markdown. */
 export function detectionBench(): string {
-  const seeds = Array.from({ length: 12 }, (_, i) => i + 1);
+  const seeds = Array.from({ length: 48 }, (_, i) => i + 1);
   const row = (what: string, cell: (runs: DetectionOptions[]) => string) => {
     const cells = [false, true].map((probesMachines) =>
       cell(seeds.map((seed) => ({ seed, nodes: 3, probesMachines })))
@@ -69,14 +69,14 @@ export function detectionBench(): string {
 /** Measures the production cores in the simulator, with a virtual clock. Returns Markdown. */
 export function clusterScaleBench(): string {
   const agent = measureAgent({ nodes: 100, workloads: 100 });
-  const gossip = measureGossip({ nodes: 100, workloads: 100, seed: 1, profile: "hypercore", minutes: 2 });
+  const gossip = measureGossip({ nodes: 100, workloads: 100, seed: 1, minutes: 2 });
   const rows: string[][] = [
     ["list of 10,000 workloads on 100 nodes", `${agent.listMs.toFixed(1)} ms`],
     ["a workload found by its name", `${agent.findByNameMs.toFixed(2)} ms`],
     ["one change taken in", `${agent.deltaMs.toFixed(2)} ms`],
     ["heap of all that one agent knows of them", `${agent.heapMiB.toFixed(1)} MiB`],
-    ["gossip of one node, idle", `${gossip.idleBytesPerNodeSecond} B/s`],
-    ["gossip of one node, 1 % of the workloads change in a minute", `${gossip.churnBytesPerNodeSecond} B/s`],
+    ["traffic of one node, idle", `${gossip.idleBytesPerNodeSecond} B/s`],
+    ["traffic of one node, 1 % of the workloads change in a minute", `${gossip.churnBytesPerNodeSecond} B/s`],
     ["a change in all views, median and p99", `${gossip.viewMedianMs} and ${gossip.viewP99Ms} ms`],
     ["longest queue of events", String(gossip.largestEventQueue)],
   ];

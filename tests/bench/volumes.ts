@@ -1,16 +1,13 @@
 import { setTimeout } from "node:timers/promises";
 import { LEASE_MS } from "../../agent/storage/volumes/leases.ts";
 import { volumeScene } from "../../agent/storage/volumes/testing.ts";
-import { ClusterWorld } from "../sim/cluster_world.ts";
+import { FormedCluster } from "../sim/formed_cluster.ts";
+import { CALL_BYTES } from "../sim/wire.ts";
 import { until } from "../support/until.ts";
 
 const VOLUMES = 1_000;
-/** What a call between two agents sends besides its messages, in both directions, bytes. Counted on a loopback interface: ten packets. */
-const CALL_BYTES = 778;
-/** IP and UDP headers and the encryption of a gossip packet, bytes. */
-const PACKET_BYTES = 28 + 29;
-/** Time after which the simulated nodes' buffers of events are full, and the time for which their gossip is measured, milliseconds. */
-const [WARM_UP_MS, GOSSIP_MS] = [1_800_000, 600_000];
+/** Time for which the traffic of simulated nodes is measured, milliseconds. */
+const GOSSIP_MS = 600_000;
 const LEASES = 2;
 
 /** Measures what idle nodes send if each holds 1,000 volumes, compared with their simulated gossip. Returns Markdown. */
@@ -32,14 +29,9 @@ export async function volumesBench(): Promise<string> {
 
 /** Returns the bytes that an idle node sends per second. */
 function gossipRate(nodes: number): number {
-  const world = new ClusterWorld({ seed: 1, nodes, profile: "hypercore" });
-  const { gossip, gossip: { network } } = world;
-  const sent = () => network.bytes + network.packets * PACKET_BYTES + network.streamBytes;
-  world.startKnown();
-  gossip.advance(WARM_UP_MS);
-  const before = sent();
-  gossip.advance(WARM_UP_MS + GOSSIP_MS);
-  return (sent() - before) / nodes / (GOSSIP_MS / 1_000);
+  const { world, wire } = new FormedCluster({ seed: 1, nodes, workloads: 0 });
+  const { packets, streams } = wire.during(() => world.gossip.advance(world.nowMs + GOSSIP_MS));
+  return packets + streams;
 }
 
 /** Returns the bytes per second that the volumes of one holder cause on all nodes: without leases, and with them. */

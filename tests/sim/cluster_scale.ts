@@ -4,7 +4,6 @@ import type { ClusterMember, LocalState } from "../../agent/cluster/state/core/c
 import { OwnState } from "../../agent/cluster/state/core/own_state.ts";
 import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
 import { SharedRequests } from "../../agent/cluster/state/core/testing.ts";
-import type { Profile } from "../../gossip/memberlist/config.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {
   CapacitySchema,
@@ -15,7 +14,8 @@ import {
 import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { median } from "../bench/support/stats.ts";
 import { clusterTags, EPOCH_MS, idOf } from "./cluster_agent.ts";
-import { ClusterWorld } from "./cluster_world.ts";
+import type { ClusterWorld } from "./cluster_world.ts";
+import { FormedCluster } from "./formed_cluster.ts";
 
 /** Size of the measured cluster. */
 export interface ScaleOptions {
@@ -111,12 +111,10 @@ export function measureAgent({ nodes, workloads }: ScaleOptions): AgentScale {
 
 /** Cost of gossip in a large cluster. */
 export interface GossipScale {
-  /** Bytes that a node sends per second in packets and streams without changes of workloads. */
+  /** Bytes that a node sends per second on the wire without changes of workloads. */
   idleBytesPerNodeSecond: number;
-  /** Bytes that a node sends per second in packets and streams while workloads restart. */
+  /** Bytes that a node sends per second on the wire while workloads restart. */
   churnBytesPerNodeSecond: number;
-  /** The part of `churnBytesPerNodeSecond` that is sent in streams. */
-  streamBytesPerNodeSecond: number;
   changes: number;
   /** Median of the time until every node has received a change. */
   viewMedianMs: number;
@@ -130,31 +128,18 @@ export interface GossipScale {
  * and the propagation of changes.
  */
 export function measureGossip(
-  options: ScaleOptions & { seed: number; profile: Profile; minutes: number },
+  options: ScaleOptions & { seed: number; minutes: number },
 ): GossipScale {
-  const world = new ClusterWorld({ ...options, memoryMiB: 1 << 20 });
-  const { network } = world.gossip;
-  const bytes = () => network.bytes + network.streamBytes;
-  for (const [i, { runtime }] of world.agents.entries()) {
-    for (let k = 0; k < options.workloads; k++) {
-      runtime.adopt({
-        id: workloadId(i, k),
-        request: request(i, k),
-        generation: 1n,
-        restarts: 0,
-        createdAtMs: BigInt(EPOCH_MS),
-      });
-    }
-  }
-  world.startKnown();
-  world.gossip.advance(world.nowMs + 180_000);
-  const idleFrom = bytes();
-  world.gossip.advance(world.nowMs + 60_000);
-  const idle = bytes() - idleFrom;
+  const { world, wire } = new FormedCluster({ ...options, workloads: options.nodes * options.workloads });
+  const idle = wire.during(() => world.gossip.advance(world.nowMs + 180_000));
+  let churn!: Churn;
+  const traffic = wire.during(() => churn = restartWorkloads(world, options));
+  return { idleBytesPerNodeSecond: idle.total, churnBytesPerNodeSecond: traffic.total, ...churn };
+}
 
-  const churnFrom = bytes();
-  const churnFromMs = world.nowMs;
-  const streamFrom = network.streamBytes;
+type Churn = Omit<GossipScale, "idleBytesPerNodeSecond" | "churnBytesPerNodeSecond">;
+
+function restartWorkloads(world: ClusterWorld, options: ScaleOptions & { minutes: number }): Churn {
   const all = options.nodes * options.workloads;
   const perMinute = Math.round(all / 100);
   const views: number[] = [];
@@ -174,12 +159,8 @@ export function measureGossip(
       largestEventQueue = Math.max(largestEventQueue, node.core.sizes.eventQueue);
     }
   }
-  const seconds = (world.nowMs - churnFromMs) / 1_000;
   views.sort((a, b) => a - b);
   return {
-    idleBytesPerNodeSecond: Math.round(idle / options.nodes / 60),
-    churnBytesPerNodeSecond: Math.round((bytes() - churnFrom) / options.nodes / seconds),
-    streamBytesPerNodeSecond: Math.round((network.streamBytes - streamFrom) / options.nodes / seconds),
     changes: perMinute * options.minutes,
     viewMedianMs: views[views.length >> 1],
     viewP99Ms: views[Math.floor(views.length * 0.99)],

@@ -4,6 +4,7 @@ import { HEARTBEAT_MS } from "../../agent/cluster/state/core/limits.ts";
 import { quietPaceOf } from "../../agent/cluster/state/core/own_state.ts";
 import { TAG } from "../../agent/cluster/state/core/tags.ts";
 import { MAX_SHARED_OBSERVATIONS } from "../../agent/trust/beacon/reputation.ts";
+import { pushPullScale } from "../../gossip/memberlist/exchanges.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {
   BeaconMetadataSchema,
@@ -121,7 +122,12 @@ export class FormedCluster {
   #form(): void {
     const { world, world: { agents, gossip } } = this;
     world.isForming = true;
+    // The first push/pulls are spread over the interval of a cluster of this size, not over that of a lone node.
+    const configs = gossip.nodes.map(({ core }) => core.memberlist.config),
+      { pushPullIntervalMs } = configs[0];
+    for (const each of configs) each.pushPullIntervalMs = pushPullScale(pushPullIntervalMs, agents.length);
     world.startKnown();
+    for (const each of configs) each.pushPullIntervalMs = pushPullIntervalMs;
     // The agents learn the members first.
     const updates = agents.map(({ core }) => world.overTheWire(core.ownUpdate()));
     gossip.advance(world.nowMs + 60);

@@ -7,7 +7,7 @@ const DEFAULTS = {
   nodes: 2_000,
   workloads: 20_000,
   "deploys-per-day": 5_000,
-  seconds: 60,
+  seconds: 40,
   deaths: 1,
 };
 

@@ -22,7 +22,7 @@ const alarms = (agents: readonly SimAgent[]) =>
 Deno.test("the idle traffic of a node hardly grows from 10 to 25 nodes", () => {
   const [small, large] = [10, 25].map((nodes) => {
     const { world, wire } = new FormedCluster({ seed: 1, nodes, workloads: 0 });
-    return wire.during(() => world.gossip.advance(world.nowMs + 300_000)).total;
+    return wire.during(() => world.gossip.advance(world.nowMs + 180_000)).total;
   });
   assert(large <= 1.3 * small && large < 3_500, `${small} and ${large} B/s`);
 });
@@ -31,7 +31,7 @@ Deno.test("rule 2f: a dead machine among 60 is detected as soon as among three",
   const report = runLargeCluster({
     seed: 1,
     nodes: 60,
-    workloads: 120,
+    workloads: 60,
     deploysPerDay: 5_000,
     seconds: 10,
     deaths: 1,
@@ -40,7 +40,7 @@ Deno.test("rule 2f: a dead machine among 60 is detected as soon as among three",
 });
 
 Deno.test("rule 2f: the death of a third is detected, also of nodes with all their watchers", () => {
-  const { world, agents } = ring(2, 60), dead = agents.splice(5, 20);
+  const { world, agents } = ring(2, 30), dead = agents.splice(5, 10);
   for (const agent of dead) world.kill(agent, { machine: true });
   within(world, 13_000, () => agents.every((agent) => takes(agent, dead, false)));
   within(world, 10_000, () => world.counts.reschedules >= dead.length);

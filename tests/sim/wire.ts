@@ -15,7 +15,7 @@ const TCP_BYTES = 2 * 74 + 6 * SEGMENT_BYTES;
 const CONNECTION_BYTES = 5_000;
 /** A ping of HTTP/2 with its answer. */
 const PING_BYTES = 276;
-/** A call without its messages. */
+/** A call without its messages. Counted on a loopback interface: ten packets. */
 export const CALL_BYTES = 778;
 /** A probe of the tunnel: two echoes with their answers, and a keepalive of WireGuard. */
 const TUNNEL_PROBE_BYTES = 2 * (1_494 + 650) + 74;

@@ -1,6 +1,7 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { Random } from "../../../../gossip/random.ts";
 import {
+  type Doubt,
   DoubtSchema,
   HeartbeatSchema,
   type StateUpdate,
@@ -122,8 +123,8 @@ export class Announcer {
   }
 
   /** Returns the event that tells all nodes of a doubt about another one. */
-  doubt(nodeId: string, silentMs: number): Event {
-    const payload = toBinary(DoubtSchema, create(DoubtSchema, { nodeId, silentMs }));
+  doubt(doubt: Pick<Doubt, "nodeId" | "silentMs" | "watcherId">): Event {
+    const payload = toBinary(DoubtSchema, create(DoubtSchema, doubt));
     return { kind: "event", name: GOSSIP.doubt, payload, agentsOnly: this.#isMixed() };
   }
 

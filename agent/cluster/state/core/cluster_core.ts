@@ -86,7 +86,8 @@ export class ClusterCore {
     this.#detector = new FailureDetector(context, {
       ask: (nodeIds) => this.#heartbeats.ask(nodeIds),
       isUnresponsive: (nodeId) => this.#sync.isUnresponsive(nodeId),
-      gossipDoubt: (nodeId, silentMs) => context.emit(this.#announcer.doubt(nodeId, silentMs)),
+      gossipDoubt: (nodeId, silentMs) =>
+        context.emit(this.#announcer.doubt({ nodeId, silentMs, watcherId: selfId })),
       lifeChanged: (view) => this.#lifeChanged(view),
     });
     this.#heartbeats = new Heartbeats(context, { tracker: this.#sync, detector: this.#detector, records });
@@ -182,7 +183,14 @@ export class ClusterCore {
 
   /** Handles the result of the effect `fetch`. */
   fetched(nowMs: number, nodeId: string, answer: StateUpdate | Error): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#sync.fetched(nodeId, answer));
+    return this.#input(nowMs, () => {
+      this.#sync.fetched(nodeId, answer);
+      // Its watchers may have doubted it before this node joined, and no summary covers a node whose state is unknown.
+      const view = this.#context.table.get(nodeId);
+      if (answer instanceof Error && view !== undefined && view.state === undefined) {
+        this.#detector.check(view);
+      }
+    });
   }
 
   /**

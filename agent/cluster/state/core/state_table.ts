@@ -40,6 +40,8 @@ export interface NodeView {
   life: Life;
   /** Monotonic time of the last message from the node, in milliseconds. It can be long ago unless this node watches that one. */
   heardMs: number;
+  /** Time of the last one that came by gossip, and so has reached its watchers too; absent if there was none. */
+  gossipedMs: number | undefined;
   /** Time from which the node counts as failed, at or shortly after its detection; undefined while it is live, and after a graceful leave. */
   deadMs: number | undefined;
   /** Last known state; absent if unknown. */
@@ -138,6 +140,7 @@ export class StateTable {
       kind,
       life: "live",
       heardMs: nowMs,
+      gossipedMs: undefined,
       deadMs: undefined,
       state: undefined,
       isCurrent: false,

@@ -80,6 +80,11 @@ export class StateTracker {
     return this.#hasJoined && this.#context.knowsLiveNodes;
   }
 
+  /** Whether the first fetch of all states is over, successful or not. */
+  get hasFetchedAll(): boolean {
+    return this.#hasJoined;
+  }
+
   get sizes(): { fetches: number; fetchesInFlight: number } {
     return { fetches: this.#fetches.size, fetchesInFlight: this.#fetches.inFlight };
   }

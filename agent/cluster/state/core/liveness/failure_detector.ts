@@ -107,6 +107,7 @@ export class FailureDetector {
   heard(view: NodeView, channel: Channel): void {
     const { nowMs, table } = this.#context;
     view.heardMs = nowMs;
+    if (channel === "gossip") view.gossipedMs = nowMs;
     if (channel === "direct") this.#doubtsLeft = Math.min(MAX_DOUBTS, this.#doubtsLeft + 1);
     if (view.life === "stale" && view.member.status === "alive" && table.setLife(view, "live", nowMs)) {
       this.#stale.delete(view);
@@ -129,19 +130,27 @@ export class FailureDetector {
     const view = table.get(nodeId), sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
     if (view?.kind !== "hypercore" || view.life !== "live") return;
     // The refutation can overtake the doubt.
-    if (view.heardMs > nowMs - MACHINE_PROBE_MS) return;
+    if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
     const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
     if (watch.isDoubted) return;
+    // Gossip misses a few nodes at first, so each watcher that misses the heartbeat says so.
+    if (watch.probe !== undefined) this.#report(watch);
     watch.sinceMs = Math.min(watch.sinceMs, Math.max(sinceMs, view.heardMs));
     watch.lookMs = Math.min(watch.lookMs, watch.sinceMs + DOUBT_AGENT_MS);
     this.#options.ask([nodeId]);
     this.#confirm(watch);
   }
 
-  /** Handles the report of another node that it reaches a node that this one does not, or the reverse. */
-  othersDiffer(view: NodeView): void {
+  /** Watches a live node until it is heard from, because something suggests that it has failed. */
+  check(view: NodeView): void {
+    if (view.kind === "hypercore" && view.life === "live" && !this.#watches.has(view.id)) {
+      this.#add(view, "once");
+    }
+  }
+
+  /** Handles the report of another node that it reaches a node that this one does not. */
+  reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
-    if (view.life === "live" && !this.#watches.has(view.id)) this.#add(view, "once");
     if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
     // The link between the two may be broken. The refutation then arrives through other nodes.
     this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);

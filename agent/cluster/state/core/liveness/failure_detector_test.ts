@@ -52,6 +52,17 @@ Deno.test("rule 2c: a node finds a change that it has missed by comparing summar
   for (const each of bench.cores.values()) assert.equal(each.list().length, 1);
 });
 
+Deno.test("a node that joins after an agent has fallen silent finds that too", () => {
+  const bench = new Bench();
+  bench.cut.add("n003");
+  for (const id of ids(12)) bench.feed(id, bench.add(id).localChanged(bench.nowMs, local([])));
+  bench.advance(30_000);
+  const late = bench.add("n099");
+  bench.feed("n099", late.localChanged(bench.nowMs, local([])));
+  bench.advance(20_000);
+  assert.deepEqual([late.lifeOf("n003"), late.hasJoined], ["stale", true]);
+});
+
 Deno.test("rule 8: a node that hears nobody watches more nodes, but gossips few doubts", () => {
   const self = deaf(300);
   let [doubts, most] = [0, 0], pending: ClusterEffect[] = [];

@@ -20,8 +20,8 @@ const REPLY_BYTES = 1_100, ENTRY_BYTES = 36;
 const STRIDE = 104_729;
 
 export interface HeartbeatsOptions {
-  tracker: Pick<StateTracker, "heartbeat" | "versionExists" | "hasJoined">;
-  detector: Pick<FailureDetector, "stale" | "othersDiffer">;
+  tracker: Pick<StateTracker, "heartbeat" | "versionExists" | "hasFetchedAll">;
+  detector: Pick<FailureDetector, "stale" | "check" | "reachedByOthers">;
   /** Returns the digest of this node's records. */
   records: () => bigint;
 }
@@ -81,18 +81,18 @@ export class Heartbeats {
     const sender = [heartbeat.nodeId];
     if (message.wantsReply) this.#send(sender, {});
     if (message.buckets.length === BUCKETS) this.#listDifferences(sender, message.buckets);
-    if (summary !== undefined && summary !== table.summary.total(own.heartbeat()) && tracker.hasJoined) {
+    if (summary !== undefined && summary !== table.summary.total(own.heartbeat()) && tracker.hasFetchedAll) {
       this.#send(sender, { buckets: [...table.summary.buckets(own.heartbeat())] });
     }
     for (const version of message.live) {
       const view = table.get(version.nodeId);
       if (view?.kind !== "hypercore") continue;
       if (view.life === "live") tracker.versionExists(version);
-      else detector.othersDiffer(view);
+      else detector.reachedByOthers(view);
     }
     for (const id of message.unreachableNodeIds) {
       const view = table.get(id);
-      if (view?.kind === "hypercore" && view.life === "live") detector.othersDiffer(view);
+      if (view !== undefined) detector.check(view);
     }
   }
 
