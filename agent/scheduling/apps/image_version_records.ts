@@ -46,10 +46,17 @@ export class ImageVersionRecords {
       VERSIONS_PREFIX + application,
       toBinary(AppImagesSchema, create(AppImagesSchema, { versions })),
     );
-    const newestFirst = isNew ? this.#records.list(VERSIONS_PREFIX).sort((a, b) => b.atMs - a.atMs) : [];
-    for (const { key } of newestFirst.slice(MAX_APPLICATIONS)) {
+    if (isNew) await this.#evict();
+    return true;
+  }
+
+  /** Keeps the records of at most {@linkcode MAX_APPLICATIONS} removed applications. */
+  async #evict(): Promise<void> {
+    const removed = this.#records.list(VERSIONS_PREFIX).filter(({ key }) =>
+      this.#records.get(`app/${key.slice(VERSIONS_PREFIX.length)}`) === undefined
+    );
+    for (const { key } of removed.sort((a, b) => b.atMs - a.atMs).slice(MAX_APPLICATIONS)) {
       await this.#records.remove(key, { isEvicted: true });
     }
-    return true;
   }
 }

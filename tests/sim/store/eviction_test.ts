@@ -6,7 +6,12 @@ import { MAX_VALUE_BYTES } from "../../../agent/cluster/records/core/limits.ts";
 import { QUOTAS } from "../../../agent/cluster/records/core/quotas.ts";
 import { storeLimits } from "../../../agent/operations/loss/store_limits.ts";
 import { isNearlyUsedUp } from "../../../agent/spec/limit_use.ts";
-import { EVICTION_START, MAX_REVISIONS, ORPHAN_MS } from "../../../agent/scheduling/apps/core/limits.ts";
+import {
+  EVICTION_START,
+  MAX_APPLICATIONS,
+  MAX_REVISIONS,
+  ORPHAN_MS,
+} from "../../../agent/scheduling/apps/core/limits.ts";
 
 const START_MS = Date.UTC(2030, 0, 1);
 const SITE_BYTES = 10_000;
@@ -144,4 +149,14 @@ Deno.test("an application remembers the versions of few tags that it no longer u
     sizes.push(member.records.get("app-images/shop")!.value!.length);
   }
   assert.equal(new Set(sizes).size, MAX_REVISIONS + 1);
+});
+
+Deno.test("rule 8: the tags of removed applications are limited, and displace no others", async () => {
+  let nowMs = START_MS;
+  const member = await StoreMember.open({ nowMs: () => nowMs++ }), { records } = member;
+  await member.deploy(site("shop", 1));
+  const keys = Array.from({ length: MAX_APPLICATIONS + 1 }, (_, i) => `app-images/removed-${i}`);
+  await Promise.all(keys.map((key) => records.put(key, new Uint8Array())));
+  await member.deploy(site("blog", 1));
+  assert.deepEqual(["app-images/shop", ...keys].filter((key) => records.get(key) === undefined), [keys[0]]);
 });
