@@ -2,7 +2,6 @@ import { Mutex } from "async-mutex";
 import type { RunCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { SharedRuns } from "../lib/shared_runs.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
@@ -108,8 +107,6 @@ export class PortForwarding {
   /** The UDP ports for which stale flows were last removed, as JSON, by IP version. */
   readonly #flushed: { 4?: string; 6?: string } = {};
   readonly #listeners: Ipv6Listeners;
-  /** Listings of the machine's sockets, which workloads that start together share. */
-  readonly #sockets = new SharedRuns(() => this.#run("ss", ["-Hlntu"]));
 
   constructor(private readonly options: PortForwardingOptions) {
     this.#listeners = new Ipv6Listeners(options.ipv6.findListeners);
@@ -156,10 +153,12 @@ export class PortForwarding {
   /** Returns the sockets of other processes and of the kernel for which `matters` is true. Throws `failed`. */
   async foreignSockets(matters: (socket: ListeningSocket) => boolean): Promise<ListeningSocket[]> {
     const own = `,pid=${Deno.readLinkSync("/proc/self")},`;
-    const find = (listing: string) =>
-      listing.split("\n").filter((line) => !line.includes(own)).flatMap(parseSocket).filter(matters);
+    const list = async (flags: string) => {
+      const lines = (await this.#run("ss", [flags])).split("\n");
+      return lines.filter((line) => !line.includes(own)).flatMap(parseSocket).filter(matters);
+    };
     // To name the processes, ss reads all open files of the machine.
-    return find(await this.#sockets.run()).length === 0 ? [] : find(await this.#run("ss", ["-Hlntup"]));
+    return (await list("-Hlntu")).length === 0 ? [] : await list("-Hlntup");
   }
 
   async #write(rules: PortRules): Promise<void> {
