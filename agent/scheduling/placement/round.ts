@@ -3,6 +3,7 @@ import type { Offer, VmSpawnRequest } from "../../../proto/gen/cluster/services/
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { REMEDIES } from "../../spec/limit_use.ts";
 import { allocatedBytes } from "../../spec/memory_limit.ts";
 import { hasData } from "../../spec/folders.ts";
 import { parseSpawn } from "../../spec/mod.ts";
@@ -334,8 +335,9 @@ export class GroupRoom {
     const amounts = (cpu: number, bytes: number) =>
       `${cpu / 1000} vCPUs and ${Math.floor(bytes / 2 ** 20)} MiB`;
     const left = amounts(room.freeMilliCpus, Number(room.freeMemoryBytes));
+    const remedy = milliCpus > room.freeMilliCpus ? REMEDIES.milliCpus : REMEDIES.memoryBytes;
     throw refusal(
-      `the services that share volumes need ${amounts(milliCpus, memoryBytes)}, ${left} are left`,
+      `the services that share volumes need ${amounts(milliCpus, memoryBytes)}, ${left} are left; ${remedy}`,
     );
   }
 }
