@@ -27,9 +27,9 @@ const OFFER = encodeClusterMessage(
 );
 
 /**
- * Creates a full node "self" and a node "other" that receives only the query with the given number, if any.
+ * Creates a node "self", which is full unless it has an `offer`, and a node "other" that receives only the query with the given number.
  */
-function scene(heard: number, answer = OFFER) {
+function scene(heard: number, answer = OFFER, offer?: { workloads: number }) {
   const waits: number[] = [];
   const membership: Pick<SerfMember, "ask" | "members"> = {
     members: () => new Map(["self", "other"].map((id) => [id, member(id)])),
@@ -41,12 +41,23 @@ function scene(heard: number, answer = OFFER) {
   };
   const placer = new Placer(fake<PlacerOptions>({
     nodeId: "self",
-    local: { offer: () => Promise.reject(new Error("no memory is left")) },
+    local: {
+      offer: () =>
+        offer
+          ? Promise.resolve(create(VmSpawnResponseSchema, { offer }))
+          : Promise.reject(new Error("no memory is left")),
+    },
     membership,
     core: {
       list: () => [],
       nodes: () =>
-        ["self", "other"].map((id) => ({ id, name: `name-${id}`, kind: "hypercore", life: "live" })),
+        ["self", "other"].map((id) => ({
+          id,
+          name: `name-${id}`,
+          kind: "hypercore",
+          life: "live",
+          header: { capacity: { memoryBytes: 1n << 30n } },
+        })),
     },
     volumes: { withData: <T>(_request: VmSpawnRequest, candidates: readonly T[]) => candidates },
     policies: { judge: (request: VmSpawnRequest) => Promise.resolve({ request }) },
@@ -64,6 +75,17 @@ Deno.test("nodes without a response are asked again with longer timeouts", async
   const { placer, waits } = scene(Infinity);
   await assert.rejects(placer.choose(REQUEST), /name-other: did not answer; name-self: no memory is left/);
   assert.equal(waits.length, 1 + ASK_AGAIN_MS.length);
+});
+
+Deno.test("a silent node with fewer workloads is asked again, but only once after a failure", async () => {
+  const waitsOf = async (exclude?: Set<string>) => {
+    const { placer, waits } = scene(Infinity, OFFER, { workloads: 2 });
+    const request = create(VmSpawnRequestSchema, { imageRef: "web:1", replica: { application: "shop" } });
+    assert.equal((await placer.choose(request, { exclude })).nodeId, "self");
+    return waits;
+  };
+  assert.deepEqual(await waitsOf(), [OFFER_WAIT_MS, ...ASK_AGAIN_MS]);
+  assert.deepEqual(await waitsOf(new Set(["failed"])), [OFFER_WAIT_MS, ASK_AGAIN_MS[0]]);
 });
 
 Deno.test("nodes that refused are not asked again", async () => {

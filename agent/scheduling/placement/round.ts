@@ -64,7 +64,7 @@ export class Round {
   conditions: Pick<LocalStart, "siblings" | "maxWorkloads"> = {};
   readonly #spread: Spread | undefined;
   readonly #counts: KnownCounts | undefined;
-  /** Number of retries for a silent node with fewer workloads. New data is worth all, because it stays where it is placed. */
+  /** Number of retries for a silent node with fewer workloads. Replicas and data are worth all, unless they leave another node. */
   readonly #timesForBalance: number;
   readonly #context: RoundContext;
   readonly #judged: JudgedRequest;
@@ -101,7 +101,9 @@ export class Round {
     this.#context = context;
     this.#spread = options.spread;
     this.#counts = options.counts;
-    this.#timesForBalance = hasData(request) && options.lostNodeId === undefined ? ASK_AGAIN_MS.length : 1;
+    const isLasting = request.replica !== undefined || hasData(request);
+    const isUrgent = options.exclude !== undefined || options.lostNodeId !== undefined;
+    this.#timesForBalance = isLasting && !isUrgent ? ASK_AGAIN_MS.length : 1;
     this.#judged = judged;
     const isElsewhere = options.isFollowing || (options.dataFrom ?? options.lostNodeId) !== undefined;
     const checked = isElsewhere ? withoutVolumes(request) : request;
