@@ -10,7 +10,7 @@ import { reasonOf } from "../../lib/errors.ts";
 import type { Log } from "../../lib/log.ts";
 import { findProgram } from "../../lib/programs.ts";
 import { everyTick } from "../../lib/ticks.ts";
-import { CheckSchedule, IDLE_CHECK_MS } from "../host_watch.ts";
+import { CheckSchedule } from "../host_watch.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import { type LinkEvent, LinkEvents } from "../link_events.ts";
 import { type Chain, setOf, type Table } from "../tables.ts";
@@ -30,6 +30,8 @@ import { WireGuard } from "./wireguard.ts";
 
 /** Interval for reading the kernel's change events, and maximum backoff between two repairs, milliseconds. */
 const POLL_MS = 500, MAX_REPAIR_PAUSE_MS = 4_000;
+/** Interval of checks while the kernel reports no change and all probes are answered, milliseconds. Each one starts about nine programs. */
+const IDLE_CHECK_MS = 300_000;
 const ETHERNET_MTU = 1_500;
 /** Lowest port that a peer can close to containers. Otherwise it could take DNS from them. */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
