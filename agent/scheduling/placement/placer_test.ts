@@ -59,6 +59,7 @@ function scene(heard: number, answer = OFFER, offer?: { workloads: number }) {
           header: { capacity: { memoryBytes: 1n << 30n } },
         })),
     },
+    apps: { groupOf: () => ({ services: [] }) },
     volumes: { withData: <T>(_request: VmSpawnRequest, candidates: readonly T[]) => candidates },
     policies: { judge: (request: VmSpawnRequest) => Promise.resolve({ request }) },
     random: seededRandom(1),
