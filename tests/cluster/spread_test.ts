@@ -85,8 +85,8 @@ Deno.test("services that start together are spread, although one node has their 
     );
     for (const [holder, held] of Map.groupBy(registers(), ({ holder }) => holder)) {
       const mirrors = held.flatMap(copiesOf).filter(({ nodeId }) => nodeId !== holder);
-      const [first, second] = Map.groupBy(mirrors, ({ nodeId }) => nodeId).values();
-      assert.ok(Math.abs(first.length - second.length) <= 1, `${first.length} and ${second.length}`);
+      const onFirst = mirrors.filter(({ nodeId }) => nodeId === mirrors[0].nodeId).length;
+      assert.ok(Math.abs(2 * onFirst - mirrors.length) <= 1, `${onFirst} of ${mirrors.length} on one node`);
     }
   });
 
