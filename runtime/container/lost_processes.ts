@@ -116,13 +116,13 @@ interface Shim {
 }
 
 async function findShims({ client }: ProcessOwner): Promise<Shim[]> {
-  const shims: Shim[] = [];
-  for (const pid of await processes()) {
-    if (!isNamedAsShim(pid)) continue;
-    const shim = parseShim((await readIfThere(`/proc/${pid}/cmdline`)).split("\0"), client);
-    if (shim !== undefined) shims.push({ pid, ...shim });
-  }
-  return shims;
+  const shims = await Promise.all(
+    (await processes()).filter(isNamedAsShim).map(async (pid) => {
+      const shim = parseShim((await readIfThere(`/proc/${pid}/cmdline`)).split("\0"), client);
+      return shim === undefined ? [] : [{ pid, ...shim }];
+    }),
+  );
+  return shims.flat();
 }
 
 /**
