@@ -189,6 +189,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const fence = new WatchdogFence({ stateDir, containerdNamespace, cgroup });
   const tunnel = stack.use(new KernelTunnel({ table: networks.table("tunnel"), cgroup, log }));
+  const afterNode = stack.use(new AsyncDisposableStack());
   const node = stack.use(
     await startNode(
       config,
@@ -230,7 +231,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
   stack.use(watchResolvers());
-  stack.use(collectPeriodically(engine, log));
+  // Awaited only after the node, whose background work would slow down the last step.
+  stack.defer(afterNode.use(collectPeriodically(engine, log)).stop);
   if (config.insecure) log.warn("the API requires no token: every client that reaches it controls this node");
   log.info("ready", {
     node: identity.nodeId,

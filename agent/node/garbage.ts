@@ -5,11 +5,14 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 /** Interval of garbage collections, milliseconds. */
 export const GARBAGE_INTERVAL_MS = 600_000;
 
-/** Periodically removes orphaned resources, such as snapshots without a container, until disposal. Collections never overlap. */
+/**
+ * Periodically removes orphaned resources, such as snapshots without a container, until `stop` or disposal. Only disposal waits for the
+ * step in progress. Collections never overlap.
+ */
 export function collectPeriodically(
   engine: Pick<ContainerEngine, "collectGarbage">,
   log: Log,
-): AsyncDisposable {
+): AsyncDisposable & { stop: () => void } {
   let running: Promise<void> | undefined;
   const closing = new AbortController();
   const collect = () => {
@@ -21,10 +24,14 @@ export function collectPeriodically(
   };
   collect();
   const timer = setInterval(collect, GARBAGE_INTERVAL_MS);
+  const stop = () => {
+    clearInterval(timer);
+    closing.abort();
+  };
   return {
+    stop,
     async [Symbol.asyncDispose]() {
-      clearInterval(timer);
-      closing.abort();
+      stop();
       await running;
     },
   };
