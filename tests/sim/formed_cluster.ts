@@ -93,7 +93,7 @@ export class FormedCluster {
     const signature = bytes(64).toBase64(), pace = quietPaceOf(agent.id, world.agents.length);
     agent.coreOptions = {
       signer: { publicKey: new Uint8Array(bytes(32)), rotations: [], sign: () => signature },
-      quietPace: () => ({ ...pace, intervalMs: this.#publishing === agent ? 0 : Number.MAX_SAFE_INTEGER }),
+      quietPace: () => ({ ...pace, intervalMs: this.#publishing === agent ? 1 : Number.MAX_SAFE_INTEGER }),
       derive: this.observers.includes(agent) ? world.derive : this.#withoutIndex(),
     };
     const proven = new WeakMap<WorkloadState, WorkloadState>();

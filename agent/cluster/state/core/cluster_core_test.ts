@@ -213,18 +213,20 @@ Deno.test("rule 3e: a node that missed a stop ends its instance", () => {
   assert.ok(bench.seen("b", "save-tombstones").length > 0);
 });
 
-Deno.test("rule 2c: reordered differences are repaired by a fetch within a second", () => {
+Deno.test("rule 2c: a gap in the differences is repaired by a fetch within a second", () => {
   const bench = new Bench();
   const a = bench.add("a");
   const b = bench.add("b");
   bench.feed("a", a.localChanged(START_MS, local([workload("aaaaaaaaaaaa", { status: "starting" })])));
   bench.feed("b", b.localChanged(START_MS, local([])));
   bench.advance(10_000);
-  const said = ["running", "backing-off"].map((status) => {
+  const said = ["running", "starting", "backing-off"].map((status) => {
     const effects = a.localChanged(bench.nowMs, local([workload("aaaaaaaaaaaa", { status })]));
     return effects.find((effect) => effect.kind === "event")!;
   });
-  for (const { name, payload } of said.reverse()) bench.feed("b", b.userEvent(bench.nowMs, name, payload));
+  for (const { name, payload } of [said[2], said[0]]) {
+    bench.feed("b", b.userEvent(bench.nowMs, name, payload));
+  }
   assert.equal(b.list()[0].workload.status, "running");
   bench.advance(1_000);
   assert.equal(b.list()[0].workload.status, "backing-off");
@@ -328,4 +330,18 @@ Deno.test("the replicas of an application are indexed, and their changes reporte
   assert.deepEqual(changed([replica("a", "blog"), b]), ["shop", "blog"]);
   assert.deepEqual(changed([]), ["blog", "shop"]);
   assert.deepEqual(core.replicas("shop"), []);
+});
+
+Deno.test("differences that overtake each other need no fetch", () => {
+  const bench = new Bench();
+  const [a, b] = ["a", "b"].map((id) => bench.add(id));
+  bench.feed("a", a.localChanged(bench.nowMs, local([])));
+  bench.advance(2_000);
+  const changes = [1, 2, 3].map((restarts) =>
+    a.localChanged(bench.nowMs, local([workload("w", { restarts })]))
+  );
+  const { statesFetched } = b.counters;
+  for (const effects of changes.toReversed()) bench.feed("a", effects);
+  bench.advance(2_000);
+  assert.deepEqual([b.list()[0].workload.restarts, b.counters.statesFetched], [3, statesFetched]);
 });

@@ -15,6 +15,7 @@ import {
   FETCH_SPREAD_MAX_MS,
   FETCH_SPREAD_MS,
   FETCH_TIMEOUT_MS,
+  MAX_DELTAS,
   MAX_FETCHES,
   SILENT_FETCH_MS,
 } from "./limits.ts";
@@ -45,6 +46,8 @@ export class StateTracker {
   readonly #whole = new Set<string>();
   /** Latest announced state version that this node still has to fetch, by node id. */
   readonly #missed = new Map<string, StateVersion>();
+  /** Differences that have overtaken an earlier one, by node id. Without them, most nodes of a large cluster would fetch each burst of changes. */
+  readonly #early = new Map<string, StateUpdate[]>();
   readonly #notedMs = new Map<string, number>();
   /**
    * Current or scheduled fetch of all nodes' states from a single peer. Needed when this node joins the cluster, and when the owner
@@ -104,6 +107,7 @@ export class StateTracker {
     this.#fetches.drop(nodeId);
     this.#whole.delete(nodeId);
     this.#missed.delete(nodeId);
+    this.#early.delete(nodeId);
   }
 
   /** Removes all data about a node that was removed from the membership. */
@@ -114,8 +118,17 @@ export class StateTracker {
 
   /** Handles a state update from gossip: the changes since an earlier version, or a whole state. */
   event(update: StateUpdate): void {
-    this.#take(update, "event");
-    this.#compareRecords(update.state?.node?.id ?? "", update.records);
+    const nodeId = update.state?.node?.id ?? "";
+    const waiting = [update, ...this.#early.get(nodeId) ?? []].sort((a, b) =>
+      Number(a.baseVersion - b.baseVersion)
+    );
+    const early = waiting.filter((each) => {
+      const outcome = this.#take(each, "event");
+      return outcome.kind === "missing" && outcome.since !== undefined;
+    });
+    if (early.length > 0) this.#early.set(nodeId, early.slice(0, MAX_DELTAS));
+    else this.#early.delete(nodeId);
+    this.#compareRecords(nodeId, update.records);
   }
 
   heartbeat(beat: Heartbeat, channel: Channel): void {
@@ -144,6 +157,7 @@ export class StateTracker {
   /** Handles the result of fetching a node's state from that node. `answer` is the state, or the error if the fetch has failed. */
   fetched(nodeId: string, answer: StateUpdate | Error): void {
     const { nowMs } = this.#context;
+    this.#early.delete(nodeId);
     const isAnswer = !(answer instanceof Error) && answer.state?.node?.id === nodeId;
     const outcome = isAnswer ? this.#take(answer, "owner") : undefined;
     const ok = outcome !== undefined && outcome.kind !== "refused";
