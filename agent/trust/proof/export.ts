@@ -8,7 +8,7 @@ import {
   verifyClaim,
 } from "../beacon/identity.ts";
 import { MAX_LOG_BYTES } from "./log.ts";
-import { type ProofVerdict, verifyInPortions } from "./verifier.ts";
+import { type AnnouncedProof, type ProofVerdict, verifyInPortions } from "./verifier.ts";
 
 /** Format name in the first line of an exported proof log. */
 const EXPORT_FORMAT = "hypercore-proof/1";
@@ -82,8 +82,7 @@ export interface RemoteLogSource {
    * checked.
    */
   claim?: IdentityClaim;
-  /** Hash of a proof that the node has published; the log must contain it. */
-  announcedHash?: string;
+  announced?: AnnouncedProof;
   /** Hash of the proof to verify; the result is UNKNOWN if the log does not contain it. */
   wantedHash?: string;
 }
@@ -96,7 +95,7 @@ export interface RemoteVerdict {
 
 /** Verifies a proof log that was received from another node as an export. */
 export async function verifyExport(file: Uint8Array, source: RemoteLogSource): Promise<RemoteVerdict> {
-  const { nodeId, workload, announcedHash, wantedHash } = source;
+  const { nodeId, workload, announced, wantedHash } = source;
   const read = parseExport(file);
   const given = "claim" in read ? read.claim : undefined;
   const claim = source.claim === undefined ? given : newerClaim(source.claim, given);
@@ -105,7 +104,7 @@ export async function verifyExport(file: Uint8Array, source: RemoteLogSource): P
     return { verdict: { result: "INVALID", reason: "it belongs to another node" }, claim };
   }
   return {
-    verdict: await verifyInPortions(read.lines, { claim, workload, announcedHash, wantedHash }),
+    verdict: await verifyInPortions(read.lines, { claim, workload, announced, wantedHash }),
     claim,
   };
 }

@@ -8,6 +8,7 @@ import type { Deed } from "../beacon/reputation.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { contradiction, contradictionBetween, NUMBER_FIELDS, parseBody, type ProofBody } from "./body.ts";
 import { hashOf, isSigned, type ProofEntry } from "./entry.ts";
+import type { AnnouncedProof } from "./verifier.ts";
 
 /**
  * Fields of a proof's body that are omitted from `metrics` in {@linkcode WorkloadProof}, because the message has separate fields
@@ -33,6 +34,11 @@ export function proofMessage({ body, hash, signature }: Omit<ProofEntry, "spec" 
     proofTimestamp: BigInt(body.at_ms),
     hypervisorType: body.hypervisor_type,
   });
+}
+
+/** Returns the hash and number of a proof from a node's published state. */
+export function announcedProof(proof: WorkloadProof | undefined): AnnouncedProof | undefined {
+  return proof && { hash: proof.proofHash, seq: Number(proof.metrics.seq) };
 }
 
 /** Parses a proof from a node's published state, without verifying its hash and signature. Returns the reason if it is invalid. */

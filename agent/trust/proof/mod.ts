@@ -30,7 +30,7 @@ import type { Feature } from "../../rpc/mod.ts";
 import { ownWorkload, rules } from "../../rpc/scope.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ProofLogs, PROOFS_DIR } from "./log.ts";
-import { sampleProof, verifyMessage } from "./message.ts";
+import { announcedProof, sampleProof, verifyMessage } from "./message.ts";
 import { clusterProofs, proofService } from "./proof_service.ts";
 import { ProofQueries, type ProofQueriesOptions } from "./query.ts";
 import { type ProofObservation, ProofRecorder } from "./recorder.ts";
@@ -66,7 +66,7 @@ export interface Proofs extends Feature {
 export interface ClusterProofs extends Feature {
   /** Answers PROOF_VERIFY queries. */
   queries: ProofQueries;
-  /** Verifies the newest proof of a random workload on another node. */
+  /** Verifies the published proof of a random workload on another node. */
   sample: BeaconSources["sampleProof"];
 }
 
@@ -101,7 +101,7 @@ export function openProofs(
         network,
         nodeName,
         claimOf,
-        announcedHash: (id) => findWorkload(view, id)?.workload.proof?.proofHash,
+        announced: (id) => announcedProof(findWorkload(view, id)?.workload.proof),
         observe,
         onVerdict(nodeId, result) {
           const deed = DEED_OF_LOG[result];
@@ -149,10 +149,10 @@ function remoteVerifier(
     try {
       if (!isLive) throw new Error("its node is unreachable");
       const { file } = await network.client(ProofService, nodeId).export({ id }, { timeoutMs: EXPORT_MS });
-      const source = { nodeId, workload: id, claim, announcedHash: proof?.proofHash, wantedHash };
+      const source = { nodeId, workload: id, claim, announced: announcedProof(proof), wantedHash };
       return await verifyExport(file, source);
     } catch (error) {
-      // The proof log is unavailable, but the latest proof is also in the node's published state and can be verified.
+      // The proof log is unavailable, but one proof is also in the node's published state and can be verified.
       const newest = proof && claim && verifyMessage(proof, { claim, workload: id });
       if (newest !== undefined && "reason" in newest) {
         return { verdict: { result: "INVALID", reason: newest.reason }, claim };

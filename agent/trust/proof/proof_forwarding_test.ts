@@ -9,6 +9,7 @@ import { peekLine } from "./entry.ts";
 import { exportText } from "./export.ts";
 import { clusterProofs, verdictMessage } from "./proof_service.ts";
 import { testLog } from "./testing.ts";
+import type { AnnouncedProof } from "./verifier.ts";
 
 const owner = memoryIdentity();
 const other = memoryIdentity();
@@ -23,7 +24,7 @@ function asker(
     lines?: string[];
     file?: string;
     claimOf?: IdentityClaim;
-    announcedHash?: string;
+    announced?: AnnouncedProof;
   } = {},
 ) {
   const observed: string[] = [];
@@ -66,7 +67,7 @@ function asker(
         nodeName: "n1",
         onVerdict() {},
         claimOf: () => options.claimOf,
-        announcedHash: () => options.announcedHash,
+        announced: () => options.announced,
         observe: (observation) => observed.push(observation.kind === "verified" ? observation.result : ""),
       }),
     )
@@ -86,7 +87,7 @@ Deno.test("proof calls are forwarded to the workload's node", async () => {
 });
 
 Deno.test("a remote log is verified by the requesting node", async () => {
-  const { client, observed } = asker({ claimOf: owner, announcedHash: hashes[2] });
+  const { client, observed } = asker({ claimOf: owner, announced: { hash: hashes[2], seq: 3 } });
   const verdict = await client.verify({ id: "web", proofHash: hashes[1] });
   assert.deepEqual([verdict.result, verdict.verifiedBy, verdict.nodeId], ["VALID", "n1", owner.nodeId]);
   assert.equal(verdict.summary?.lastHash, hashes[3]);
@@ -97,7 +98,7 @@ Deno.test("a remote log is verified by the requesting node", async () => {
 Deno.test("a remote node's false verdict has no effect", async () => {
   const cases: [Parameters<typeof asker>[0], string, RegExp][] = [
     [{ lines: lines.toSpliced(1, 1) }, "INVALID", /number 3 where 2 was expected/],
-    [{ lines: lines.slice(0, 2), announcedHash: hashes[3] }, "INVALID", /announced is missing/],
+    [{ lines: lines.slice(0, 2), announced: { hash: hashes[3], seq: 4 } }, "INVALID", /announced is missing/],
     [{ claim: other, lines: testLog(other, 2) }, "INVALID", /belongs to another node/],
     [{ file: "nonsense\n" }, "INVALID", /not the header of a proof export/],
     [{ lines: [] }, "UNKNOWN", /no proofs/],

@@ -11,7 +11,7 @@ import { slotHolder } from "../../rpc/principal.ts";
 import { parseIdOrName } from "../../spec/mod.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exportText, verifyExport } from "./export.ts";
-import type { ProofVerdict } from "./verifier.ts";
+import type { AnnouncedProof, ProofVerdict } from "./verifier.ts";
 
 /** Maximum number of concurrent calls that read or verify proofs. */
 export const MAX_PROOF_CALLS = 16;
@@ -111,8 +111,8 @@ export interface ClusterProofsOptions {
    * connects it to the pinned key.
    */
   claimOf: (nodeId: string) => IdentityClaim | undefined;
-  /** Returns the hash of a workload's newest proof, as published in the state of its node. */
-  announcedHash: (workloadId: string) => string | undefined;
+  /** Returns the proof of a workload that is in the state of its node. */
+  announced: (workloadId: string) => AnnouncedProof | undefined;
   observe: (observation: ProofObservation) => void;
   /** Called with the result of verifying the proofs of another node's workload. */
   onVerdict: (nodeId: string, result: "VALID" | "INVALID" | "UNKNOWN") => void;
@@ -155,7 +155,7 @@ export function clusterProofs(local: Proofs, options: ClusterProofsOptions): Pro
         nodeId,
         workload: id,
         claim: options.claimOf(nodeId),
-        announcedHash: options.announcedHash(id),
+        announced: options.announced(id),
         wantedHash: request.proofHash || undefined,
       });
       options.observe({ kind: "verified", result: verdict.result });

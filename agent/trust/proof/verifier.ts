@@ -34,6 +34,12 @@ export interface ProofSummary {
   readonly wallMs: number;
 }
 
+/** A proof that a node has published in its state. The log must contain it, unless it is so old that a checkpoint has replaced it. */
+export interface AnnouncedProof {
+  hash: string;
+  seq: number;
+}
+
 /** Expected properties of a proof log, against which it is verified. */
 export interface VerifierOptions {
   /** Identity of the node that signed the proofs; without it, the result is UNKNOWN. */
@@ -41,8 +47,7 @@ export interface VerifierOptions {
   workload?: string;
   /** Expected hash of the last proof, if known. */
   lastHash?: string;
-  /** Hash of a proof that the node has published; the log must contain it. */
-  announcedHash?: string;
+  announced?: AnnouncedProof;
   /** Hash of the proof to verify; the result is UNKNOWN if the log does not contain it. */
   wantedHash?: string;
 }
@@ -99,7 +104,7 @@ class LogVerifier {
   /** Returns the verdict. Call this after the last line. */
   finish(): ProofVerdict {
     if (this.#verdict !== undefined) return this.#verdict;
-    const { lastHash, announcedHash, wantedHash } = this.#options;
+    const { lastHash, announced, wantedHash } = this.#options;
     const [first, last] = [this.#first, this.#last];
     if (first === undefined || last === undefined) {
       return { result: "UNKNOWN", reason: "there are no proofs" };
@@ -108,7 +113,7 @@ class LogVerifier {
     if (lastHash !== undefined && last.hash !== lastHash) {
       return this.#invalid("it does not end with the newest proof that was made");
     }
-    if (announcedHash !== undefined && !this.#hasAnnounced) {
+    if (announced !== undefined && !this.#hasAnnounced) {
       return this.#invalid("a proof that its node announced is missing");
     }
     if (wantedHash !== undefined && !this.#hasWanted) {
@@ -152,7 +157,7 @@ class LogVerifier {
     const isSameRun = this.#last?.body.generation === body.generation;
     this.#cpuUs += body.cpu_us - (isSameRun ? this.#last!.body.cpu_us : 0);
     this.#wallMs += body.wall_ms - (isSameRun ? this.#last!.body.wall_ms : 0);
-    this.#hasAnnounced ||= entry.hash === this.#options.announcedHash;
+    this.#hasAnnounced ||= entry.hash === this.#options.announced?.hash;
     this.#hasWanted ||= entry.hash === this.#options.wantedHash;
     this.#count++;
     this.#first ??= entry;
@@ -193,6 +198,8 @@ class LogVerifier {
     }
     if (checkpoint.to_seq < checkpoint.from_seq) return "the checkpoint covers no proofs";
     if (checkpoint.at_ms < last.body.at_ms) return "the checkpoint is older than the first proof";
+    const seq = this.#options.announced?.seq ?? 0;
+    this.#hasAnnounced ||= seq >= checkpoint.from_seq && seq <= checkpoint.to_seq;
     this.#checkpoint = checkpoint;
     return undefined;
   }

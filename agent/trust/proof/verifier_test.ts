@@ -90,10 +90,10 @@ Deno.test("a missing, repeated or moved proof breaks the hash chain", () => {
   assert.match(reasonOf([...lines.slice(0, 2), ...fork.slice(2)]), /does not follow from the proof before/);
   assert.match(reasonOf(lines, { lastHash: peekLine(lines[3])!.hash }), /does not end with the newest proof/);
   assert.match(
-    reasonOf(lines.slice(0, 3), { announcedHash: peekLine(lines[3])!.hash }),
+    reasonOf(lines.slice(0, 3), { announced: { hash: peekLine(lines[3])!.hash, seq: 4 } }),
     /announced is missing/,
   );
-  assert.equal(reasonOf(lines, { announcedHash: peekLine(lines[3])!.hash }), "VALID");
+  assert.equal(reasonOf(lines, { announced: { hash: peekLine(lines[3])!.hash, seq: 4 } }), "VALID");
   assert.equal(reasonOf(lines.slice(0, 4), { lastHash: peekLine(lines[3])!.hash }), "VALID");
 });
 
@@ -237,6 +237,18 @@ Deno.test("only a valid checkpoint replaces removed proofs", () => {
   assert.match(reasonOf([twice[0], once[1], ...twice.slice(2)]), /was expected/);
   const forged = signBody(JSON.parse(twice[1]).body, other);
   assert.match(reasonOf([twice[0], entryLine(forged), ...twice.slice(2)]), /not the node's/);
+});
+
+Deno.test("an announced proof may be so old that a checkpoint has replaced it", () => {
+  const whole = testLog(identity, 20),
+    lines = compact(whole, { identity, nowMs: 9_000_000, keptBytes: 5_000 });
+  const { to_seq } = JSON.parse(lines[1]).body;
+  for (const seq of [2, to_seq]) {
+    assert.equal(reasonOf(lines, { announced: { hash: peekLine(whole[seq - 1])!.hash, seq } }), "VALID");
+  }
+  for (const seq of [1, to_seq + 1, 21, NaN]) {
+    assert.match(reasonOf(lines, { announced: { hash: "0".repeat(64), seq } }), /announced is missing/);
+  }
 });
 
 Deno.test("a short or invalid log is not compacted", () => {
