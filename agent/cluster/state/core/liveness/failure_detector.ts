@@ -151,7 +151,8 @@ export class FailureDetector {
   /** Handles the report of another node that it reaches a node that this one does not. */
   reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
-    if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
+    // Version 0.1.0 refutes no doubts, and gossips its heartbeats anyway.
+    if (nowMs < (this.#stale.get(view) ?? Infinity) || gossipsHeartbeats(view.member.tags)) return;
     // The link between the two may be broken. The refutation then arrives through other nodes.
     this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);
     this.#gossipDoubt(view.id, 0);

@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
-import { create, toBinary } from "@bufbuild/protobuf";
-import { DoubtSchema, HeartbeatSchema } from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import {
+  DirectMessageSchema,
+  DoubtSchema,
+  HeartbeatSchema,
+} from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ClusterCore } from "../cluster_core.ts";
 import type { ClusterEffect } from "../contract.ts";
 import { HEARTBEAT_MS, MAX_DOUBTS, MAX_MACHINE_PROBES, MAX_WATCHED, WATCHERS } from "../limits.ts";
@@ -103,6 +107,25 @@ Deno.test("all nodes gossip heartbeats and watch a member of 0.1.0 until it is u
   bench.advance(3 * HEARTBEAT_MS);
   bench.cores.delete("old");
   assert.deepEqual([lives(), gossips()], [new Set(["live"]), false]);
+});
+
+Deno.test("a member of 0.1.0 is not doubted, because it cannot refute that", () => {
+  const self = deaf(3), { [TAG.watchers]: _, ...tags } = member("old").tags;
+  self.members(START_MS, [...ids(3).map((id) => member(id)), member("old", { tags })]);
+  const live = toBinary(
+    DirectMessageSchema,
+    create(DirectMessageSchema, { heartbeat: { nodeId: "n001" }, live: [{ nodeId: "old" }] }),
+  );
+  const effects: ClusterEffect[] = [];
+  for (let nowMs = START_MS; nowMs < START_MS + 70_000; nowMs += 1_000) {
+    effects.push(...self.direct(nowMs, live));
+  }
+  const doubted = effects.flatMap((effect) =>
+    effect.kind === "event" && effect.name === GOSSIP.doubt
+      ? fromBinary(DoubtSchema, effect.payload).nodeId
+      : []
+  );
+  assert.deepEqual([self.lifeOf("old"), doubted.includes("old")], ["stale", false]);
 });
 
 function isCheck({ effect: { kind } }: { effect: ClusterEffect }): boolean {
