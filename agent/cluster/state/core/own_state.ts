@@ -44,6 +44,9 @@ export interface OwnStateOptions {
   quietPace?: () => QuietPace;
 }
 
+/** Number of messages by which the gossip queue must be shorter than the published one to count as drained. */
+const DRAINED_MESSAGES = 16;
+
 /** Limits for the state versions that change only beacon data, observations or proofs. */
 export interface QuietPace {
   /** Minimum interval, milliseconds. */
@@ -106,6 +109,8 @@ export class OwnState {
   #history: Change[] = [];
   #quietSinceMs = -Infinity;
   #isQuietPending = false;
+  /** Queue depth in the latest beacon, which may be unpublished. */
+  #queueDepth = 0;
   /**
    * Cache of the responses to nodes that fetch this state, because hundreds of nodes may request the same response after a change.
    * The key is the version that the requesting node already has, or undefined for the whole state.
@@ -144,7 +149,16 @@ export class OwnState {
    * Undefined if no changes are deferred.
    */
   get quietDueMs(): number | undefined {
-    return this.#isQuietPending ? this.#quietSinceMs + this.#pace.intervalMs : undefined;
+    return this.#isQuietPending ? this.#quietSinceMs + this.#quietIntervalMs : undefined;
+  }
+
+  /**
+   * Policies refuse a node by its published queue depth, so a drained queue does not wait for the pace of a large cluster. A growing
+   * one does, because publishing it would lengthen the queues of all nodes.
+   */
+  get #quietIntervalMs(): number {
+    const hasDrained = (this.#header.beacon?.queueDepth ?? 0) - this.#queueDepth >= DRAINED_MESSAGES;
+    return hasDrained ? QUIET_CHANGE_MS : this.#pace.intervalMs;
   }
 
   get #pace(): QuietPace {
@@ -160,7 +174,8 @@ export class OwnState {
    * published as the time of the change.
    */
   update(local: LocalState, time: { steadyMs: number; wallMs: number }): StateUpdate[] {
-    const isLoud = time.steadyMs - this.#quietSinceMs >= this.#pace.intervalMs;
+    this.#queueDepth = local.beacon?.queueDepth ?? 0;
+    const isLoud = time.steadyMs - this.#quietSinceMs >= this.#quietIntervalMs;
     this.#isQuietPending = false;
     const steps: Step[] = [];
     const header = this.#changedHeader(local, isLoud);
@@ -360,7 +375,8 @@ export class OwnState {
 
   /** Returns the workloads whose new proofs are published now: those whose published ones are the oldest. */
   #dueProofs(workloads: readonly WorkloadState[]): Set<WorkloadState> {
-    const published = ({ id }: WorkloadState) => this.#workloads.get(id)?.state.proof;
+    // Not that of the published form, which lacks the proof if the workload is too large.
+    const published = ({ id }: WorkloadState) => this.#workloads.get(id)?.given.proof;
     const atMs = (each: WorkloadState) => Number(published(each)?.proofTimestamp ?? 0n);
     const outdated = workloads.filter((each) => !sameProof(published(each), each.proof));
     return new Set(outdated.sort((a, b) => atMs(a) - atMs(b)).slice(0, this.#pace.proofs));

@@ -271,3 +271,25 @@ Deno.test("rule 8: a large cluster publishes few proofs at a time, the oldest fi
   };
   assert.deepEqual([0, 1, 2].map(publish), ["abcdef", "abcd", "abef"]);
 });
+
+Deno.test("workloads that are too large for a proof do not hold back the proofs of others", () => {
+  const pace = quietPaceOf("a", 2_000), own = ownState({ quietPace: () => pace });
+  const proof = (round: number) => create(WorkloadProofSchema, { proofTimestamp: BigInt(round) });
+  const sourceRequest = spawnRequest({ constraints: Array(900).fill("argument") });
+  const large = [..."abcd"].map((id) => workload(id, { sourceRequest, proof: proof(1) }));
+  own.update(local([...large, workload("e", { proof: proof(1) })]), at(0));
+  own.update(local([...large, workload("e", { proof: proof(2) })]), at(pace.intervalMs));
+  assert.deepEqual([own.workloads.get("e")!.state.proof!.proofTimestamp, own.quietDueMs], [2n, undefined]);
+});
+
+Deno.test("a node of a large cluster soon withdraws the long queue that it has published", () => {
+  const pace = quietPaceOf("a", 40), own = ownState({ quietPace: () => pace });
+  const queue = (queueDepth: number) => local([], { beacon: create(BeaconMetadataSchema, { queueDepth }) });
+  own.update(queue(200), at(0));
+  assert.deepEqual([own.update(queue(3), at(5_000)), own.quietDueMs], [[], QUIET_CHANGE_MS]);
+  assert.equal(own.update(queue(3), at(QUIET_CHANGE_MS))[0].state!.beacon!.queueDepth, 3);
+  for (const depth of [0, 200]) {
+    own.update(queue(depth), at(QUIET_CHANGE_MS + 1));
+    assert.equal(own.quietDueMs, QUIET_CHANGE_MS + pace.intervalMs);
+  }
+});
