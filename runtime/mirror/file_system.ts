@@ -58,9 +58,9 @@ export class FileSystem {
   readonly #targets: string;
   /** Name of the loop device, once it was looked up. */
   #loop: string | undefined;
-  /** Whether the next mount begins with a check, even if the kernel could not record its error. */
   /** The loop device's `stat` at the latest {@linkcode isIdle}. */
   #counters = "";
+  /** Whether the next mount begins with a check, even if the kernel could not record its error. */
   #needsCheck = false;
 
   constructor(

@@ -81,7 +81,7 @@ export function addSyncMetrics(registry: Registry, sync: RecordSync): void {
   const { gauge, counter } = polledMetrics(registry);
   gauge(
     "hypercore_record_members_differing",
-    "Members whose records differ from this node's",
+    "Members whose records differed from this node's when it last heard their digest",
     () => sync.differing,
   );
   const { counters } = sync;

@@ -266,7 +266,9 @@ export class Attestations {
       const isSame = announced === attributes.proof_hash;
       return {
         ...attested,
-        remark: isSame ? "its state contains the same proof" : "its state contains another proof",
+        remark: isSame
+          ? "its state contains the same proof"
+          : "its state contains another proof, as states lag behind",
       };
     }
     return { ...attested, remark: "" };

@@ -17,7 +17,7 @@ export interface BeaconServiceOptions {
   /** Returns all nodes, including this one. */
   nodes(): readonly NodeSummary[];
   /** Measurements and reputations of nodes. */
-  beacon: Pick<NodeBeacon, "measured" | "judge" | "registry">;
+  beacon: Pick<NodeBeacon, "measured" | "judge" | "metadata" | "registry">;
 }
 
 /** Returns the API service for beacons (signed measurements of nodes) and attestations. */
@@ -27,7 +27,7 @@ export function beaconService(options: BeaconServiceOptions): ServiceImpl<typeof
     list() {
       const registry = options.beacon.registry;
       return {
-        beacons: options.nodes().map((node) => view(node, options.beacon)),
+        beacons: options.nodes().map((node) => beaconView(node, options.beacon)),
         registry: registry?.kind ?? "standalone",
         registryReason: registry?.kind === "disconnected" ? registry.reason : "",
       };
@@ -35,12 +35,13 @@ export function beaconService(options: BeaconServiceOptions): ServiceImpl<typeof
   };
 }
 
-function view(
+/** Returns a node's beacon with this node's measurements of it. */
+export function beaconView(
   node: NodeSummary,
   beacon: BeaconServiceOptions["beacon"],
 ): MessageInitShape<typeof BeaconViewSchema> {
   const { id, name, isSelf, isVerified, header } = node;
-  const published = header?.beacon;
+  const published = isSelf ? beacon.metadata() : header?.beacon;
   const measured = isSelf ? {} : beacon.measured(node);
   const judgement = beacon.judge(node);
   const own = isSelf && published !== undefined

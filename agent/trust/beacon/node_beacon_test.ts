@@ -4,6 +4,7 @@ import { create } from "@bufbuild/protobuf";
 import { NodeStateResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterMember } from "../../cluster/state/core/contract.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import { beaconView } from "./beacon_service.ts";
 import { idBytes } from "./identity.ts";
 import { MIN_LOSS_SAMPLES, type ProbeResult } from "./line_quality.ts";
 import { verifyBeacon } from "./testing.ts";
@@ -163,4 +164,14 @@ Deno.test("observations are shared, and counted from verified states only", asyn
   ]);
   beacon.refresh();
   assert.equal(beacon.observations(), shared);
+});
+
+Deno.test("a node lists its own current beacon, not the one that it has last published", async () => {
+  const { beacon, identity, queueDepth } = await beaconAmong({});
+  await using _ = beacon;
+  const header = create(NodeStateResponseSchema, { beacon: beacon.metadata() });
+  const self = { id: identity.nodeId, name: "n1", isSelf: true, isVerified: true, header } as NodeSummary;
+  queueDepth.total = 100;
+  beacon.refresh();
+  assert.equal(beaconView(self, beacon).queueDepth, 100);
 });

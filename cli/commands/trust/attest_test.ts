@@ -69,6 +69,7 @@ Deno.test("beacon lists the nodes' measurements and the registry's state", async
             latencyMs: 1.5,
             packetLoss: 0,
             capabilities: ["kvm"],
+            beaconAtMs: BigInt(Date.now() - 150 * 60_000),
           },
         ],
       }),
@@ -77,8 +78,8 @@ Deno.test("beacon lists the nodes' measurements and the registry's state", async
   const { code, out } = await runCli(["beacon", "--api", api.address]);
   assert.equal(code, 0);
   const [, n1, n2, last] = out.split("\n").map((line) => line.split(/ {2,}/));
-  assert.deepEqual(n1, ["n1*", "yes", "1.5 ms", "-", "0.0 %", "0", "0", "-", "-", "0", "kvm"]);
-  assert.deepEqual(n2, ["n2", "no", "-", "-", "-", "0", "0", "0.75", "0.90 of 40", "3", "-"]);
+  assert.deepEqual(n1, ["n1*", "yes", "1.5 ms", "-", "0.0 %", "0", "0", "-", "-", "0", "2h", "kvm"]);
+  assert.deepEqual(n2, ["n2", "no", "-", "-", "-", "0", "0", "0.75", "0.90 of 40", "3", "-", "-"]);
   assert.deepEqual(last, ["registry: disconnected: nobody answers"]);
   const json = JSON.parse((await runCli(["beacon", "--json", "--api", api.address])).out);
   assert.deepEqual([json.registry, json.beacons[0].node, json.beacons[1].reputation], [

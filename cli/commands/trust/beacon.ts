@@ -3,7 +3,7 @@ import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatTable, printable } from "../../output/mod.ts";
+import { formatAge, formatTable, printable } from "../../output/mod.ts";
 
 const HEADER = [
   "NAME",
@@ -16,6 +16,7 @@ const HEADER = [
   "REPUTATION",
   "SEEN",
   "OBSERVERS",
+  "AGE",
   "CAPABILITIES",
 ];
 
@@ -47,6 +48,7 @@ export async function beacon(options: ClientOptions & { json?: true }, io: Io): 
       formatNumber(view.reputation, "", 2),
       formatNumber(view.ownScore, ` of ${view.ownWeight.toFixed(0)}`, 2),
       String(view.observers),
+      view.beaconAtMs === 0n ? "" : formatAge(Date.now() - Number(view.beaconAtMs)),
       view.capabilities.join(","),
     ]),
   ));
