@@ -7,6 +7,7 @@ import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
+import type { Principal } from "../../rpc/principal.ts";
 import type { AppStore, Growth } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 import { EVICTION_END, EVICTION_START, MAX_REVISIONS, ORPHAN_MS } from "./core/limits.ts";
@@ -58,6 +59,8 @@ interface Search {
   passes: readonly number[];
   /** Application whose lock the caller holds. */
   locked?: string;
+  /** Whether all other applications keep the revision to which `rollback` returns. */
+  sparesOthers?: boolean;
   isDryRun?: boolean;
 }
 
@@ -110,12 +113,13 @@ export class AppGarbage {
 
   /**
    * Makes room for new records of an application, by removing old revisions if necessary. A dry run only counts them. Throws
-   * `exhausted` with the remedy, and removes nothing, if that is not enough. The caller must hold the application's lock.
+   * `exhausted` with the remedy, and removes nothing, if that is not enough. The caller must hold the application's lock. A client
+   * with a scope cannot take from another application the revision to which `rollback` returns.
    */
   async reserve(
     name: string,
     { added, contents }: Growth,
-    { action, isDryRun }: { action: string; isDryRun?: boolean },
+    { action, isDryRun, client }: { action: string; isDryRun?: boolean; client?: Principal },
   ): Promise<Reservation> {
     const { store } = this.#options;
     const check = (quota: keyof Growth["added"], freedBytes = 0) => {
@@ -132,10 +136,11 @@ export class AppGarbage {
       const { used, limit } = store.level(quota), { bytes } = added[quota];
       return { size: 0, bytes: bytes > 0 ? used.bytes + bytes - limit.bytes : 0 };
     });
-    const { lack: left, removed } = await this.#evict(lack, { passes: SPARED, locked: name, isDryRun: true });
+    const search = { passes: SPARED, locked: name, sparesOthers: client?.scope !== undefined };
+    const { lack: left, removed } = await this.#evict(lack, { ...search, isDryRun: true });
     for (const quota of EVICTED_QUOTAS) check(quota, lack[quota].bytes - left[quota].bytes);
     if (!isDryRun && isLacking(lack)) {
-      await this.#evict(lack, { passes: SPARED, locked: name });
+      await this.#evict(lack, search);
       for (const quota of EVICTED_QUOTAS) check(quota);
     }
     const warning =
@@ -161,12 +166,13 @@ export class AppGarbage {
   /** Makes one pass over the applications, beginning with those that take the most. */
   async #evictOnce(
     before: Evicted,
-    { locked, isDryRun, spared }: Search & { spared: number },
+    { locked, sparesOthers, isDryRun, spared: least }: Search & { spared: number },
   ): Promise<Evicted> {
     const { store } = this.#options, result = { ...before }, { lack } = before;
     const quotas = EVICTED_QUOTAS.filter((quota) => lack[quota].size > 0 || lack[quota].bytes > 0);
     for (const name of store.largestHolders(quotas)) {
       if (!isLacking(result.lack)) break;
+      const spared = sparesOthers && name !== locked ? Math.max(least, 1) : least;
       if (spared > 0 && store.names.has(name) && store.revisionCount(name) <= spared + 1) continue;
       // Revisions are decoded on the way, and the agent must do its other work in between.
       await setImmediate();

@@ -83,6 +83,18 @@ Deno.test("a full quota refuses a deploy and its dry run, and spares what is nee
   );
 });
 
+Deno.test("a token with a scope leaves other applications their rollback", async () => {
+  const member = await open(), { changes } = member;
+  const client = { name: "ci", role: "operate", scope: "blog" } as const;
+  for (const name of ["shop", "blog"]) for (const edit of [1, 2]) await member.deploy(site(name, edit));
+  fill(member, LIMIT - 1_000);
+  for (const isDryRun of [true, false]) {
+    await assert.rejects(changes.deploy(site("blog", 3, 2 * SITE_BYTES), { client, isDryRun }), /no room/);
+  }
+  await changes.deploy(site("blog", 3), { client });
+  assert.deepEqual([numbers(member, "shop"), numbers(member, "blog")], [[2, 1], [3, 2]]);
+});
+
 Deno.test("revisions that share their files stay if only the files lack room", async () => {
   const member = await open();
   await member.deploy(site("shop", 1));
