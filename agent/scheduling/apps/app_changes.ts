@@ -31,7 +31,7 @@ import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../sp
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { checkCopies } from "../../spec/mounts.ts";
-import { AppCopies } from "./app_copies.ts";
+import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
 import { AppFolders, sourceNodes } from "./app_folders.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppLocks } from "./app_locks.ts";
@@ -74,7 +74,7 @@ import type { Preflight } from "./preflight.ts";
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
 
-export interface AppChangesOptions {
+export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies"> {
   store: AppStore;
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;

@@ -1,11 +1,14 @@
 import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { ownerByName, slotId } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppsView } from "./core/apps_core.ts";
 import { copiesOfVolumes, declaredCopies, type Undeclared, withCopies } from "./core/copies.ts";
+import { lackOfMirrorPorts } from "./core/mirror_ports.ts";
 import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 
 const STARTED = ["running", "sleeping", "stopped", "completed"];
@@ -13,6 +16,9 @@ const STARTED = ["running", "sleeping", "stopped", "completed"];
 export interface AppCopiesOptions {
   core: Pick<ClusterCore, "replicas">;
   volumeRecords: Pick<VolumeRecords, "declaredBy" | "registers">;
+  view: Pick<AppsView, "liveNodes">;
+  /** Returns the number of copies that new volumes get unless their workload asks for one. */
+  defaultCopies: () => number;
 }
 
 /** Applies the rules of core/copies.ts to the volumes and replicas that an application has now. */
@@ -85,7 +91,27 @@ export class AppCopies {
       reduced,
       (name) => `volume ${name} keeps its data only on the node of its service; its other copies are deleted`,
     );
-    return { notes: isChanged ? [note] : [], warnings: [...overridden, ...losses] };
+    return {
+      notes: isChanged ? [note] : [],
+      warnings: [...overridden, ...losses, ...this.#lackOfPorts(revision)],
+    };
+  }
+
+  /** Returns a warning if the mirrors of the volumes that a revision names would not all get a port. */
+  #lackOfPorts({ services }: AppRevision): string[] {
+    const { volumeRecords, view, defaultCopies } = this.#options;
+    const mounted = services.filter(({ replicaIds }) => replicaIds.length > 0).flatMap(({ service }) =>
+      requestedVolumes(service!.template!).map((name) => ({ name, copies: service!.template!.volumeCopies }))
+    );
+    if (mounted.length === 0) return [];
+    const registers = volumeRecords.registers();
+    const existing = new Set(registers.filter(({ holder }) => holder !== "").map(({ name }) => name));
+    const wanted = new Map<string, number>();
+    for (const { name, copies } of mounted) {
+      wanted.set(name, Math.max(wanted.get(name) ?? 1, copies || (existing.has(name) ? 1 : defaultCopies())));
+    }
+    const facts = { registers, live: view.liveNodes(), portsPerNode: EXPORT_PORTS.length };
+    return [lackOfMirrorPorts(wanted, facts) ?? []].flat();
   }
 
   #registers(names: readonly string[]): Register[] {

@@ -12,6 +12,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { slotId } from "../../../runtime/volumes/names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
@@ -19,6 +20,7 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import { ANN, BOB } from "../../proxy/testing/users.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { toWire } from "../../cluster/records/wire.ts";
+import type { Register } from "../../storage/volumes/core/register.ts";
 import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
 import { AppGarbage, type AppGarbageOptions } from "./app_garbage.ts";
 import { AppStates } from "./app_states.ts";
@@ -155,7 +157,7 @@ function garbageOf(store: AppStore, take: AppGarbageOptions["locks"]["take"] = g
   return new AppGarbage({ nodeId: "n1", store, locks: { take }, core, nowMs: Date.now, log: silentLog });
 }
 
-function changesOf(store: AppStore, nodes: LiveNode[] = []): AppChanges {
+function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[] = []): AppChanges {
   return new AppChanges(fake<AppChangesOptions>({
     view: { liveNodes: () => nodes },
     garbage: garbageOf(store),
@@ -163,7 +165,12 @@ function changesOf(store: AppStore, nodes: LiveNode[] = []): AppChanges {
     locks: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
     folders: { uses: () => [] },
-    volumeRecords: { declaredBy: () => [] },
+    volumeRecords: {
+      declaredBy: () => [],
+      holders: () => [],
+      registers: (name) => registers.filter((each) => name === undefined || each.name === name),
+    },
+    defaultCopies: () => 2,
     appVolumes: { of: () => () => [] },
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
@@ -177,6 +184,30 @@ function changesOf(store: AppStore, nodes: LiveNode[] = []): AppChanges {
     nowMs: () => 0,
   }));
 }
+
+Deno.test("a dry run counts the ports that new mirrors need", async () => {
+  const nodes = ["a", "b"].map((id) => ({ id, name: id, tags: {}, cordoned: false }));
+  const copies = nodes.map(({ id }) => ({ id, nodeId: id }));
+  // The mirrors leave one port, on node "a".
+  const registers = Array.from({ length: 2 * EXPORT_PORTS.length - 1 }, (_, i) => {
+    const holder = nodes[i % 2].id;
+    return fake<Register>({ name: `old${i}`, holder, copyId: holder, mirroring: { wanted: 2, copies } });
+  });
+  const changes = changesOf(new AppStore(await memoryStore()), nodes, registers);
+  const warnings = async (volumes: string[], volumeCopies = 0) => {
+    const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
+    const shop = application([{ name: "db", replicas: 1, template: { ...template, mounts, volumeCopies } }]);
+    return (await changes.deploy(shop, { isDryRun: true })).plan.warnings.join();
+  };
+  assert.equal(await warnings(["old0", "old1", "new1"], 2), "");
+  assert.equal(await warnings(["new1", "new2"], 1), "");
+  for (const count of [2, 0]) {
+    assert.match(
+      await warnings(["new1", "new2"], count),
+      /need 2 more ports for mirrors, but only 1 are left/,
+    );
+  }
+});
 
 Deno.test("only an administrator takes over the version of a tag, and later revisions keep it", async () => {
   const store = new AppStore(await memoryStore()), changes = changesOf(store);

@@ -174,6 +174,7 @@ export function openApps(options: AppsOptions): Apps {
     appVolumes,
     folders,
     volumeRecords,
+    defaultCopies: () => volumes.copies.mirrors?.byDefault() ?? 1,
     uniqueness,
     preflight: new Preflight({ nodeId, store, core, placer, manager, network }),
     workloadSecrets,

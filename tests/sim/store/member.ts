@@ -108,6 +108,7 @@ export class StoreMember {
       view: { liveNodes: () => [] },
       folders: { uses: () => [] },
       volumeRecords: { declaredBy: () => [], holders: () => [], registers: () => [] },
+      defaultCopies: () => 1,
       appVolumes: { of: () => () => [] },
       uniqueness: { lockAll: async function* () {} },
       imageChoice: new ImageChoice(fake<ImageChoiceOptions>({
