@@ -363,13 +363,18 @@ Deno.test("a full subnet leaves nothing behind, and a further one works like the
   const subnet = "192.168.127.0/28", further = "10.48.3.16/28";
   const networks = site.networks({ subnet });
   await networks.ensureHost();
-  const [old] = await Promise.all(
+  const [old, gone] = await Promise.all(
     Array.from({ length: 13 }, (_, index) => networks.attach(site.id(`n${index}`))),
   );
   await rejectsWith(networks.attach(site.id("over")), "exhausted", /over-.*no IP addresses available/);
   const traces = await site.traces();
   assert.equal(traces.veths, 13);
   assert.equal((traces.records as string[]).length, 13);
+
+  await networks.setPrivateNetworks({ networks: [{ members: [old.address, gone.address] }], views: [] });
+  await networks.detach(site.id("n1"));
+  const heir = await networks.attach(site.id("heir"));
+  assert.equal(heir.address, gone.address);
 
   let claims = 0;
   networks.claimSubnet = () => (claims++, Promise.resolve(further));
@@ -380,7 +385,11 @@ Deno.test("a full subnet leaves nothing behind, and a further one works like the
     "10.48.3.18",
     "10.48.3.19",
   ]);
-  await networks.setPrivateNetworks({ networks: [{ members: [old.address, a.address] }], views: [] });
+  await using _member = await serve(old.netnsPath);
+  await assertCutOff(heir.netnsPath, { host: old.address, what: "with the address of a former member" });
+  const members = [old.address, a.address], targets = [{ address: "10.127.0.5", container: old.address }];
+  await networks.setPrivateNetworks({ networks: [{ members }], views: [{ containers: members, targets }] });
+  await assertReaches(a.netnsPath, { host: targets[0].address, what: "a virtual address" });
   await using _outside = await serve(site.outside.netnsPath);
   await using _container = await serve(a.netnsPath);
   await assertReaches(old.netnsPath, { host: a.address, what: "a member in the further subnet" });
