@@ -211,13 +211,9 @@ export class OfferRanking {
     const candidate = this.#byId.get(nodeId);
     if (candidate === undefined || this.#offers.has(nodeId) || this.#refusals.has(nodeId)) return;
     const judgement = this.#options.policy?.judge(this.#options.request, candidate, offer) ?? { score: 0 };
+    const turn = this.#offers.size;
     if ("refused" in judgement) this.#refusals.set(nodeId, judgement.refused);
-    else {this.#offers.set(nodeId, {
-        candidate,
-        offer,
-        policyScore: judgement.score,
-        turn: this.#offers.size,
-      });}
+    else this.#offers.set(nodeId, { candidate, offer, policyScore: judgement.score, turn });
   }
 
   /** Records that a node refuses the workload, or failed to start it. */

@@ -3,7 +3,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { TestLan } from "../../support/lan.ts";
 import { machineFacts } from "../support/agent.ts";
 import { setting } from "../support/setting.ts";
-import { type Figures, idleFigures, measureEach, report, usedDuring } from "./figures.ts";
+import { type Figures, type IdleFigures, idleFigures, measureEach, report, usedDuring } from "./figures.ts";
 import { Docker, Hypercore, PATIENCE_MS, SERVICE, type System } from "./systems.ts";
 
 const SERVICES = { a: SERVICE, b: SERVICE, c: SERVICE };
@@ -21,6 +21,8 @@ const EARLIER_FLAGS = ["--vcpu-limit", "1000", "--subnet", "192.168.124.0/22"];
 
 const EARLY_START = "CPU of a start at 51 containers, ms";
 const LATE_START = "CPU of a start on the full node, ms";
+const NET_EARLY_START = "that of a start at 51 containers without the idle CPU, ms";
+const NET_LATE_START = "that of a start on the full node without the idle CPU, ms";
 const IDLE_CPU = "idle CPU, % of a core";
 const READY = "ready after `kill -9`, s";
 
@@ -57,6 +59,12 @@ export async function densityBench(): Promise<string> {
       by: own?.[EARLY_START],
       atMost: 1.5,
     },
+    {
+      title: "the same without the idle CPU",
+      of: own?.[NET_LATE_START],
+      by: own?.[NET_EARLY_START],
+      atMost: 1.5,
+    },
   ]);
   return `${facts}; ${applications * PER_APPLICATION} containers, each checked every 30 s\n\n${tables}`;
 }
@@ -66,13 +74,14 @@ async function measure(system: System, applications: number): Promise<Figures> {
   const [meter] = system.meters;
   const early = await fill(system, { from: 0, to: FEW_APPLICATIONS });
   const late = await fill(system, { from: FEW_APPLICATIONS, to: applications });
-  await delay(SETTLE_SECONDS * 1000);
-  const idle = await idleFigures([meter], IDLE_SECONDS);
+  const { idle } = late;
   const containers = meter.containers();
   assert.equal(containers.length, applications * PER_APPLICATION);
   const figures = {
     [EARLY_START]: early.cpuMs,
     [LATE_START]: late.cpuMs,
+    [NET_EARLY_START]: early.netCpuMs,
+    [NET_LATE_START]: late.netCpuMs,
     "deploy of three services on the full node, s": late.deploySeconds,
     [IDLE_CPU]: idle.cpuPercent,
     "memory outside of containers, MiB": idle.mebibytes,
@@ -86,19 +95,30 @@ async function measure(system: System, applications: number): Promise<Figures> {
   return { ...figures, [READY]: restart.seconds };
 }
 
-/**
- * Deploys the applications with the numbers `from` up to `to`. Returns what the last ones took: the node's CPU time per container,
- * which includes all that it does meanwhile, and the duration of a deploy.
- */
-async function fill(
-  system: System,
-  { from, to }: { from: number; to: number },
-): Promise<{ cpuMs: number; deploySeconds: number }> {
+/** What a node uses at one size. */
+interface Stage {
+  /** Its CPU time per started container, with all that it does meanwhile, and without what it would have used while idle. */
+  cpuMs: number;
+  netCpuMs: number;
+  deploySeconds: number;
+  idle: IdleFigures;
+}
+
+/** Deploys the applications with the numbers `from` up to `to`. Measures the last ones, and then the idle node. */
+async function fill(system: System, { from, to }: { from: number; to: number }): Promise<Stage> {
   let next = from;
   const deployUpTo = async (end: number) => {
     while (next < end) await system.up(`app${next++}`, SERVICES);
   };
   await Promise.all(Array.from({ length: FILLING }, () => deployUpTo(to - MEASURED)));
   const { cpuSeconds, seconds } = await usedDuring(system.meters, () => deployUpTo(to));
-  return { cpuMs: 1000 * cpuSeconds / (MEASURED * PER_APPLICATION), deploySeconds: seconds / MEASURED };
+  await delay(SETTLE_SECONDS * 1000);
+  const idle = await idleFigures(system.meters, IDLE_SECONDS);
+  const msPerStart = (totalSeconds: number) => 1000 * totalSeconds / (MEASURED * PER_APPLICATION);
+  return {
+    cpuMs: msPerStart(cpuSeconds),
+    netCpuMs: msPerStart(cpuSeconds - seconds * idle.cpuPercent / 100),
+    deploySeconds: seconds / MEASURED,
+    idle,
+  };
 }
