@@ -18,7 +18,7 @@ async function scene() {
   const snapshot = (await disk.read())!.slice();
   const value = { ...base, version: base.version + 1, holder: "n1" };
   for (const each of [n1, n2]) await each.vote({ base, ballot: { round: 1, proposer: "p" }, value });
-  await disk.replace(snapshot);
+  await disk.replace([snapshot]);
   return { ...at, n3, base, value };
 }
 

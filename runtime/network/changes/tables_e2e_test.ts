@@ -34,7 +34,7 @@ Deno.test("a table that has only received differences is as it was set", async (
   };
   for (let round = 0; round < 12; round++) {
     await table.set(["a", ...some(["b", "c"])].map(chain));
-    assert.equal(await table.restore(), false, scripts.at(-1));
+    assert.equal(await table.restore(), false, `${scripts.at(-1)}`);
   }
   assert.equal(scripts.filter((script) => script.includes("delete table")).length, 1);
 });
