@@ -35,6 +35,7 @@ jobs:
           seeds,
           sid,
           "sim:long",
+          "sim:store",
           site,
           soak,
           stalls,
