@@ -9,14 +9,15 @@ const cpuAt = (size: number) => `CPU at ${size} nodes, % of a core`;
 const trafficAt = (size: number) => `sent at ${size} nodes, B/s`;
 
 /**
- * Grows a cluster to $FEW_NODES (10) and then to $NODES (25) real nodes. At each size it waits $SETTLE_SECONDS (120), and measures for
- * $IDLE_SECONDS (60) what a node uses. Then it does the same with a Swarm that has three managers, and with the bundle of an earlier
+ * Grows a cluster to $FEW_NODES (10) and then to $NODES (25) real nodes. At each size it waits $SETTLE_SECONDS (150), and measures for
+ * $IDLE_SECONDS (290) what a node uses. Then it does the same with a Swarm that has three managers, and with the bundle of an earlier
  * build in the directory $HYPERCORE_BEFORE. Returns Markdown.
  */
 export async function nodesBench(): Promise<string> {
   const facts = machineFacts(), bundle = Deno.env.get("HYPERCORE_BEFORE");
   const few = setting("FEW_NODES", 10), many = setting("NODES", 25);
-  const times = { settleSeconds: setting("SETTLE_SECONDS", 120), idleSeconds: setting("IDLE_SECONDS", 60) };
+  // The connections of joins close after two minutes. 25 nodes probe their tunnels every 144 s, at about the same time.
+  const times = { settleSeconds: setting("SETTLE_SECONDS", 150), idleSeconds: setting("IDLE_SECONDS", 290) };
   const on = (create: (lan: TestLan) => System, sizes: number[]) => async () => {
     await using system = create(await TestLan.create(Math.max(...sizes)));
     return await measure(system, { sizes, ...times });
