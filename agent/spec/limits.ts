@@ -43,6 +43,8 @@ export const MAX_PROXY_TIMEOUT_MS = 86_400_000;
 export const MIN_SLEEP_AFTER_MS = 1_000;
 /** Maximum idle time before a workload sleeps, in milliseconds (a week). */
 export const MAX_SLEEP_AFTER_MS = 604_800_000;
+/** Maximum time to live, and maximum extension, in seconds (a year). */
+export const MAX_TTL_SECONDS = 365 * 86_400;
 /** Maximum size of the policy in a spawn request, bytes. */
 export const MAX_SPAWN_POLICY_BYTES = 65_536;
 /** Maximum number of replicas of a service. */

@@ -20,7 +20,7 @@ import { reservedMilliCpus } from "./cpu_limit.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
 import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
-import { joinedService } from "./namespaces.ts";
+import { INTERNET_ONLY, joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { httpPortsOf, parseRouting } from "./routing.ts";
@@ -31,6 +31,7 @@ import {
   secretNameOf,
   type SecretSources,
 } from "./secrets.ts";
+import { checkTtl } from "./ttl.ts";
 import { checkVm, isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;
@@ -93,6 +94,8 @@ export interface WorkloadSpec extends ContainerOptions {
   networks: readonly string[];
   /** Whether the workload can connect only to the members of its networks. */
   isInternal?: boolean;
+  /** Whether it can connect only to public addresses outside its cluster. */
+  isInternetOnly?: boolean;
   /** Custom domains in lower case, in addition to the host name below the cluster's base URL. */
   domains: readonly string[];
   /** Routes of a service, which has no other host names then; absent if it has none. */
@@ -185,6 +188,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
   checkCopies(request.volumeCopies, request.volumeMinCopies);
+  checkTtl(request);
   const spec: WorkloadSpec = {
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),
@@ -215,6 +219,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     ),
     networks: parseNetworks(request.networks),
     ...(request.internal && { isInternal: true }),
+    ...(request.networkMode === INTERNET_ONLY && { isInternetOnly: true }),
     domains: parseDomains(request.domains),
     ...(rules !== undefined && { rules }),
     responseTimeoutMs: parseTimeout("response_timeout_ms", request.responseTimeoutMs),

@@ -7,6 +7,9 @@ const JOINED = /^(container|service):([A-Za-z0-9][A-Za-z0-9_.-]{0,62})$/;
 const NETWORK_SYSCTL = /^net(\.[\w-]+)+$/;
 const IPC_SYSCTL = /^(fs\.mqueue\.\w+|kernel\.(msgmax|msgmnb|msgmni|sem|shm(all|max|mni|_rmid_forced)))$/;
 
+/** The network mode in which a workload has a network of its own, and reaches only public addresses outside its cluster. */
+export const INTERNET_ONLY = "internet-only";
+
 type Sharing = Pick<VmSpawnRequest, "networkMode">;
 
 /** Returns the id or name of the workload whose network a request joins, its network owner; undefined if there is none. */
@@ -19,13 +22,24 @@ export function joinedService({ networkMode }: Sharing): string | undefined {
   return networkMode.startsWith("service:") ? JOINED.exec(networkMode)?.[2] : undefined;
 }
 
-/** Validates `network_mode`, and that nothing else needs a network of the workload's own. Throws `invalid`. */
+/**
+ * Validates `network_mode`, and that nothing else needs a network of the workload's own. Returns undefined if it has such a network.
+ * Throws `invalid`.
+ */
 export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefined {
   const { networkMode: text, ports, publish, networks, domains, health, connectionsLimit, runtime } = request;
   if (text === "") return undefined;
+  if (text === INTERNET_ONLY) {
+    if (networks.length === 0 && !request.internal) return undefined;
+    throw invalid("network_mode", text, "it cannot be combined with private networks");
+  }
   const id = JOINED.exec(text)?.[2];
   if (id === undefined && text !== "host" && text !== "none") {
-    throw invalid("network_mode", text, "it must be host, none, container:NAME or service:NAME");
+    throw invalid(
+      "network_mode",
+      text,
+      "it must be host, none, internet-only, container:NAME or service:NAME",
+    );
   }
   const conflicts = {
     "ports": Object.keys(ports).length + publish.length > 0,

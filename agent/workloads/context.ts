@@ -141,6 +141,8 @@ export class WorkloadContext {
   isShuttingDown = false;
   /** Puts idle workloads to sleep. Set by the manager. */
   sleeper: WorkloadSleeper = { follow() {}, forget() {}, adopt: () => Promise.resolve() };
+  /** Removes workloads whose time to live has passed; implemented by `expiry.ts`. Set by the manager. */
+  expiry: Pick<WorkloadSleeper, "follow" | "forget"> = { follow() {}, forget() {} };
   /** Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the supervisor. */
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
@@ -175,10 +177,11 @@ export class WorkloadContext {
     });
   }
 
-  /** Handles a change of a workload: publishes it, and starts or ends its health checks and idle timer. */
+  /** Handles a change of a workload: publishes it, and starts or ends its health checks and timers. */
   readonly changed = (workload: Workload): void => {
     this.health.follow(workload);
     this.sleeper.follow(workload);
+    this.expiry.follow(workload);
     this.options.onChange();
   };
 
@@ -294,6 +297,7 @@ export class WorkloadContext {
     if (this.workloads.get(workload.id) !== workload) return;
     this.workloads.delete(workload.id);
     this.sleeper.forget(workload.id);
+    this.expiry.forget(workload.id);
     this.ledger.release(workload.id);
     this.options.onChange();
   }

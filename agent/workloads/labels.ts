@@ -138,6 +138,11 @@ export function backupLabels(policy: BackupPolicy | undefined): Record<string, s
   };
 }
 
+/** Returns the label for the end of a time to live, in milliseconds since the epoch; none for zero. It overrides an earlier one in the stored request. */
+export function expiryLabels(expiresAtMs: bigint): Record<string, string> {
+  return expiresAtMs === 0n ? {} : { [`${LABEL_PREFIX}expires-at-ms`]: String(expiresAtMs) };
+}
+
 /**
  * Parses the labels of a container. Returns undefined for containers of other programs, and an Error for
  * malformed labels.
@@ -153,6 +158,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
     if (labels[`${LABEL_PREFIX}unnamed`] === "1") request.name = "";
     const backup = labels[`${LABEL_PREFIX}backup`];
     if (backup) request.backup = backup === "none" ? undefined : fromJsonString(BackupPolicySchema, backup);
+    request.expiresAtMs = BigInt(Math.max(Number(request.expiresAtMs), count(labels, "expires-at-ms")));
     const exitCode = labels[`${LABEL_PREFIX}exit-code`] ?? "";
     const exitReason = labels[`${LABEL_PREFIX}exit-reason`] ?? "";
     const notice = labels[`${LABEL_PREFIX}notice`] ?? "";

@@ -13,6 +13,7 @@ import { isOfGroup } from "../spec/service_groups.ts";
 import type { Admission, Capacity, Usage } from "./admission.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
+import { Expiry } from "./expiry.ts";
 import {
   awaitUsers,
   interruptWorkload,
@@ -53,12 +54,14 @@ export class WorkloadManager implements AsyncDisposable {
   readonly #context: WorkloadContext;
   readonly #supervisor: Supervisor;
   readonly #sleeper: Sleeper;
+  readonly #expiry: Expiry;
   #supervising?: Promise<void>;
 
   constructor(options: WorkloadManagerOptions) {
     this.#context = new WorkloadContext(options);
     this.#supervisor = new Supervisor(this.#context);
     this.#sleeper = new Sleeper(this.#context);
+    this.#expiry = new Expiry(this.#context);
   }
 
   /** Adopts running workloads and begins to handle containerd's events. Resolves after the first reconciliation with containerd. */
@@ -317,6 +320,11 @@ export class WorkloadManager implements AsyncDisposable {
     if (!["starting", "running", "sleeping"].includes(this.get(idOrName).phase)) await this.restart(idOrName);
   }
 
+  /** Postpones the end of a workload's time to live; see {@linkcode Expiry.extend}. */
+  extend(idOrName: string, seconds?: number): Promise<number> {
+    return this.#expiry.extend(this.get(idOrName), seconds);
+  }
+
   /** Returns the names of a workload's volumes, including those that its image declares. */
   volumesOf(workload: Workload): Promise<string[]> {
     return volumesOf(this.#context, workload);
@@ -450,6 +458,7 @@ export class WorkloadManager implements AsyncDisposable {
     closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
     for (const workload of workloads.values()) workload.setTimer(undefined);
     this.#sleeper[Symbol.dispose]();
+    this.#expiry[Symbol.dispose]();
     await this.#context.health[Symbol.asyncDispose]();
     await this.#supervising;
     await queue.idle();

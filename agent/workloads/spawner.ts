@@ -17,10 +17,11 @@ import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
 import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
+import { withTtlBegun } from "../spec/ttl.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
-import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
+import { encodeLabels, encodeState, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
 import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
@@ -269,14 +270,17 @@ async function complete(
   container: ContainerInfo,
 ): Promise<void> {
   const { engine, nowMs } = context.options;
-  const request = pinImage(workload.record.request, container);
+  const request = withTtlBegun(pinImage(workload.record.request, container), nowMs());
   const record = { ...workload.record, request, isComplete: true, startedAtMs: nowMs() };
   workload.run(container, record);
   rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
     // The request of a replica is stored again, because SlotVolumes can have added mounts to it.
-    engine.setLabels(workload.id, workload.spec.replica ? encodeLabels(record) : encodeState(record)),
+    engine.setLabels(workload.id, {
+      ...workload.spec.replica ? encodeLabels(record) : encodeState(record),
+      ...expiryLabels(workload.record.request.expiresAtMs),
+    }),
   ]);
   const ports = [...workload.spec.ports.map(({ hostPort }) => tcpPort(hostPort)), ...workload.spec.published];
   const own = failures.find(({ hostPort, protocol = "tcp", isPartial }) =>
@@ -312,9 +316,10 @@ export async function reservePorts(
 
 /** Returns a workload's network rules: those of the policies, and its own. */
 export function networkRulesFor(
-  { isInternal }: WorkloadSpec,
+  { isInternal, isInternetOnly }: WorkloadSpec,
   ofPolicies: Admission["networkRules"],
 ): Admission["networkRules"] {
+  if (isInternetOnly) return { ...ofPolicies, isInternetOnly };
   return isInternal ? { ...ofPolicies, isInternal } : ofPolicies;
 }
 

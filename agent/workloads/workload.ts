@@ -114,6 +114,7 @@ export class Workload {
   /** Aborts once the workload has ended permanently and its log is complete. */
   readonly ended = new AbortController();
   #cancelTimer?: () => void;
+  #record: WorkloadRecord;
 
   readonly #changed: (workload: Workload) => void;
 
@@ -121,10 +122,29 @@ export class Workload {
   constructor(
     readonly id: string,
     public spec: WorkloadSpec,
-    public record: WorkloadRecord,
+    record: WorkloadRecord,
     changed: (workload: Workload) => void = () => {},
   ) {
+    this.#record = record;
     this.#changed = changed;
+  }
+
+  get record(): WorkloadRecord {
+    return this.#record;
+  }
+
+  /** Keeps the later end of the time to live, because an operation may have read its record before an extension. */
+  set record(record: WorkloadRecord) {
+    const { expiresAtMs } = this.#record.request;
+    const isOutdated = record.request.expiresAtMs < expiresAtMs;
+    this.#record = isOutdated ? { ...record, request: { ...record.request, expiresAtMs } } : record;
+  }
+
+  /** Postpones the end of its time to live to `untilMs` (milliseconds since the epoch), unless it is later already. */
+  extend(untilMs: number): void {
+    this.record = { ...this.record, request: { ...this.record.request, expiresAtMs: BigInt(untilMs) } };
+    this.version++;
+    this.#changed(this);
   }
 
   enter(phase: Phase, reason = ""): void {

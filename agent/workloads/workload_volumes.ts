@@ -117,12 +117,15 @@ export class SlotVolumes {
   }
 }
 
-/** Deletes the anonymous volumes of a removed `run --rm` or run of a schedule. Those of other workloads stay, as in Docker. */
+/**
+ * Deletes the anonymous volumes of a removed `run --rm`, run of a schedule, or workload with a time to live. Those of other workloads
+ * stay, as in Docker.
+ */
 export async function removeVolumesOfRun(
   { options: { volumes } }: WorkloadContext,
   { id, record }: Workload,
 ): Promise<void> {
-  const { job } = record.request;
-  if (!job?.temporary && !job?.scheduleId) return;
+  const { job, ttlSeconds } = record.request;
+  if (!job?.temporary && !job?.scheduleId && ttlSeconds === 0) return;
   for (const name of await volumes.of({ id, mounts: [] })) await volumes.remove(name);
 }

@@ -4,7 +4,7 @@ import { type CommandUnknownOpts, type HelpConfiguration, Option } from "@comman
 const COMMAND_GROUPS = {
   "Everyday:": "deploy list logs exec run restart stop start down pull apps dashboard",
   "Applications and workloads:":
-    "spawn scale update rollback kill remove inspect stats events attach cp port-forward move",
+    "spawn scale update rollback kill remove inspect stats events attach cp port-forward extend move",
   "Data:": "volume backup backups restore acknowledge offsite recover secret image images login logout",
   "Cluster:": "check members info join-token join leave cordon uncordon drain node webhook gossip",
   "Access and trust:": "context token certificates audit policy proof attest identity beacon",
@@ -36,6 +36,7 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   scale: ["scale web=3", "scale shop/web=3 shop/worker=0"],
   spawn: ["spawn nginx:1 --name web -p 8080:80", "spawn redis:7 -v cache:/data -m 1g --cpus 2"],
   cp: ["cp web:/etc/nginx/nginx.conf ."],
+  extend: ["extend sandbox", "extend sandbox --ttl 1h"],
   "port-forward": ["port-forward db 5432", "port-forward shop/admin 8080:80"],
 };
 

@@ -39,6 +39,8 @@ export interface WorkloadJson {
   restarts: number;
   createdAt?: string;
   startedAt?: string;
+  /** When its time to live ends. */
+  expiresAt?: string;
   exitCode?: number;
   /** Why the workload last exited, if the exit code does not show it: for example "out of memory" or "unhealthy". */
   exitReason?: string;
@@ -112,6 +114,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     restarts: state.restarts,
     createdAt: timestamp(state.createdAtMs),
     startedAt: timestamp(state.startedAtMs),
+    expiresAt: timestamp(request?.expiresAtMs ?? 0n),
     exitCode: state.exitCode,
     exitReason: state.exitReason || undefined,
     reason: state.reason,

@@ -6,6 +6,7 @@ import {
   MAX_HEALTH_MS,
   MAX_PROXY_TIMEOUT_MS,
   MAX_SLEEP_AFTER_MS,
+  MAX_TTL_SECONDS,
   MIN_HEALTH_MS,
   MIN_PROXY_TIMEOUT_MS,
   MIN_SLEEP_AFTER_MS,
@@ -181,6 +182,11 @@ export function parseProxyTimeout(text: string): number {
 /** Parses the idle timeout after which a workload is put to sleep. Returns milliseconds. */
 export function parseSleepAfter(text: string): number {
   return parseDuration(text, { minMs: MIN_SLEEP_AFTER_MS, maxMs: MAX_SLEEP_AFTER_MS });
+}
+
+/** Parses a time to live. Returns seconds, rounded up. */
+export function parseTtl(text: string): number {
+  return Math.ceil(parseDuration(text, { minMs: 1000, maxMs: MAX_TTL_SECONDS * 1000 }) / 1000);
 }
 
 /** Parses a duration for a health check. Returns milliseconds. */

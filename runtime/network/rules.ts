@@ -27,6 +27,8 @@ export interface NetworkRules {
   ingressPorts?: readonly PortRange[];
   /** Whether the container may connect only to the members of its private networks, and to the node's name server. */
   isInternal?: boolean;
+  /** Whether it may connect only to public addresses that belong to no node or workload, and to the node's name server. */
+  isInternetOnly?: boolean;
 }
 
 /** Maximum number of egress rules per container, and of ingress port ranges. */

@@ -8,6 +8,7 @@ import {
   parseConnectionElements,
 } from "./connection_limits.ts";
 import { DOCKER_RESOLVER } from "./docker_resolver.ts";
+import { internetOnlyChain } from "./egress/internet_only.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
@@ -121,7 +122,9 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     fib daddr oifname ${tunnel} return
     goto rejected
   }
-  chain by_policy {
+${
+    internetOnlyChain({ toDns, toWorkloads: [`ip daddr ${own}`, `ip daddr ${virtualNetwork}`] })
+  }  chain by_policy {
     ip saddr vmap @egress
     ip6 saddr vmap @egress6
     accept
@@ -427,9 +430,10 @@ export function containerChains(address: string, rules: NetworkRules | undefined
   const add = (map: ContainerChain["map"], accepted: string[]) => {
     chains.push({ map, name: chainName(map, address), rules: [...accepted, "counter drop"] });
   };
-  if (rules?.egress !== undefined || rules?.isInternal) {
+  if (rules?.egress !== undefined || rules?.isInternal || rules?.isInternetOnly) {
     add("egress", [
       ...rules.isInternal ? ["jump internal"] : [],
+      ...rules.isInternetOnly ? ["jump internet_only"] : [],
       ...rules.egress === undefined ? ["accept"] : egressTexts(rules.egress, rules.egressIpv6 ?? []),
     ]);
   }

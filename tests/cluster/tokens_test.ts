@@ -68,7 +68,7 @@ const OPERATE = words(`
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
   VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
-  WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
+  WorkloadService/Extend WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 

@@ -184,6 +184,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       [TAG.furtherSubnets]: "1",
       [TAG.watchers]: "1",
       [TAG.quotas]: "1",
+      [TAG.ttl]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

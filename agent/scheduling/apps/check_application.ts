@@ -22,6 +22,7 @@ import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../../spec/mod.ts";
 import { hasRole, type Principal } from "../../rpc/principal.ts";
+import { checkNoTtl } from "../../spec/ttl.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
@@ -172,6 +173,7 @@ export async function checkSecrets(
 
 /** Parses the template of a service. Throws `invalid` if it is malformed. */
 export function specOf({ template }: Service): WorkloadSpec {
+  checkNoTtl(template!);
   return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set(), isService: true });
 }
 

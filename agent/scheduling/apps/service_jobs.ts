@@ -16,6 +16,7 @@ import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
+import { withTtlConstraint } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
@@ -67,9 +68,11 @@ export class ServiceJobs {
     if (revision === undefined) throw notReceived(action, key);
     const [given] = application.services, releases = revision.services;
     const before = releases.map(({ service }) => service!);
+    // Only the job can have a time to live.
+    const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
     checkApplication({
       ...application,
-      services: [...before.filter((each) => each.name !== given.name), given],
+      services: [...before.filter((each) => each.name !== given.name), lasting],
     }, action);
     checkImages(application, action);
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
@@ -131,7 +134,7 @@ function jobRequest(
     commonFolder(pinnedFolders(template), pinnedFolders(workload.sourceRequest!)) !== undefined
   );
   return {
-    ...template,
+    ...withTtlConstraint(template),
     name: `${`${application}-${service.name}`.slice(0, 50)}-run-${id.slice(0, 6)}`.toLowerCase().replace(
       /[._-]+/g,
       "-",

@@ -12,6 +12,7 @@ import { runRequest } from "./scheduler.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
+import { withTtlConstraint } from "../../spec/ttl.ts";
 import { clientName } from "../../rpc/principal.ts";
 
 /** Maximum number of schedules in the cluster. */
@@ -42,7 +43,10 @@ async function createSchedule(
   const createdAtMs = scheduleClock();
   const nextMs = times.next(createdAtMs);
   if (nextMs === undefined) throw invalid("cron", cron, "it is never due");
-  const request = create(VmSpawnRequestSchema, { ...given, restart: given.restart || "no" });
+  const request = create(VmSpawnRequestSchema, {
+    ...withTtlConstraint(given),
+    restart: given.restart || "no",
+  });
   checkRequest(request);
   checkClientDigest(request);
   const schedule = { id: newId(), times, createdAtMs, createdBy: clientName(context) ?? "", request };

@@ -41,13 +41,14 @@ export const SPAWN_FIELDS: FieldRules = [
       if (imageDigest === "" || scope.covers(ownerOfImage(parseReference(imageRef)) ?? "")) return;
       throw denied("set field", "image_digest", "it must be empty, except for a built image");
     },
-    ...all("refused", "workloadId replica"),
+    ...all("refused", "workloadId replica expiresAtMs"),
     ...all("free", "cores memory milliCpus pidsLimit shmSizeBytes connectionsLimit openFilesLimit"),
     ...all(
       "free",
       "diskBytes diskBytesPerSecond memoryReservationBytes exceedsDefaults logMaxBytes logMaxFiles",
     ),
     ...all("free", "env args entrypoint user workingDir init tty stdin stopSignal stopGraceMs restart"),
+    ttlSeconds: "free",
     ...all("free", "dryRun node constraints spread onePerNode labels"),
     ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports internal"),
     policyJson({ policyJson }) {

@@ -74,6 +74,9 @@ export class WorkloadApi {
         await this.#options.manager.resume(id);
         return {};
       },
+      extend: async ({ id, ttlSeconds }) => ({
+        expiresAtMs: BigInt(await this.#options.manager.extend(id, ttlSeconds || undefined)),
+      }),
       forwardPort: (requests, context) => this.#forwardPort(requests, context),
       streamLogs: (request, context) => this.#streamLogs(request, context),
       exec: (requests, context) => this.#exec(requests, context),
@@ -293,6 +296,11 @@ export function clusterWorkloads(
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.resume({ ...request, id }, context);
       return remote(nodeId).resume({ ...request, id }, forwarded(context));
+    },
+    extend(request, context) {
+      const { id, nodeId } = view.locate(request.id);
+      if (nodeId === undefined) return local.extend({ ...request, id }, context);
+      return remote(nodeId).extend({ ...request, id }, forwarded(context));
     },
     streamLogs: (request, context) => clusterLogs(request, context, { logs, core, network, local }),
     async *exec(requests, context) {

@@ -337,6 +337,7 @@ export class LocalNode {
       id,
       url: manager.url(workload),
       node: nodeName,
+      expiresAtMs: workload.record.request.expiresAtMs,
       // `spawnWarnings` are about moves, and a job does not move.
       warnings: [...workload.spec.job ? [] : spawnWarnings(workload), ...manager.copyWarnings(workload)],
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",

@@ -19,7 +19,7 @@ import {
   type NodeAttributes,
   parseConstraints,
 } from "../../cluster/state/constraints.ts";
-import { ignoresMinCopies, ignoresRoutes } from "../../cluster/state/core/tags.ts";
+import { ignoresMinCopies, ignoresRoutes, TAG } from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -323,6 +323,7 @@ export class OfferRanking {
       return "it must be upgraded for routes";
     }
     const broken = brokenConstraint(constraints, candidate);
+    if (broken === TAG.ttl) return "it must be upgraded for a time to live";
     if (broken !== undefined) return `constraint "${broken}" is not met`;
     const judgement = policy?.judge(request, candidate, undefined);
     return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;

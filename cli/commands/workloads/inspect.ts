@@ -45,7 +45,7 @@ function attributesOf(
   workload: WorkloadJson,
   { address, imageDigest, vm }: InspectResponse,
 ): [string, string][] {
-  const { createdAt, startedAt, backupAt, reason } = workload;
+  const { createdAt, startedAt, expiresAt, backupAt, reason } = workload;
   const age = (time: string | undefined) => time && `${formatAge(Date.now() - Date.parse(time))} ago`;
   const attributes: [string, string | undefined][] = [
     ["id", workload.id],
@@ -60,6 +60,10 @@ function attributesOf(
     ["digest", imageDigest],
     ["created", age(createdAt)],
     ["started", age(startedAt)],
+    [
+      "expires",
+      expiresAt && `${expiresAt}, in ${formatAge(Math.max(0, Date.parse(expiresAt) - Date.now()))}`,
+    ],
     ["restarts", restartsText(workload)],
     ["limits", limitsText(workload)],
     ["VM", vm && `${vm.provider}, ${vm.accelerator}, kernel ${vm.kernel}`],

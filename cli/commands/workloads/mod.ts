@@ -16,7 +16,7 @@ import {
   parsed,
   workloadCommand,
 } from "../../options/mod.ts";
-import { parseEnvEntry, parseInteger, parseWorkloadId } from "../../parse/values.ts";
+import { parseEnvEntry, parseInteger, parseTtl, parseWorkloadId } from "../../parse/values.ts";
 import { parseMoment } from "../../parse/duration.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 
@@ -107,6 +107,12 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
     .action(async (id, options) => {
       const { inspect } = await import("./inspect.ts");
       finish(await inspect(id ?? options.id, options, io));
+    });
+  workloadCommand(program, "extend").description("postpone the removal of a workload that has a --ttl")
+    .addOption(parsed("--ttl <duration>", "time from now (default: the workload's --ttl)", parseTtl))
+    .action(async (id, options) => {
+      const { extend } = await import("./extend.ts");
+      finish(await extend(id ?? options.id, options, io));
     });
   clientCommand(program, "port-forward").description("forward local ports (127.0.0.1) to a workload")
     .argument("<id>", "service of the project, APP/SERVICE, or a workload")

@@ -40,6 +40,7 @@ import {
   parseRestart,
   parseSleepAfter,
   parseStopTimeout,
+  parseTtl,
   type PortTarget,
 } from "../../parse/values.ts";
 import { type HacFile, workloadName } from "./hac.ts";
@@ -111,6 +112,7 @@ export function spawnRequest(
     responseTimeoutMs: options.responseTimeout,
     idleTimeoutMs: options.idleTimeout,
     sleepAfterMs: options.sleepAfter,
+    ttlSeconds: options.ttl,
     labels: labelsOf(options.label ?? []),
     runtime: runtimeOf(options, hac),
     node: options.node,
@@ -166,7 +168,7 @@ function networkFields(names?: string[]): Pick<SpawnMessage, "networks" | "netwo
 }
 
 function isNetworkMode(text: string): boolean {
-  return /^(host|none|container:.+)$/.test(text);
+  return /^(host|none|internet-only|container:.+)$/.test(text);
 }
 
 function namespaceOption<Flags extends string>(flags: Flags, shared: string) {
@@ -303,7 +305,7 @@ function addKernelOptions(command: Command) {
     .addOption(
       collected(
         "--network <name>",
-        "private network, whose members reach each other by name; or host, none, container:NAME",
+        "private network, whose members reach each other by name; or host, none, internet-only, container:NAME",
         (text) => isNetworkMode(text) ? text : parseNetworkName(text),
       ),
     )
@@ -375,6 +377,9 @@ function addCallOptions(command: Command) {
 /** Adds the options for resource limits, volumes and backups. */
 function addResourceOptions(command: Command) {
   return command
+    .addOption(
+      parsed("--ttl <duration>", "remove it this long after its start, unless it is extended", parseTtl),
+    )
     .addOption(parsed("--cpu <count>", "vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
     .addOption(
       parsed("-m, --mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),

@@ -87,6 +87,8 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     exceedsDefaults: source.exceedsDefaults,
     memoryReservationBytes: source.memoryReservationBytes,
     networkMode: source.networkMode,
+    ttlSeconds: source.ttlSeconds,
+    expiresAtMs: source.expiresAtMs,
     hostname: source.hostname,
     publish: source.publish,
     http2Ports: source.http2Ports,

@@ -1,4 +1,5 @@
 import { FORMATS } from "../../../../runtime/lib/formats.ts";
+import { TTL_TAG } from "../../../spec/ttl.ts";
 
 /** Names of the agents' Serf tags. All members can read the values of the tags. */
 export const TAG = {
@@ -26,6 +27,8 @@ export const TAG = {
   watchers: "hc.w",
   /** "1" if the agent has a quota for each group of records. Version 0.1.0 has less room for all of them together. */
   quotas: "hc.q",
+  /** "1" if the agent removes workloads after their time to live. */
+  ttl: TTL_TAG,
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */

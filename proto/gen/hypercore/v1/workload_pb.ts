@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/workload.proto.
  */
 export const file_hypercore_v1_workload: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIsChBGb3J3YXJkUG9ydFN0YXJ0EgoKAmlkGAEgASgJEgwKBHBvcnQYAiABKA0iYAoSRm9yd2FyZFBvcnRSZXF1ZXN0Ei8KBXN0YXJ0GAEgASgLMh4uaHlwZXJjb3JlLnYxLkZvcndhcmRQb3J0U3RhcnRIABIOCgRkYXRhGAIgASgMSABCCQoHcmVxdWVzdCIjChNGb3J3YXJkUG9ydFJlc3BvbnNlEgwKBGRhdGEYASABKAwitgEKEVN0cmVhbUxvZ3NSZXF1ZXN0EgoKAmlkGAEgASgJEg4KBmZvbGxvdxgCIAEoCBIRCgR0YWlsGAMgASgNSACIAQESDQoFYWZ0ZXIYBCABKAkSFQoIc2luY2VfbXMYBSABKANIAYgBARIVCgh1bnRpbF9tcxgGIAEoA0gCiAEBEhIKCnRpbWVzdGFtcHMYByABKAhCBwoFX3RhaWxCCwoJX3NpbmNlX21zQgsKCV91bnRpbF9tcyJSCghMb2dDaHVuaxIMCgRkYXRhGAEgASgMEhAKCHBvc2l0aW9uGAIgASgJEhcKCndyaXR0ZW5fbXMYAyABKANIAIgBAUINCgtfd3JpdHRlbl9tcyIrCgpXaW5kb3dTaXplEg8KB2NvbHVtbnMYASABKA0SDAoEcm93cxgCIAEoDSKhAQoJRXhlY1N0YXJ0EgoKAmlkGAEgASgJEgwKBGFyZ3MYAiADKAkSCwoDZW52GAMgAygJEhkKEXdvcmtpbmdfZGlyZWN0b3J5GAQgASgJEgwKBHVzZXIYBSABKAkSCwoDdHR5GAYgASgIEg0KBXN0ZGluGAcgASgIEigKBndpbmRvdxgIIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplIrsBCgtFeGVjUmVxdWVzdBIoCgVzdGFydBgBIAEoCzIXLmh5cGVyY29yZS52MS5FeGVjU3RhcnRIABIPCgVzdGRpbhgCIAEoDEgAEhYKDHN0ZGluX2Nsb3NlZBgDIAEoCEgAEioKBnJlc2l6ZRgEIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplSAASEAoGc2lnbmFsGAUgASgNSAASEAoGZGV0YWNoGAYgASgISABCCQoHcmVxdWVzdCJmCgxFeGVjUmVzcG9uc2USEAoGc3Rkb3V0GAEgASgMSAASEAoGc3RkZXJyGAIgASgMSAASEwoJZXhpdF9jb2RlGAMgASgNSAASEQoHc3RhcnRlZBgEIAEoDUgAQgoKCHJlc3BvbnNlIiUKEEV4ZWNTdGFydEZhaWx1cmUSEQoJZXhpdF9jb2RlGAEgASgNImAKC0F0dGFjaFN0YXJ0EgoKAmlkGAEgASgJEg0KBXN0ZGluGAIgASgIEigKBndpbmRvdxgDIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplEgwKBHRhaWwYBCABKA0ivwEKDUF0dGFjaFJlcXVlc3QSKgoFc3RhcnQYASABKAsyGS5oeXBlcmNvcmUudjEuQXR0YWNoU3RhcnRIABIPCgVzdGRpbhgCIAEoDEgAEhYKDHN0ZGluX2Nsb3NlZBgDIAEoCEgAEioKBnJlc2l6ZRgEIAEoCzIYLmh5cGVyY29yZS52MS5XaW5kb3dTaXplSAASEAoGc2lnbmFsGAUgASgNSAASEAoGZGV0YWNoGAYgASgISABCCQoHcmVxdWVzdCJqCg5BdHRhY2hSZXNwb25zZRIQCgZvdXRwdXQYASABKAxIABITCglleGl0X2NvZGUYAiABKA1IABINCgN0dHkYAyABKAhIABIWCgxlcnJvcl9vdXRwdXQYBCABKAxIAEIKCghyZXNwb25zZSIgChJXYXRjaEV2ZW50c1JlcXVlc3QSCgoCaWQYASABKAkiSAoNV29ya2xvYWRFdmVudBINCgVhdF9tcxgBIAEoAxIKCgJpZBgCIAEoCRIMCgR0eXBlGAMgASgJEg4KBmRldGFpbBgEIAEoCTL2BQoPV29ya2xvYWRTZXJ2aWNlEkkKBVNwYXduEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB0luc3BlY3QSHC5oeXBlcmNvcmUudjEuSW5zcGVjdFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuSW5zcGVjdFJlc3BvbnNlEkYKB1Jlc3RhcnQSHC5oeXBlcmNvcmUudjEuUmVzdGFydFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuUmVzdGFydFJlc3BvbnNlEkYKB1N1c3BlbmQSHC5oeXBlcmNvcmUudjEuU3VzcGVuZFJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3VzcGVuZFJlc3BvbnNlEkMKBlJlc3VtZRIbLmh5cGVyY29yZS52MS5SZXN1bWVSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlJlc3VtZVJlc3BvbnNlEkcKClN0cmVhbUxvZ3MSHy5oeXBlcmNvcmUudjEuU3RyZWFtTG9nc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9nQ2h1bmswARJBCgRFeGVjEhkuaHlwZXJjb3JlLnYxLkV4ZWNSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkV4ZWNSZXNwb25zZSgBMAESRwoGQXR0YWNoEhsuaHlwZXJjb3JlLnYxLkF0dGFjaFJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQXR0YWNoUmVzcG9uc2UoATABElYKC0ZvcndhcmRQb3J0EiAuaHlwZXJjb3JlLnYxLkZvcndhcmRQb3J0UmVxdWVzdBohLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFJlc3BvbnNlKAEwARJOCgtXYXRjaEV2ZW50cxIgLmh5cGVyY29yZS52MS5XYXRjaEV2ZW50c1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuV29ya2xvYWRFdmVudDABYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
+  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIwCg1FeHRlbmRSZXF1ZXN0EgoKAmlkGAEgASgJEhMKC3R0bF9zZWNvbmRzGAIgASgNIicKDkV4dGVuZFJlc3BvbnNlEhUKDWV4cGlyZXNfYXRfbXMYASABKAMiLAoQRm9yd2FyZFBvcnRTdGFydBIKCgJpZBgBIAEoCRIMCgRwb3J0GAIgASgNImAKEkZvcndhcmRQb3J0UmVxdWVzdBIvCgVzdGFydBgBIAEoCzIeLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAQgkKB3JlcXVlc3QiIwoTRm9yd2FyZFBvcnRSZXNwb25zZRIMCgRkYXRhGAEgASgMIrYBChFTdHJlYW1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEg0KBWFmdGVyGAQgASgJEhUKCHNpbmNlX21zGAUgASgDSAGIAQESFQoIdW50aWxfbXMYBiABKANIAogBARISCgp0aW1lc3RhbXBzGAcgASgIQgcKBV90YWlsQgsKCV9zaW5jZV9tc0ILCglfdW50aWxfbXMiUgoITG9nQ2h1bmsSDAoEZGF0YRgBIAEoDBIQCghwb3NpdGlvbhgCIAEoCRIXCgp3cml0dGVuX21zGAMgASgDSACIAQFCDQoLX3dyaXR0ZW5fbXMiKwoKV2luZG93U2l6ZRIPCgdjb2x1bW5zGAEgASgNEgwKBHJvd3MYAiABKA0ioQEKCUV4ZWNTdGFydBIKCgJpZBgBIAEoCRIMCgRhcmdzGAIgAygJEgsKA2VudhgDIAMoCRIZChF3b3JraW5nX2RpcmVjdG9yeRgEIAEoCRIMCgR1c2VyGAUgASgJEgsKA3R0eRgGIAEoCBINCgVzdGRpbhgHIAEoCBIoCgZ3aW5kb3cYCCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZSK7AQoLRXhlY1JlcXVlc3QSKAoFc3RhcnQYASABKAsyFy5oeXBlcmNvcmUudjEuRXhlY1N0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiZgoMRXhlY1Jlc3BvbnNlEhAKBnN0ZG91dBgBIAEoDEgAEhAKBnN0ZGVychgCIAEoDEgAEhMKCWV4aXRfY29kZRgDIAEoDUgAEhEKB3N0YXJ0ZWQYBCABKA1IAEIKCghyZXNwb25zZSIlChBFeGVjU3RhcnRGYWlsdXJlEhEKCWV4aXRfY29kZRgBIAEoDSJgCgtBdHRhY2hTdGFydBIKCgJpZBgBIAEoCRINCgVzdGRpbhgCIAEoCBIoCgZ3aW5kb3cYAyABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZRIMCgR0YWlsGAQgASgNIr8BCg1BdHRhY2hSZXF1ZXN0EioKBXN0YXJ0GAEgASgLMhkuaHlwZXJjb3JlLnYxLkF0dGFjaFN0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiagoOQXR0YWNoUmVzcG9uc2USEAoGb3V0cHV0GAEgASgMSAASEwoJZXhpdF9jb2RlGAIgASgNSAASDQoDdHR5GAMgASgISAASFgoMZXJyb3Jfb3V0cHV0GAQgASgMSABCCgoIcmVzcG9uc2UiIAoSV2F0Y2hFdmVudHNSZXF1ZXN0EgoKAmlkGAEgASgJIkgKDVdvcmtsb2FkRXZlbnQSDQoFYXRfbXMYASABKAMSCgoCaWQYAiABKAkSDAoEdHlwZRgDIAEoCRIOCgZkZXRhaWwYBCABKAkyuwYKD1dvcmtsb2FkU2VydmljZRJJCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdJbnNwZWN0EhwuaHlwZXJjb3JlLnYxLkluc3BlY3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkluc3BlY3RSZXNwb25zZRJGCgdSZXN0YXJ0EhwuaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXNwb25zZRJGCgdTdXNwZW5kEhwuaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXNwb25zZRJDCgZSZXN1bWUSGy5oeXBlcmNvcmUudjEuUmVzdW1lUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXN1bWVSZXNwb25zZRJDCgZFeHRlbmQSGy5oeXBlcmNvcmUudjEuRXh0ZW5kUmVxdWVzdBocLmh5cGVyY29yZS52MS5FeHRlbmRSZXNwb25zZRJHCgpTdHJlYW1Mb2dzEh8uaHlwZXJjb3JlLnYxLlN0cmVhbUxvZ3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvZ0NodW5rMAESQQoERXhlYxIZLmh5cGVyY29yZS52MS5FeGVjUmVxdWVzdBoaLmh5cGVyY29yZS52MS5FeGVjUmVzcG9uc2UoATABEkcKBkF0dGFjaBIbLmh5cGVyY29yZS52MS5BdHRhY2hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkF0dGFjaFJlc3BvbnNlKAEwARJWCgtGb3J3YXJkUG9ydBIgLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRm9yd2FyZFBvcnRSZXNwb25zZSgBMAESTgoLV2F0Y2hFdmVudHMSIC5oeXBlcmNvcmUudjEuV2F0Y2hFdmVudHNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
 
 /**
  * @generated from message hypercore.v1.SpawnEvent
@@ -273,6 +273,49 @@ export const ResumeResponseSchema: GenMessage<ResumeResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 9);
 
 /**
+ * @generated from message hypercore.v1.ExtendRequest
+ */
+export type ExtendRequest = Message<"hypercore.v1.ExtendRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * Time from now for which it is to live, seconds; by default the ttl_seconds of its spawn.
+   *
+   * @generated from field: uint32 ttl_seconds = 2;
+   */
+  ttlSeconds: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ExtendRequest.
+ * Use `create(ExtendRequestSchema)` to create a new message.
+ */
+export const ExtendRequestSchema: GenMessage<ExtendRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 10);
+
+/**
+ * @generated from message hypercore.v1.ExtendResponse
+ */
+export type ExtendResponse = Message<"hypercore.v1.ExtendResponse"> & {
+  /**
+   * When it is removed, milliseconds since the epoch.
+   *
+   * @generated from field: int64 expires_at_ms = 1;
+   */
+  expiresAtMs: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.ExtendResponse.
+ * Use `create(ExtendResponseSchema)` to create a new message.
+ */
+export const ExtendResponseSchema: GenMessage<ExtendResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 11);
+
+/**
  * @generated from message hypercore.v1.ForwardPortStart
  */
 export type ForwardPortStart = Message<"hypercore.v1.ForwardPortStart"> & {
@@ -292,7 +335,7 @@ export type ForwardPortStart = Message<"hypercore.v1.ForwardPortStart"> & {
  * Use `create(ForwardPortStartSchema)` to create a new message.
  */
 export const ForwardPortStartSchema: GenMessage<ForwardPortStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 10);
+  messageDesc(file_hypercore_v1_workload, 12);
 
 /**
  * @generated from message hypercore.v1.ForwardPortRequest
@@ -321,7 +364,7 @@ export type ForwardPortRequest = Message<"hypercore.v1.ForwardPortRequest"> & {
  * Use `create(ForwardPortRequestSchema)` to create a new message.
  */
 export const ForwardPortRequestSchema: GenMessage<ForwardPortRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 11);
+  messageDesc(file_hypercore_v1_workload, 13);
 
 /**
  * @generated from message hypercore.v1.ForwardPortResponse
@@ -338,7 +381,7 @@ export type ForwardPortResponse = Message<"hypercore.v1.ForwardPortResponse"> & 
  * Use `create(ForwardPortResponseSchema)` to create a new message.
  */
 export const ForwardPortResponseSchema: GenMessage<ForwardPortResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 12);
+  messageDesc(file_hypercore_v1_workload, 14);
 
 /**
  * @generated from message hypercore.v1.StreamLogsRequest
@@ -393,7 +436,7 @@ export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
  * Use `create(StreamLogsRequestSchema)` to create a new message.
  */
 export const StreamLogsRequestSchema: GenMessage<StreamLogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 13);
+  messageDesc(file_hypercore_v1_workload, 15);
 
 /**
  * @generated from message hypercore.v1.LogChunk
@@ -427,7 +470,7 @@ export type LogChunk = Message<"hypercore.v1.LogChunk"> & {
  * Use `create(LogChunkSchema)` to create a new message.
  */
 export const LogChunkSchema: GenMessage<LogChunk> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 14);
+  messageDesc(file_hypercore_v1_workload, 16);
 
 /**
  * @generated from message hypercore.v1.WindowSize
@@ -449,7 +492,7 @@ export type WindowSize = Message<"hypercore.v1.WindowSize"> & {
  * Use `create(WindowSizeSchema)` to create a new message.
  */
 export const WindowSizeSchema: GenMessage<WindowSize> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 15);
+  messageDesc(file_hypercore_v1_workload, 17);
 
 /**
  * @generated from message hypercore.v1.ExecStart
@@ -505,7 +548,7 @@ export type ExecStart = Message<"hypercore.v1.ExecStart"> & {
  * Use `create(ExecStartSchema)` to create a new message.
  */
 export const ExecStartSchema: GenMessage<ExecStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 16);
+  messageDesc(file_hypercore_v1_workload, 18);
 
 /**
  * @generated from message hypercore.v1.ExecRequest
@@ -562,7 +605,7 @@ export type ExecRequest = Message<"hypercore.v1.ExecRequest"> & {
  * Use `create(ExecRequestSchema)` to create a new message.
  */
 export const ExecRequestSchema: GenMessage<ExecRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 17);
+  messageDesc(file_hypercore_v1_workload, 19);
 
 /**
  * @generated from message hypercore.v1.ExecResponse
@@ -605,7 +648,7 @@ export type ExecResponse = Message<"hypercore.v1.ExecResponse"> & {
  * Use `create(ExecResponseSchema)` to create a new message.
  */
 export const ExecResponseSchema: GenMessage<ExecResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 18);
+  messageDesc(file_hypercore_v1_workload, 20);
 
 /**
  * Error detail of an Exec whose command could not be started.
@@ -626,7 +669,7 @@ export type ExecStartFailure = Message<"hypercore.v1.ExecStartFailure"> & {
  * Use `create(ExecStartFailureSchema)` to create a new message.
  */
 export const ExecStartFailureSchema: GenMessage<ExecStartFailure> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 19);
+  messageDesc(file_hypercore_v1_workload, 21);
 
 /**
  * @generated from message hypercore.v1.AttachStart
@@ -660,7 +703,7 @@ export type AttachStart = Message<"hypercore.v1.AttachStart"> & {
  * Use `create(AttachStartSchema)` to create a new message.
  */
 export const AttachStartSchema: GenMessage<AttachStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 20);
+  messageDesc(file_hypercore_v1_workload, 22);
 
 /**
  * @generated from message hypercore.v1.AttachRequest
@@ -715,7 +758,7 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
  * Use `create(AttachRequestSchema)` to create a new message.
  */
 export const AttachRequestSchema: GenMessage<AttachRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 21);
+  messageDesc(file_hypercore_v1_workload, 23);
 
 /**
  * @generated from message hypercore.v1.AttachResponse
@@ -763,7 +806,7 @@ export type AttachResponse = Message<"hypercore.v1.AttachResponse"> & {
  * Use `create(AttachResponseSchema)` to create a new message.
  */
 export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 22);
+  messageDesc(file_hypercore_v1_workload, 24);
 
 /**
  * @generated from message hypercore.v1.WatchEventsRequest
@@ -782,7 +825,7 @@ export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
  * Use `create(WatchEventsRequestSchema)` to create a new message.
  */
 export const WatchEventsRequestSchema: GenMessage<WatchEventsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 23);
+  messageDesc(file_hypercore_v1_workload, 25);
 
 /**
  * @generated from message hypercore.v1.WorkloadEvent
@@ -820,7 +863,7 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
  * Use `create(WorkloadEventSchema)` to create a new message.
  */
 export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 24);
+  messageDesc(file_hypercore_v1_workload, 26);
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in
@@ -876,6 +919,16 @@ export const WorkloadService: GenService<{
     methodKind: "unary";
     input: typeof ResumeRequestSchema;
     output: typeof ResumeResponseSchema;
+  },
+  /**
+   * Postpones the end of a workload that has a time to live. It never brings the end forward, so it can be repeated safely.
+   *
+   * @generated from rpc hypercore.v1.WorkloadService.Extend
+   */
+  extend: {
+    methodKind: "unary";
+    input: typeof ExtendRequestSchema;
+    output: typeof ExtendResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.WorkloadService.StreamLogs

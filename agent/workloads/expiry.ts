@@ -1,0 +1,79 @@
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { EXPIRED, msUntilExpiry, parseTtlSeconds } from "../spec/ttl.ts";
+import type { WorkloadContext } from "./context.ts";
+import { expiryLabels } from "./labels.ts";
+import { stopWorkload } from "./stopper.ts";
+import type { Workload } from "./workload.ts";
+
+/** Longest time between two looks at the clock, milliseconds. Timers notice neither a change of the clock nor a suspended machine. */
+const MAX_WAIT_MS = 10_000;
+
+/**
+ * Removes this node's workloads when their time to live has passed, in whatever phase they are. It publishes no tombstone: after a
+ * partition, an instance on another node may have been extended, and each instance ends by itself.
+ */
+export class Expiry implements Disposable {
+  readonly #context: WorkloadContext;
+  /** Functions that cancel the timers, by workload id. */
+  readonly #timers = new Map<string, () => void>();
+
+  constructor(context: WorkloadContext) {
+    this.#context = context;
+    context.expiry = this;
+  }
+
+  /** Sets the timer of a workload that has a time to live. */
+  follow(workload: Workload): void {
+    const { closing, workloads, options: { nowMs, setTimer } } = this.#context;
+    const { id, record, phase } = workload;
+    const leftMs = msUntilExpiry(record.request, nowMs());
+    if (leftMs === Infinity || workloads.get(id) !== workload) return;
+    this.forget(id);
+    if (phase === "stopping" || closing.signal.aborted) return;
+    const delayMs = isArriving(workload) ? MAX_WAIT_MS : Math.max(0, Math.min(leftMs, MAX_WAIT_MS));
+    this.#timers.set(id, setTimer(() => this.#check(workload), delayMs));
+  }
+
+  forget(id: string): void {
+    this.#timers.get(id)?.();
+    this.#timers.delete(id);
+  }
+
+  #check(workload: Workload): void {
+    const context = this.#context, { id, record } = workload;
+    const isDue = msUntilExpiry(record.request, context.options.nowMs()) <= 0 && !isArriving(workload);
+    if (!isDue) return this.follow(workload);
+    context.options.log.info("the time to live of a workload has passed", { id });
+    workload.record = { ...record, notice: EXPIRED };
+    context.background("cannot remove an expired workload yet", id, () => stopWorkload(context, workload));
+  }
+
+  /**
+   * Lets a workload live for at least `seconds` from now; by default for its own time to live. Returns when it then expires,
+   * milliseconds since the epoch. Throws `invalid`, and `precondition` if it has no time to live or is being removed.
+   */
+  async extend(workload: Workload, seconds = workload.record.request.ttlSeconds): Promise<number> {
+    const { engine, nowMs } = this.#context.options, { id, record: { request }, phase } = workload;
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot extend workload "${id}": ${reason}`);
+    if (request.ttlSeconds === 0) throw refuse("it has no time to live, and runs until it is removed");
+    const wantedMs = Math.round(nowMs()) + parseTtlSeconds(seconds) * 1000;
+    if (msUntilExpiry(request, nowMs()) <= 0) throw refuse(EXPIRED);
+    if (phase === "stopping") throw refuse("it is being removed");
+    if (request.expiresAtMs === 0n) throw refuse("its time begins only when it has started");
+    // Not queued, because a boot or a move can take longer than the time that is left.
+    workload.extend(wantedMs);
+    const expiresAtMs = workload.record.request.expiresAtMs;
+    await engine.setLabels(id, expiryLabels(expiresAtMs));
+    return Number(expiresAtMs);
+  }
+
+  [Symbol.dispose](): void {
+    for (const id of this.#timers.keys()) this.forget(id);
+  }
+}
+
+/** Reports whether a workload is moving here with its volumes. Its former node still owns it, and ends it if that is due. */
+function isArriving({ record }: Workload): boolean {
+  return record.takenFrom !== undefined;
+}

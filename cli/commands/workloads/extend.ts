@@ -1,0 +1,18 @@
+import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { connectApi } from "../../client/mod.ts";
+import { exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { type ClientOptions, requireId } from "../../options/mod.ts";
+
+/** Runs `hypercore extend ID`. `ttl` is in seconds. Prints when the workload now expires. */
+export async function extend(
+  given: string | undefined,
+  options: ClientOptions & { ttl?: number },
+  io: Io,
+): Promise<number> {
+  const id = requireId(given), api = connectApi(options, io);
+  const { expiresAtMs } = await api.client(WorkloadService).extend({ id, ttlSeconds: options.ttl })
+    .catch(api.failure(`Cannot extend "${id}"`));
+  await io.out(`${new Date(Number(expiresAtMs)).toISOString()}\n`);
+  return exitCode.ok;
+}

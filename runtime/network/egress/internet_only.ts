@@ -1,0 +1,31 @@
+import { TUNNEL_INTERFACE } from "../interface_names.ts";
+import { NAT64_NETWORK, nat64Of } from "../ipv6/addresses.ts";
+import { PRIVATE_IPV4_NETWORKS } from "../private_address.ts";
+import { IS_ADMITTED } from "../tables.ts";
+
+/** IPv4 networks that are not globally reachable (RFC 6890), without those for documentation, and Azure's wire server. */
+const CLOSED_IPV4 = [...PRIVATE_IPV4_NETWORKS, "192.0.0.0/24", "198.18.0.0/15", "168.63.129.16/32"];
+/** The IPv6 networks that lead to the internet: global unicast (RFC 4291), and NAT64. */
+const OPEN_IPV6 = ["2000::/3", NAT64_NETWORK];
+/** Those parts of them that stand for IPv4 addresses which cannot be told, or are closed: Teredo, 6to4 and NAT64. */
+const CLOSED_IPV6 = ["2001::/32", "2002::/16", ...CLOSED_IPV4.map(nat64Of)];
+
+/**
+ * Returns the chain of ../ruleset.ts that rejects all connections but those to the internet and to the node's name server. It sees the
+ * destination before any translation. `toDns` and `toWorkloads` are nft conditions.
+ */
+export function internetOnlyChain({ toDns, toWorkloads }: { toDns: string; toWorkloads: string[] }): string {
+  const rejected = [
+    IS_ADMITTED,
+    "fib daddr type != unicast",
+    `fib daddr oifname "${TUNNEL_INTERFACE}"`,
+    ...toWorkloads,
+    `ip daddr { ${CLOSED_IPV4.join(", ")} }`,
+    `ip6 daddr != { ${OPEN_IPV6.join(", ")} }`,
+    `ip6 daddr { ${CLOSED_IPV6.join(", ")} }`,
+    "ip daddr @node_addresses",
+    "ip6 daddr @node_addresses6",
+  ];
+  const rules = [`${toDns} return`, ...rejected.map((condition) => `${condition} goto rejected`)];
+  return `  chain internet_only {\n${rules.map((rule) => `    ${rule}\n`).join("")}  }\n`;
+}
