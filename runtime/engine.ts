@@ -45,6 +45,17 @@ export interface ContainerEngine extends AsyncDisposable {
    * which {@linkcode ContainerMetrics.ageMs} includes. Throws if there is no created task.
    */
   start(id: string, options?: { signal?: AbortSignal }): Promise<number>;
+  /**
+   * Writes the memory of a container's virtual machine to an encrypted file, and ends its VMM. The container then has the status
+   * `suspended`, and keeps its task. {@linkcode restart} discards the memory; a stop with a grace period first wakes the machine.
+   * Returns undefined, or why it cannot be suspended; the caller should then stop it. Idempotent.
+   */
+  suspend(id: string, options?: { signal?: AbortSignal }): Promise<string | undefined>;
+  /**
+   * Continues a suspended container, unless its volumes, its VMM, or `files` and `env` have changed. Returns undefined, or why its memory
+   * is lost; the caller should then restart it. Idempotent.
+   */
+  wake(id: string, options?: Pick<RestartOptions, "files" | "env" | "signal">): Promise<string | undefined>;
   /** Stops a container (stop signal, SIGKILL after `graceMs`) without removing it. It can be restarted. */
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void>;
   /**
@@ -222,7 +233,7 @@ export interface RestartOptions extends CreateOptions {
   env?: readonly string[];
 }
 
-export type ContainerStatus = "created" | "running" | "paused" | "stopped" | "no-task";
+export type ContainerStatus = "created" | "running" | "paused" | "suspended" | "stopped" | "no-task";
 
 export interface ContainerInfo {
   id: string;

@@ -9,13 +9,13 @@ readonly DOWNLOAD_TIMEOUT_SECONDS=300
 readonly APT_LOCK_TIMEOUT_SECONDS=300
 
 run_packages="containerd runc containernetworking-plugins iptables nftables conntrack wireguard-tools wireguard-go iproute2 busybox-static rsync e2fsprogs qemu-system-common qemu-utils umoci restic ca-certificates curl"
-vm_packages="qemu-system-x86 crun dropbear-bin openssh-client lz4 xz-utils zstd"
+vm_packages="qemu-system-x86 age crun dropbear-bin openssh-client lz4 xz-utils zstd"
 # In these releases, virtiofsd is a part of QEMU's package.
 case $(os_release VERSION_CODENAME) in bookworm | jammy) ;; *) vm_packages+=" virtiofsd" ;; esac
 if [ "$(os_release ID)" = ubuntu ]; then browser=chromium-browser; else browser=chromium; fi
 test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares gcc musl-tools libc6-dev nginx-light $browser debian-archive-keyring pebble dnsmasq-base tinyproxy-bin tcpdump patchelf openssh-client openssh-server zsh fish $vm_packages"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
-bench_packages="$run_packages nginx-light haproxy keepalived caddy wrk redis-server postgresql $vm_packages"
+bench_packages="$run_packages nginx-light haproxy keepalived caddy wrk redis-server postgresql patchelf $vm_packages"
 entry_packages="$run_packages bind9 bind9-dnsutils openssl socat"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
 rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"

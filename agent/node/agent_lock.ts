@@ -11,7 +11,17 @@ export const LOCK_FILE = "agent.lock";
 
 /** Folders of the data and state directories in which the agent deletes whatever it does not know as its own. */
 const SWEPT_FOLDERS = {
-  data: ["backup-cache", "backups", "containers", "ended-logs", "logs", "offsite", "proofs", "vm-disks"],
+  data: [
+    "backup-cache",
+    "backups",
+    "containers",
+    "ended-logs",
+    "logs",
+    "offsite",
+    "proofs",
+    "vm-disks",
+    "vm-memory",
+  ],
   state: ["disks", "files", "io", "layers", "mirrors", "probe", "runtimes", "vms"],
 } as const;
 

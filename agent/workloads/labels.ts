@@ -46,6 +46,8 @@ export interface WorkloadRecord {
   isSuspended?: boolean;
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
+  /** For operators: what has become of the memory of its virtual machine in its latest sleep. Absent after a restart. */
+  lastSleep?: string;
   /** Id of the node that has taken over the workload with its volumes. This instance never starts again. */
   givenTo?: string;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
@@ -88,6 +90,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     held: record.isHeld ? "1" : "",
     suspended: record.isSuspended ? "1" : "",
     asleep: record.isAsleep ? "1" : "",
+    "last-sleep": record.lastSleep ?? "",
     "taken-from": record.takenFrom ?? "",
   };
   return {
@@ -162,6 +165,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
     const exitCode = labels[`${LABEL_PREFIX}exit-code`] ?? "";
     const exitReason = labels[`${LABEL_PREFIX}exit-reason`] ?? "";
     const notice = labels[`${LABEL_PREFIX}notice`] ?? "";
+    const lastSleep = labels[`${LABEL_PREFIX}last-sleep`] ?? "";
     const outcome = labels[`${LABEL_PREFIX}outcome`];
     const health = labels[`${LABEL_PREFIX}health`];
     const givenTo = labels[`${LABEL_PREFIX}given-to`] ?? "";
@@ -183,6 +187,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ...(exitCode !== "" && { exitCode: Number(exitCode) }),
       ...(exitReason !== "" && { exitReason }),
       ...(notice !== "" && { notice }),
+      ...(lastSleep !== "" && { lastSleep }),
       ...((health === "healthy" || health === "unhealthy") && { health }),
       ...((outcome === "completed" || outcome === "failed") && { outcome }),
       ...(labels[`${LABEL_PREFIX}held`] === "1" && { isHeld: true }),

@@ -283,6 +283,7 @@ export class Supervisor {
       restarts: record.restarts + (isBooting ? 0 : 1),
       isHeld: false,
       isAsleep: false,
+      lastSleep: undefined,
       health: undefined,
       startedAtMs: nowMs(),
       waitedMs: undefined,

@@ -68,3 +68,57 @@ Deno.test("booting VMs keep no container waiting, and can be stopped", async () 
   await drain(clock, stop);
   assert.equal((await spawns).filter(({ status }) => status === "rejected").length, 1);
 });
+
+/** Starts a node with a virtual machine that has just been suspended. */
+async function nodeWithSuspendedVm() {
+  const node = await startNode();
+  node.engine.suspendObstacle = undefined;
+  const workload = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000 }));
+  node.clock.advance(1_000);
+  await settle();
+  return { node, workload };
+}
+
+Deno.test("a suspended VM frees its memory, and continues its run under the next agent", async () => {
+  const { node: first, workload: { id, container, record } } = await nodeWithSuspendedVm();
+  assert.equal(first.manager.usage.memoryBytes, SLEEPING_BYTES);
+  await first[Symbol.asyncDispose]();
+  await using node = await startNode(first);
+  await settle();
+  const workload = node.manager.get(id);
+  assert.deepEqual([workload.phase, workload.record.lastSleep], ["sleeping", "suspended with its memory"]);
+  assert.equal(node.manager.usage.memoryBytes, SLEEPING_BYTES);
+  node.proxy.sleeping.held.get(container!.address!)!();
+  await settle();
+  assert.deepEqual(
+    [workload.phase, workload.container!.pid, workload.record.generation, workload.record.lastSleep],
+    ["running", container!.pid, record.generation, "resumed with its memory"],
+  );
+  assert.equal(node.manager.usage.memoryBytes, TOTAL_BYTES);
+});
+
+Deno.test("a VM that cannot resume boots, which is no restart, and says why", async () => {
+  const { node: started, workload } = await nodeWithSuspendedVm();
+  await using node = started;
+  const { generation } = workload.record;
+  node.engine.wake = () => Promise.resolve("its file is damaged");
+  using _awake = await node.manager.keepAwake(workload.id);
+  const { phase, record } = workload;
+  assert.deepEqual(
+    [phase, record.generation, record.restarts, record.lastSleep],
+    ["running", generation + 1, 0, "lost its memory, because its file is damaged"],
+  );
+});
+
+Deno.test("a VM that cannot be suspended is stopped, and says why", async () => {
+  const { node: started, workload } = await nodeWithSuspendedVm();
+  await using node = started;
+  (await node.manager.keepAwake(workload.id))[Symbol.dispose]();
+  node.engine.suspendObstacle = "a deleted file is open";
+  node.clock.advance(1_000);
+  await settle();
+  assert.deepEqual(
+    [workload.phase, workload.container!.status, workload.record.lastSleep],
+    ["sleeping", "created", "stopped without its memory, because a deleted file is open"],
+  );
+});

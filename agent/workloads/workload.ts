@@ -218,6 +218,12 @@ export class Workload {
     this.#changed(this);
   }
 
+  setLastSleep(lastSleep: string): void {
+    this.record = { ...this.record, lastSleep };
+    this.version++;
+    this.#changed(this);
+  }
+
   setDiskWarning(warning: string | undefined): void {
     if (this.diskWarning === warning) return;
     this.diskWarning = warning;

@@ -55,6 +55,8 @@ export interface WorkloadJson {
   backupProblem?: string;
   /** Warning for the operator about a running workload, such as the loss of its disk. */
   notice?: string;
+  /** Whether its virtual machine has kept its memory in its latest sleep, or why not. */
+  lastSleep?: string;
   proof?: ProofJson;
   /** Present if the entry is a schedule instead of a workload. Its status is "scheduled". */
   schedule?: ScheduleJson;
@@ -123,6 +125,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     backupAt: timestamp(state.backupAtMs),
     backupProblem: state.backupProblem || undefined,
     notice: state.notice || undefined,
+    lastSleep: state.lastSleep || undefined,
     ...(state.proof && { proof: proofJson(state.proof) }),
     ...(state.schedule && { schedule: scheduleJson(state.schedule) }),
   };

@@ -270,7 +270,11 @@ export class Creation {
       ...this.#spec.diskBytes !== undefined && { filesDir: this.#context.ownDisks.filesDir(this.#spec.id) },
       ownMounts: [...own.mounts, ...files.mounts],
     });
-    this.#taskSpec = this.#namespace.adapt(this.#built.spec, { snapshot: mounts, runtime: this.#runtime });
+    this.#taskSpec = this.#namespace.adapt(this.#built.spec, {
+      snapshot: mounts,
+      runtime: this.#runtime,
+      files: this.#spec.files,
+    });
   }
 
   async #releaseSpec(): Promise<void> {

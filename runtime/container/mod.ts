@@ -147,6 +147,30 @@ export class ContainerdEngine implements ContainerEngine {
     });
   }
 
+  suspend(id: string, options: { signal?: AbortSignal } = {}): Promise<string | undefined> {
+    return this.#change("suspend", id, {
+      signal: options.signal,
+      work: async (signal) => {
+        const { vm, status, pid } = await this.get(id);
+        if (vm === undefined) return "it is no virtual machine";
+        if (status !== "running" && status !== "suspended") return "it is not running";
+        return await this.#context.vms.suspend(id, { pid, signal });
+      },
+    });
+  }
+
+  wake(id: string, options: RestartOptions = {}): Promise<string | undefined> {
+    return this.#change("wake", id, {
+      signal: options.signal,
+      work: async (signal) => {
+        const { status, pid } = await this.get(id);
+        if (status === "running") return undefined;
+        if (status !== "suspended") return "its virtual machine has ended";
+        return await this.#context.vms.resume(id, { ...options, pid, signal });
+      },
+    });
+  }
+
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void> {
     return this.#change("end", id, {
       signal: options.signal,
@@ -206,15 +230,22 @@ export class ContainerdEngine implements ContainerEngine {
       const record = decodeRecord(container);
       // Containers that are being removed are included, because they may still be running.
       if (record === undefined || record.phase === "creating") return [];
-      const logPath = this.#context.io.logPath(container.id);
-      return [containerInfo({ container, record, task: taskOf.get(container.id), logPath })];
+      return [this.#info({ container, record, task: taskOf.get(container.id) })];
     });
   }
 
   async get(id: string): Promise<ContainerInfo> {
     const { container, record } = await this.#find("get", id);
     const task = await findTask(this.#context, id);
-    return containerInfo({ container, record, task, logPath: this.#context.io.logPath(id) });
+    return this.#info({ container, record, task });
+  }
+
+  #info(parts: Omit<Parameters<typeof containerInfo>[0], "logPath">): ContainerInfo {
+    const { io, vms } = this.#context, { id } = parts.container;
+    const info = containerInfo({ ...parts, logPath: io.logPath(id) });
+    return info.vm && info.status === "running" && vms.isSuspended(id)
+      ? { ...info, status: "suspended" }
+      : info;
   }
 
   async spec(id: string): Promise<Record<string, unknown>> {
@@ -323,7 +354,7 @@ export class ContainerdEngine implements ContainerEngine {
   async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
     const { record } = await this.#find("exec in", id);
     const task = await findTask(this.#context, id, options.signal);
-    if (task === undefined || !isAlive(task)) {
+    if (task === undefined || !isAlive(task) || (record.vm && this.#context.vms.isSuspended(id))) {
       throw new RuntimeError("precondition", `Cannot exec in container "${id}": it is not running`);
     }
     return await this.#context.io.exec(id, options, record.vm ? this.#context.vms.execRelay(id) : undefined);

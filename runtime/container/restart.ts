@@ -157,11 +157,11 @@ class Restart {
   }
 
   async #check(signal: AbortSignal): Promise<void> {
-    const { folders, runtimes, io } = this.#context;
+    const { folders, runtimes, io, vms } = this.#context;
     const { id } = this.#container;
     const { hasUserNamespace, userNamespaceNeed, options: { runtime } } = this.#record;
     const task = this.#previous;
-    if (task !== undefined && isAlive(task) && task.status !== Status.CREATED) {
+    if (task !== undefined && isAlive(task) && task.status !== Status.CREATED && !vms.isSuspended(id)) {
       throw new RuntimeError("precondition", `Cannot restart container "${id}": it is running`);
     }
     if (hasUserNamespace) checkUserNamespace(this.#context, id, userNamespaceNeed ?? undefined);
@@ -259,7 +259,11 @@ class Restart {
     };
     // The previous machine may still use the files that the next one replaces.
     if (this.#runtime.vm) await this.#clearing;
-    const spec = this.#namespace!.adapt(this.#spec, { snapshot: this.#mounts, runtime: this.#runtime });
+    const spec = this.#namespace!.adapt(this.#spec, {
+      snapshot: this.#mounts,
+      runtime: this.#runtime,
+      files: this.#options.files,
+    });
     await updateLabels(this.#context, this.#container.id, {
       labels,
       spec,

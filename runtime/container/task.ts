@@ -102,15 +102,16 @@ export interface EndTaskOptions {
 }
 
 type TaskContext = Pick<EngineContext, "client" | "io" | "runtimeStateRoot" | "log" | "absenceMs"> & {
-  vms: Pick<VirtualMachines, "prepareKill">;
+  vms: Pick<VirtualMachines, "prepareKill" | "isSuspended" | "resumeForStop" | "discardMemory">;
 };
 
 /**
  * Stops and deletes the container's task: sends the stop signal, and SIGKILL after the grace period. Idempotent.
  * After an error, checks the task's state again and retries. This tolerates a restart of containerd, a dead shim, and runtimes
- * (gVisor) that report an error although the task has ended.
+ * (gVisor) that report an error although the task has ended. With a grace period, a suspended guest is resumed first.
  */
 export async function endTask(context: TaskContext, id: string, options: EndTaskOptions): Promise<void> {
+  using _resumed = await resumeForStop(context, id, options);
   const killAtMs = performance.now() + options.graceMs;
   await untilDone(async () => {
     let failure: unknown;
@@ -140,6 +141,17 @@ export async function endTask(context: TaskContext, id: string, options: EndTask
     }
     throw failure;
   }, { signal: options.signal, absenceMs: context.absenceMs });
+  await context.vms.discardMemory(id);
+}
+
+async function resumeForStop(
+  context: TaskContext,
+  id: string,
+  { graceMs, signal }: EndTaskOptions,
+): Promise<Disposable | undefined> {
+  if (graceMs === 0 || !context.vms.isSuspended(id)) return undefined;
+  const task = await untilDone(() => findTask(context, id, signal), { signal, absenceMs: context.absenceMs });
+  if (task?.status === Status.RUNNING) return await context.vms.resumeForStop(id, { pid: task.pid, signal });
 }
 
 /** Reports whether the OCI runtime has failed for another reason than a missing command of the image. */
@@ -224,7 +236,8 @@ async function stopProcess(
       await tolerate(context.client.tasks.resume({ containerId: id }, { signal }));
     }
     const graceMs = options.killAtMs - performance.now();
-    if (graceMs > 0 && process.status !== Status.CREATED && options.stopSignal !== SIGKILL) {
+    const canHandle = process.status !== Status.CREATED && !context.vms.isSuspended(id);
+    if (graceMs > 0 && canHandle && options.stopSignal !== SIGKILL) {
       await kill(context, id, { number: options.stopSignal, signal });
       if (await endsWithin(graceMs)) return;
     }

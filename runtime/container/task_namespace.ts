@@ -4,6 +4,7 @@ import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts"
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
+import type { RamFile } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
@@ -118,7 +119,11 @@ export class TaskNamespace implements AsyncDisposable {
    */
   adapt(
     original: Record<string, unknown>,
-    { snapshot, runtime }: { snapshot: Mount[]; runtime: Pick<ResolvedRuntime, "hasUserNamespaces" | "vm"> },
+    { snapshot, runtime, files }: {
+      snapshot: Mount[];
+      runtime: Pick<ResolvedRuntime, "hasUserNamespaces" | "vm">;
+      files?: readonly RamFile[];
+    },
   ): Record<string, unknown> {
     const firstHostId = this.#firstHostId;
     this.#rootfs = snapshot;
@@ -137,6 +142,7 @@ export class TaskNamespace implements AsyncDisposable {
       spec: original as unknown as RuntimeSpec,
       vm: runtime.vm,
       network: this.#network,
+      files,
       mountDir: userNamespaces.mountDir(this.#id),
     });
     const mounted: Spec = this.#mount({ ...spec }, options);

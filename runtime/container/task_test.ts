@@ -19,7 +19,7 @@ Deno.test("a shim that dies during a stop fails the stop, not the agent", async 
     endTask(
       {
         client,
-        vms: { prepareKill: () => 9 },
+        vms: fake<EngineContext["vms"]>({ prepareKill: () => 9, isSuspended: () => false }),
         io: {} as EngineContext["io"],
         runtimeStateRoot: "",
         log: silentLog,

@@ -101,6 +101,9 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return Promise.try(() => void this.#vm(selection));
   }
 
+  /** Why virtual machines cannot be suspended; undefined if they can. */
+  suspendObstacle: string | undefined = "the node's QEMU is too old to suspend";
+
   #vm({ name, options }: ContainerSpec["runtime"]): Pick<ContainerInfo, "vm"> {
     if (name !== VM_RUNTIME) return {};
     const { provider } = parseVmSelection(options);
@@ -191,6 +194,25 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       delete info.exitCode;
       delete info.exitedAtMs;
       return copy(info);
+    });
+  }
+
+  suspend(id: string, options: { signal?: AbortSignal } = {}): Promise<string | undefined> {
+    return this.#lock.run(id, async () => {
+      await this.#begin("suspend", id, options.signal);
+      const { info } = this.#entry("suspend", id);
+      if (info.status !== "running" && info.status !== "suspended") return "it is not running";
+      if (this.suspendObstacle === undefined) info.status = "suspended";
+      return this.suspendObstacle;
+    });
+  }
+
+  wake(id: string, options: RestartOptions = {}): Promise<string | undefined> {
+    return this.#lock.run(id, async () => {
+      await this.#begin("wake", id, options.signal);
+      const { info } = this.#entry("wake", id);
+      if (info.status !== "running" && info.status !== "suspended") return "its virtual machine has ended";
+      info.status = "running";
     });
   }
 

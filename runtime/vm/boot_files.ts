@@ -49,7 +49,7 @@ export async function ensureBootFiles(
 async function removeOrphans(dir: string): Promise<void> {
   for (const name of await directories(dir)) {
     const manifest = await readManifest(`${dir}/${name}`);
-    if (manifest && identity(manifest.sources[0]) === undefined) await removeAll(`${dir}/${name}`);
+    if (manifest && fileIdentity(manifest.sources[0]) === undefined) await removeAll(`${dir}/${name}`);
   }
 }
 
@@ -59,11 +59,11 @@ async function readManifest(dir: string): Promise<Manifest | undefined> {
 }
 
 function fingerprint(sources: readonly string[]): string {
-  return hash(JSON.stringify([GUEST_TEXTS, sources.map(identity)]));
+  return hash(JSON.stringify([GUEST_TEXTS, sources.map(fileIdentity)]));
 }
 
 /** Returns a text that changes with a file; undefined if it is missing. */
-function identity(path: string): string | undefined {
+export function fileIdentity(path: string): string | undefined {
   const info = statSync(path, { throwIfNoEntry: false });
   return info && `${info.ino} ${info.size} ${info.ctimeMs}`;
 }

@@ -3,13 +3,17 @@ import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import type { Architecture } from "../oci/seccomp.ts";
 import type { Accelerator, VmProvider } from "./selection.ts";
 
-/** Paths in the VMM's container. supervisor.sh knows the last two. */
+/** Paths in the VMM's container. The supervisor knows all but the first three. */
 export const VMM_PATHS = {
   kernel: "/kernel",
   initramfs: "/initramfs",
   config: "/state/vmm.json",
   virtiofs: "/run/virtiofs",
   disk: "/disk/root.ext4",
+  ram: "/ram/memory",
+  monitor: "/run/qmp",
+  key: "/key/identity",
+  suspended: "/suspended/memory.age",
 };
 
 /** The character devices that a VMM opens, with their numbers, which the kernel fixes. */
@@ -31,6 +35,8 @@ export interface Machine {
   hasIpv6?: boolean;
   /** Frequency of the node's time stamp counter, kHz. Only for emulation on x86. */
   tscKHz?: number;
+  /** Whether its RAM is a file and it has a monitor, as suspend.sh needs them. Only for QEMU. */
+  canSuspend?: boolean;
 }
 
 /** What differs between virtual machine monitors (VMMs). */
@@ -55,6 +61,7 @@ const qemu: VmDriver = {
     const isX86 = architecture === "x86_64";
     // Emulated, five levels of page tables and "fast" string instructions are slower than their alternatives.
     const emulated = isX86 ? "max,la57=off,erms=off,fsrm=off" : "max";
+    const ram = machine.canSuspend ? `file,mem-path=${VMM_PATHS.ram}` : "memfd";
     const options = [
       ["-M", `${isX86 ? "microvm,rtc=on" : "virt,gic-version=max"},memory-backend=ram`],
       accelerator === "kvm"
@@ -64,7 +71,10 @@ const qemu: VmDriver = {
       isX86 ? ["-bios", "qboot.rom"] : [],
       ["-smp", `${cpus}`, "-m", `${memoryMiB}`],
       // virtiofsd reads and writes the guest's memory.
-      ["-object", `memory-backend-memfd,id=ram,size=${memoryMiB}M,share=on`],
+      ["-object", `memory-backend-${ram},id=ram,size=${memoryMiB}M,share=on`],
+      machine.canSuspend
+        ? ["-chardev", `pipe,id=qmp,path=${VMM_PATHS.monitor}`, "-mon", "qmp,mode=control"]
+        : [],
       ["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-serial", "stdio"],
       ["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"],
       ["-kernel", VMM_PATHS.kernel, "-initrd", VMM_PATHS.initramfs],

@@ -28,6 +28,7 @@ const OTHER_PACKAGES: Readonly<Record<string, string>> = {
   [`qemu-system-${Deno.build.arch}`]: Deno.build.arch === "x86_64" ? "qemu-system-x86" : "qemu-system-arm",
   "virtiofsd": "virtiofsd",
   "mkfs.ext4": "e2fsprogs",
+  "age": "age",
   "lz4": "lz4",
   "xz": "xz-utils",
   "zstd": "zstd",
@@ -48,6 +49,8 @@ export interface ResolvedVm {
   program: string;
   /** Absent if the guest's root is a disk. */
   virtiofsd?: { program: string; isLegacy: boolean };
+  /** Why it cannot be suspended to a file; absent if it can. */
+  suspendObstacle?: string;
   boot: BootFiles;
 }
 
@@ -84,7 +87,14 @@ export class VmHost {
     }
     const virtiofsd = { program: files, isLegacy: files.startsWith(`${LEGACY_VIRTIOFSD_DIR}/`) };
     const accelerator = await this.#accelerator(provider);
-    return { provider, accelerator, program, ...driver.root === "virtiofs" && { virtiofsd } };
+    const suspendObstacle = this.#suspendObstacle(provider, virtiofsd);
+    return {
+      provider,
+      accelerator,
+      program,
+      suspendObstacle,
+      ...driver.root === "virtiofs" && { virtiofsd },
+    };
   }
 
   /** Returns the providers that can run a guest with the default kernel. */
@@ -119,6 +129,15 @@ export class VmHost {
       find: (name: string) => this.#require(name),
     };
     return await this.#builds.run(source, () => ensureBootFiles(source, options));
+  }
+
+  #suspendObstacle(provider: VmProvider, { isLegacy }: { isLegacy: boolean }): string | undefined {
+    if (provider !== "qemu") return "only the provider qemu can suspend";
+    if (isLegacy) return "the node's QEMU is too old to suspend; that of Debian 13 can";
+    // The supervisor's PATH.
+    if (findProgram("age", ["/usr/bin"]) === undefined) {
+      return `program "age" was missing at its start; ${INSTALL}`;
+    }
   }
 
   async #accelerator(provider: VmProvider): Promise<Accelerator> {

@@ -4,6 +4,7 @@ import { runCommand } from "../lib/command.ts";
 import { removeAll } from "../lib/files.ts";
 import control from "./guest/control.sh" with { type: "text" };
 import enter from "./guest/enter.sh" with { type: "text" };
+import flush from "./guest/flush.sh" with { type: "text" };
 import init from "./guest/init.sh" with { type: "text" };
 import type { FindProgram, Kernel } from "./kernel.ts";
 import { vmError } from "./selection.ts";
@@ -18,6 +19,7 @@ export const GUEST_TEXTS: Readonly<Record<string, string>> = {
   "init": init,
   "bin/control": control,
   "bin/enter": enter,
+  "bin/flush": flush,
   "etc/passwd": "root::0:0::/:/bin/sh\n",
   "etc/fstab": ["/proc proc", "/sys sysfs", "/sys/fs/cgroup cgroup2", "/run tmpfs", "/dev/pts devpts"]
     .map((line) => `none ${line} defaults\n`).join(""),

@@ -8,11 +8,13 @@ import { existsSync, readdirSync } from "node:fs";
 import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { specJson } from "../containerd/any.ts";
+import { diskLevelOf } from "../disk_level.ts";
 import type { ContainerUsage } from "../engine.ts";
 import type { ExecRelay } from "../io/exec.ts";
 import type { ProcessSpec } from "../io/process_spec.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
+import { Semaphore } from "../lib/locks.ts";
 import { shellWord } from "../lib/text.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { CONTROL_TAP, TAP_USER } from "../network/taps.ts";
@@ -33,6 +35,14 @@ import {
 } from "./specs.ts";
 import { VmState } from "./state.ts";
 import supervisor from "./supervisor.sh" with { type: "text" };
+import suspend from "./suspend.sh" with { type: "text" };
+import {
+  MAX_WATCHED_FILES,
+  type OrderOptions,
+  originOf,
+  type StartInputs,
+  Suspension,
+} from "./suspension.ts";
 
 /** Maximum number of concurrent exec processes in a virtual machine, besides its health check. Each takes memory outside of the container's limit. */
 export const MAX_VM_EXECS = 16;
@@ -43,11 +53,16 @@ const REPORT_MS = 30_000;
 /** Time that a guest gets to write its caches after its process was killed, milliseconds. Its supervisor then ends the VMM. */
 export const GUEST_SYNC_MS = 30_000;
 
+/** Maximum number of suspended guests that run only to be stopped. Admission does not count their memory. */
+const MAX_RESUMED_FOR_STOP = 2;
+
 export interface VirtualMachinesOptions {
   /** Directory in memory that all users can enter. */
   stateDir: string;
-  /** Directory on a disk, for root file systems that are disk images. */
+  /** Directory on a disk, for root file systems that are disk images, and for the memory of suspended guests. */
   dataDir: string;
+  /** Fraction of that disk that suspended guests leave free; none by default. */
+  diskReserve?: number;
   bootTimeoutMs: number;
   calls: Pick<MountCalls, "mountDevices">;
 }
@@ -60,6 +75,8 @@ export interface VmRequest {
   network: Pick<ContainerNetwork, "address" | "gateway" | "hasIpv6" | "firstHostId">;
   /** Directory for mounts, which the caller removes once the task is created. */
   mountDir: string;
+  /** The container's files in memory. */
+  files?: StartInputs["files"];
 }
 
 /** The files of this node's virtual machines, by the ids of their containers. */
@@ -67,6 +84,8 @@ export class VirtualMachines {
   readonly #options: VirtualMachinesOptions;
   readonly #stateRoot: string;
   readonly #diskRoot: string;
+  readonly #memoryRoot: string;
+  readonly #resumedForStop = new Semaphore(MAX_RESUMED_FOR_STOP);
   /** Container ids by the ids of their exec processes. */
   readonly #execs = new Map<string, string>();
 
@@ -74,6 +93,7 @@ export class VirtualMachines {
     this.#options = options;
     this.#stateRoot = `${options.stateDir}/vms`;
     this.#diskRoot = `${options.dataDir}/vm-disks`;
+    this.#memoryRoot = `${options.dataDir}/vm-memory`;
   }
 
   /**
@@ -118,9 +138,17 @@ export class VirtualMachines {
       if (existsSync(this.diskPath(id))) Deno.chownSync(this.diskPath(id), owner, owner);
       systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
     }
+    const origin = originOf(programs, { files: request.files, env: spec.process.env });
+    this.#suspension(id).prepare({ ...origin, obstacle: vm.suspendObstacle });
+    const canSuspend = vm.suspendObstacle === undefined;
+    if (canSuspend) {
+      makeFolder(this.#memoryRoot, { mode: 0o711 });
+      makeFolder(`${this.#memoryRoot}/${id}`, { mode: 0o700, owner });
+      systemMounts.push(bindMount(`${this.#memoryRoot}/${id}`, dirname(VMM_PATHS.suspended)));
+    }
     const architecture = Deno.build.arch;
     return {
-      spec: vmmSpec(spec, { architecture, rootDir: `${dir}/root`, devices, maxOpenFiles }),
+      spec: vmmSpec(spec, { architecture, rootDir: `${dir}/root`, devices, maxOpenFiles, canSuspend }),
       systemMounts,
     };
   }
@@ -145,7 +173,48 @@ export class VirtualMachines {
    * the process runs in a guest. The task then ends within {@linkcode GUEST_SYNC_MS}.
    */
   prepareKill(id: string): number {
-    return this.#state(id).requestKill() ? constants.signals.SIGTERM : constants.signals.SIGKILL;
+    const isPassedOn = !this.isSuspended(id) && this.#state(id).requestKill();
+    return isPassedOn ? constants.signals.SIGTERM : constants.signals.SIGKILL;
+  }
+
+  /** Reports whether the guest of a running task is suspended, or between that and running. */
+  isSuspended(id: string): boolean {
+    return this.#suspension(id).isSuspended;
+  }
+
+  /** Suspends a guest to a file. Returns undefined, or why it has not. */
+  async suspend(id: string, options: Omit<OrderOptions, "timeoutMs">): Promise<string | undefined> {
+    const { dataDir, diskReserve = 0, bootTimeoutMs } = this.#options;
+    const { free, total } = await diskLevelOf(dataDir);
+    const roomBytes = free.bytes - diskReserve * total.bytes;
+    return await this.#suspension(id).suspend({
+      ...options,
+      roomBytes,
+      timeoutMs: bootTimeoutMs + GUEST_SYNC_MS,
+    });
+  }
+
+  /** Resumes a suspended guest, unless its start would now have other inputs. Returns undefined, or why its memory is lost. */
+  resume(id: string, options: Omit<OrderOptions, "timeoutMs"> & StartInputs): Promise<string | undefined> {
+    return this.#suspension(id).resume({ ...options, timeoutMs: this.#options.bootTimeoutMs });
+  }
+
+  /**
+   * Resumes a guest if it is suspended, so that its process can handle its stop signal. It stays suspended if that fails. Dispose of the
+   * result when the task has ended.
+   */
+  async resumeForStop(id: string, options: Omit<OrderOptions, "timeoutMs">): Promise<Disposable | undefined> {
+    if (!this.isSuspended(id)) return undefined;
+    using stack = new DisposableStack();
+    stack.use(await this.#resumedForStop.acquire(options.signal));
+    await this.#suspension(id).resume({ ...options, timeoutMs: GUEST_SYNC_MS });
+    return stack.move();
+  }
+
+  /** Removes the file of a suspended guest whose task has ended, with the only copy of its key. Idempotent. */
+  async discardMemory(id: string): Promise<void> {
+    const path = `${this.#memoryRoot}/${id}/${basename(VMM_PATHS.suspended)}`;
+    if (existsSync(path)) await removeAll(path);
   }
 
   /** Returns what runs an exec process in a container's guest. `overrides` replace fields of the process's spec. */
@@ -204,21 +273,26 @@ export class VirtualMachines {
 
   /** Returns the ids of the containers that have files. */
   owners(): string[] {
-    const roots = [this.#stateRoot, this.#diskRoot].filter((root) => existsSync(root));
+    const roots = [this.#stateRoot, this.#diskRoot, this.#memoryRoot].filter((root) => existsSync(root));
     return [...new Set(roots.flatMap((root) => readdirSync(root)))];
   }
 
   /** Removes the files of a container whose task has ended. Idempotent. */
   async release(id: string): Promise<void> {
-    for (const root of [this.#stateRoot, this.#diskRoot]) await removeAll(`${root}/${id}`);
+    for (const root of [this.#stateRoot, this.#diskRoot, this.#memoryRoot]) await removeAll(`${root}/${id}`);
   }
 
   #state(id: string): VmState {
     return new VmState(`${this.#stateRoot}/${id}/state`);
   }
 
+  #suspension(id: string): Suspension {
+    return new Suspension(this.#state(id));
+  }
+
   #writeState(id: string, { spec, vm, network }: VmRequest, maxOpenFiles: number): void {
     const { accelerator, virtiofsd } = vm;
+    const canSuspend = vm.suspendObstacle === undefined;
     const { args, config } = DRIVERS[vm.provider].launch({
       architecture: Deno.build.arch,
       accelerator,
@@ -228,6 +302,7 @@ export class VirtualMachines {
       address: network.address,
       gateway: network.gateway,
       hasIpv6: network.hasIpv6,
+      canSuspend,
       tscKHz: accelerator === "emulation" ? tscKHz(Deno.readTextFileSync("/proc/cpuinfo")) : undefined,
     });
     const unprivileged = [
@@ -248,6 +323,7 @@ export class VirtualMachines {
       "settings",
       `guest=${CONTROL_TAP.guestAddress} boot_seconds=${Math.ceil(this.#options.bootTimeoutMs / 1000)}\n` +
         `sync_seconds=${GUEST_SYNC_MS / 1000}\n` +
+        `can_suspend=${canSuspend ? 1 : ""} vmm_user=${TAP_USER} max_files=${MAX_WATCHED_FILES}\n` +
         `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
     );
     state.create("main.json", specJson(guestSpec(spec)));
@@ -271,6 +347,7 @@ function writeRoot(root: string, owner: number): void {
   Deno.symlinkSync("../run", `${root}/var/run`);
   Deno.writeTextFileSync(`${root}/etc/passwd`, "root:x:0:0::/:/bin/sh\n", { mode: 0o444 });
   Deno.writeTextFileSync(`${root}/supervisor.sh`, supervisor, { mode: 0o444 });
+  Deno.writeTextFileSync(`${root}/suspend.sh`, suspend, { mode: 0o444 });
 }
 
 /** Creates a directory if necessary, and sets its mode regardless of the umask. */

@@ -1,6 +1,8 @@
+import { dirname } from "node:path";
 import type { ProcessSpec } from "../io/process_spec.ts";
 import { type Architecture, defaultSeccomp } from "../oci/seccomp.ts";
 import { DEFAULT_DEVICES, type RuntimeSpec, type SpecMount, type SpecProcess } from "../oci/spec.ts";
+import { VMM_PATHS } from "./drivers.ts";
 import { vmMemory } from "./selection.ts";
 
 /** Path at which a container in a guest has the guest's own programs, with which files are copied. */
@@ -62,6 +64,8 @@ export interface VmmOptions {
   devices: readonly { major: number; minor: number }[];
   /** Limit of open files. virtiofsd keeps each file open that the guest has in its cache. */
   maxOpenFiles: number;
+  /** Whether to add what suspend.sh needs. */
+  canSuspend?: boolean;
 }
 
 /**
@@ -69,7 +73,7 @@ export interface VmmOptions {
  * privileges that do not depend on it. The caller adds the mounts of programs, devices and the root file system.
  */
 export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
-  const { architecture, rootDir, devices, maxOpenFiles } = options;
+  const { architecture, rootDir, devices, maxOpenFiles, canSuspend } = options;
   const { resources } = spec.linux;
   const limit = vmMemory(resources.memory.limit).totalBytes;
   const seccomp = defaultSeccomp({ architecture, capabilities: CAPABILITIES, hasAppArmor: false });
@@ -81,11 +85,14 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
   const mount = (destination: string, type: string, flags: string): SpecMount => (
     { destination, type, source: type, options: ["nosuid", "noexec", ...flags.split(",")] }
   );
+  // To see which files virtiofsd has open. It drops this capability itself.
+  const own = [...CAPABILITIES, ...canSuspend ? ["CAP_SYS_PTRACE"] : []];
   return {
     ociVersion: spec.ociVersion,
     hostname: spec.hostname,
     process: {
       ...supervisorProcess({ ...spec.process }, ["main"]),
+      capabilities: { bounding: own, effective: own, permitted: own },
       rlimits: [{ type: "RLIMIT_NOFILE", soft: maxOpenFiles, hard: maxOpenFiles }],
     },
     root: { path: rootDir, readonly: true },
@@ -95,6 +102,12 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
       mount("/dev", "tmpfs", "mode=755,size=64k"),
       mount("/dev/pts", "devpts", "newinstance,ptmxmode=0666,mode=0620"),
       mount("/run", "tmpfs", "nodev,mode=755,size=1m"),
+      ...canSuspend
+        ? [
+          mount(dirname(VMM_PATHS.ram), "tmpfs", `nodev,mode=711,size=${limit}`),
+          mount(dirname(VMM_PATHS.key), "ramfs", "nodev,mode=700"),
+        ]
+        : [],
       // Only the guest resolves mount points: here, a link in the image could put a volume over the VMM's files.
       ...spec.mounts.flatMap((each, index) =>
         each.type === "bind" ? [{ ...each, destination: sharedPath(index) }] : []

@@ -81,6 +81,12 @@ export class VmState {
     return numbers && { memoryBytes: numbers[0], pids: numbers[1], oomKills: numbers[2] };
   }
 
+  /** Returns the last answer of suspend.sh; undefined before the first. */
+  suspension(): { order: string; state: string; reason: string } | undefined {
+    const [, order, state, reason] = /^(\S+) (\S+) (.*)$/.exec(this.#lines("suspension")[0] ?? "") ?? [];
+    return order === undefined ? undefined : { order, state, reason: reason.trim() };
+  }
+
   /** Returns the complete lines at the beginning of a file, without anything but printable ASCII. */
   #lines(name: string): string[] {
     try {

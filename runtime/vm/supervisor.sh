@@ -9,19 +9,21 @@
 #   NAME.start    "started", or "failed REASON"
 #   usage         the guest's last answer to the command `usage`
 #   console       the last lines of the guest's console and of the VMM
+#   suspension    see suspend.sh
 #
 # SIGKILL would end the VMM with what the guest has yet to write. The agent instead writes to the file `kill`, and sends another signal.
 #
 # The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
 set -u
 # Sets guest (its address), boot_seconds, sync_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
+# For suspend.sh, sets can_suspend (empty if not), vmm_user and max_files.
 source /state/settings
 
 readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FREE_DISK_MIB=8192
 # Exit code for a failure of the machine, as Docker has it for one of its daemon.
 readonly FAILED=125
 readonly KILLED=137
-readonly SSH=(ssh -F none -q -e none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null
+readonly SSH=(ssh -F none -q -e none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o TCPKeepAlive=no
   -o KexAlgorithms=curve25519-sha256 -c chacha20-poly1305@openssh.com "root@$guest")
 
 connect() { exec 3<>"/dev/tcp/$guest/23"; } 2>/dev/null
@@ -70,6 +72,12 @@ store_usage() {
   echo "usage $EPOCHSECONDS" >&3 && receive "$@" && printf '%s\n' "$answer" 1<>/state/usage
 } 2>/dev/null
 
+# Stores the usage periodically, until the process `usage_watcher` is killed.
+watch_usage() {
+  (trap '' PIPE && sleep $USAGE_SECONDS && connect && while store_usage; do sleep $USAGE_SECONDS 3>&-; done) >/dev/null &
+  usage_watcher=$!
+}
+
 # Copies the container's root file system to a disk image, which later starts use again.
 make_disk() {
   if [[ ! -e /disk/root.ext4 ]]; then
@@ -82,17 +90,19 @@ make_disk() {
   chmod 666 /disk/root.ext4
 }
 
-# Runs the VMM, and virtiofsd if it has one, until either ends.
+# Runs the VMM with further arguments, and virtiofsd if it has one, until either ends.
 run_machine() {
   if ((${#virtiofsd[@]} > 0)); then
     "${virtiofsd[@]}" &
+    echo $! >/run/virtiofsd.pid
     # The flag of a listening socket. Its file exists earlier.
     until [[ $(</proc/net/unix) == *" 00010000 "* ]]; do kill -0 $! && sleep 0.005 || return; done
     chmod 666 /run/virtiofs
   else
     make_disk || return
   fi
-  "${vmm[@]}" &
+  "${vmm[@]}" "$@" &
+  echo $! >/run/vmm.pid
   {
     wait -n
     kill -9 $(jobs -p)
@@ -113,6 +123,18 @@ keep_console() {
   done
 }
 
+# Starts run_machine as the process `machine`. Its end is no event while the file /run/parked exists.
+start_machine() {
+  [[ -z $can_suspend ]] || prepare_machine
+  (
+    run_machine "$@" 2>&1 3>&- 4>&- 5>&- 6>&- | keep_console
+    code=${PIPESTATUS[0]}
+    [[ -z $can_suspend ]] || echo ended >&6
+    [[ -e /run/parked ]] || echo "died $code" >&4
+  ) &
+  machine=$!
+}
+
 run_main() {
   trap '' PIPE
   # Without virtiofs, secrets and the files in /etc are copied to the guest's memory.
@@ -123,10 +145,8 @@ run_main() {
   [[ $answer != started ]] || store_usage
   printf '%s\n' "$answer" >/state/main.start
   echo started >&4
-  (sleep $USAGE_SECONDS && connect && while store_usage; do sleep $USAGE_SECONDS; done) >/dev/null &
   finish
   local code=$?
-  kill $! 2>/dev/null
   store_usage -t $LAST_USAGE_SECONDS
   return $code
 }
@@ -144,8 +164,11 @@ fail() {
 # expect EVENT [SECONDS]: waits for the next event, and ends the container if it is another one.
 expect() {
   local event
-  read -r -u 4 ${2:+-t "$2"} event code ||
-    fail "the guest did not boot within $boot_seconds s; give it more CPU, or raise agent --vm-boot-timeout"
+  while
+    read -r -u 4 ${2:+-t "$2"} event code ||
+      fail "the guest did not boot within $boot_seconds s; give it more CPU, or raise agent --vm-boot-timeout"
+    [[ $event == suspend || $event == resume ]]
+  do obey "$event" $code; done
   [[ $event != late ]] || fail "the guest did not end within $sync_seconds s of the kill; unsynced writes may be lost" $KILLED
   [[ $event == "$1" ]] || fail "the virtual machine has ended" "$code"
 }
@@ -153,10 +176,8 @@ expect() {
 supervise() {
   mkfifo -m 600 /run/events
   exec 4<>/run/events
-  (
-    run_machine 2>&1 4>&- | keep_console
-    echo "died ${PIPESTATUS[0]}" >&4
-  ) &
+  source /suspend.sh
+  start_machine
   expect booted "$boot_seconds"
   (
     run_main
@@ -164,6 +185,7 @@ supervise() {
   ) <&0 &
   forward_signals main
   expect started $((boot_seconds > SECONDS ? boot_seconds - SECONDS : 1))
+  watch_usage
   expect exited
   exit "$code"
 }

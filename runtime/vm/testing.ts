@@ -4,8 +4,8 @@ import type { ContainerSpec } from "../engine.ts";
 import { runtimeSite } from "../testing/runtime_site.ts";
 import type { VmSettings } from "./selection.ts";
 
-/** Opens a real runtime that can boot virtual machines, under emulation if necessary. Containers can mount `folder`. */
-export async function vmBench(settings: Partial<VmSettings> = {}) {
+/** Opens a real runtime that can boot virtual machines, under emulation if necessary. Containers can mount `folder`. `programs` precedes the PATH. */
+export async function vmBench({ programs, ...settings }: Partial<VmSettings> & { programs?: string } = {}) {
   await using stack = new AsyncDisposableStack();
   const site = stack.use(await runtimeSite());
   const folder = `${site.dir}/folder`;
@@ -16,7 +16,8 @@ export async function vmBench(settings: Partial<VmSettings> = {}) {
     bootTimeoutMs: BOOT_TIMEOUT_MS,
     ...settings,
   };
-  const runtime = stack.use(await site.open({ vm, allowedMounts: [folder] }));
+  const path = programs && `${programs}:${Deno.env.get("PATH")}`;
+  const runtime = stack.use(await site.open({ vm, allowedMounts: [folder], path }));
   const owned = stack.move();
   return {
     site,

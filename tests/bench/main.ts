@@ -28,6 +28,7 @@ import { failoversBench } from "./failover/failovers.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./failover/takeover.ts";
 import { vmBench } from "./vm.ts";
+import { vmSleepBench } from "./vm_sleep.ts";
 import { volumesBench } from "./volumes.ts";
 import { wakeBench } from "./wake.ts";
 
@@ -35,6 +36,7 @@ const BENCHES = {
   spawn: { title: "Spawn", run: () => spawnBench() },
   before: { title: "Spawn, compared with an earlier build", run: spawnChangeBench },
   vm: { title: "Start of a microVM", run: vmBench },
+  suspend: { title: "Sleep of a microVM", run: vmSleepBench },
   node: { title: "Node", run: nodeBench },
   cycles: { title: "Spawn and stop, again and again", run: cyclesBench },
   sleep: { title: "Sleep and wake", run: sleepBench },

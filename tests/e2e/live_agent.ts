@@ -52,7 +52,7 @@ export interface LiveAgentOptions {
   inspector?: boolean;
   /** Directory with containerd and its shims; those on the PATH by default. */
   containerdDir?: string;
-  /** Directory with qemu-storage-daemon, from `storageDaemonDir`; that on the PATH by default. */
+  /** Directory with programs of QEMU, from `storageDaemonDir` or `laterQemuDir`; those on the PATH by default. */
   qemuDir?: string;
   /** Directory with the bundle of another build; see {@linkcode invocation}. */
   bundle?: string;

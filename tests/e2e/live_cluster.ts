@@ -9,7 +9,7 @@ export interface LiveClusterOptions {
   flags?: readonly string[];
   /** Additional flags per agent, by index. */
   flagsOf?: (i: number) => readonly string[];
-  /** Returns the directory with the qemu-storage-daemon of a node, from `storageDaemonDir`. */
+  /** Returns the directory with the programs of QEMU for a node, from `storageDaemonDir` or `laterQemuDir`. */
   qemuDirOf?: (index: number) => string;
   /** Whether all agents have a higher priority. */
   isUrgent?: LiveAgentOptions["isUrgent"];
@@ -152,6 +152,7 @@ export interface ListedWorkload {
   url: string;
   restarts: number;
   generation: number;
+  lastSleep?: string;
   ports: Record<string, number>;
 }
 

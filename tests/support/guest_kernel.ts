@@ -12,6 +12,14 @@ export async function guestKernel(): Promise<string> {
   return new TextDecoder().decode(stdout).trim();
 }
 
+/** Returns a directory for the beginning of the PATH, with a QEMU and a virtiofsd that can suspend. They are downloaded once. */
+export async function laterQemuDir(): Promise<string> {
+  const script = fileURLToPath(new URL("../../tools/later-qemu.sh", import.meta.url));
+  const { success, stdout } = await new Deno.Command(script, { stderr: "inherit" }).output();
+  assert.ok(success, "cannot download Debian 13's QEMU");
+  return new TextDecoder().decode(stdout).trim();
+}
+
 /** Returns the flags with which an agent boots virtual machines, under emulation if necessary. */
 export async function vmFlags(): Promise<string[]> {
   return [

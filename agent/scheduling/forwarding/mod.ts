@@ -53,6 +53,7 @@ import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { ScheduleStates } from "../cron/schedule_states.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
+import { awakeFiles } from "./awake_files.ts";
 import { ClusterCalls, LocalCalls } from "./cluster_calls.ts";
 import { clusterFiles, localFiles } from "./file_service.ts";
 import { LogSearch } from "./log_search.ts";
@@ -154,7 +155,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
   );
   const workloads = new WorkloadApi({ localCalls, manager, engine }).service();
   const forwarded = clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates });
-  const files = localFiles({ engine });
+  const files = localFiles({ engine: { files: awakeFiles(engine.files, manager) } });
   const stats = localStats({ nodeName, manager, engine });
   return {
     calls,

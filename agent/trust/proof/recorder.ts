@@ -204,7 +204,8 @@ export class ProofRecorder implements AsyncDisposable {
         if (workload === undefined) return;
         return void this.#note({
           id,
-          kind: "exit",
+          // A suspended virtual machine continues its run, with the same counters.
+          kind: type === "sleeping" && workload.container?.status === "suspended" ? "interval" : "exit",
           workload,
           run: this.#runOf(workload),
           endedAtMs: workload.container?.exitedAtMs,
@@ -345,7 +346,8 @@ export class ProofRecorder implements AsyncDisposable {
  */
 function isCurrent({ kind, workload, run }: Occasion): boolean {
   if (kind !== "interval" && kind !== "resume") return true;
-  return workload?.phase === "running" && workload.record.generation === run?.generation;
+  const isAlive = workload?.phase === "running" || workload?.container?.status === "suspended";
+  return isAlive && workload.record.generation === run?.generation;
 }
 
 /** Returns the kind of proof to write for an event; undefined if the log already covers the event. */

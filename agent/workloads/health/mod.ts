@@ -41,8 +41,8 @@ export class HealthChecks implements AsyncDisposable {
   readonly #watches = new Map<string, HealthWatch>();
   /** Runs of workloads that are on probation, by workload id. */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
-  /** Pending disposals of health watches. */
-  readonly #ending = new Set<Promise<void>>();
+  /** Pending disposals of health watches, with the ids of their workloads. */
+  readonly #ending = new Map<Promise<void>, string>();
 
   constructor(options: HealthChecksOptions) {
     this.#options = options;
@@ -109,14 +109,19 @@ export class HealthChecks implements AsyncDisposable {
     if (watch?.workload !== workload) return;
     this.#watches.delete(workload.id);
     const ending = watch[Symbol.asyncDispose]().catch(() => {}).finally(() => this.#ending.delete(ending));
-    this.#ending.add(ending);
+    this.#ending.set(ending, workload.id);
+  }
+
+  /** Resolves once the checks that {@linkcode end} has ended have no more processes in a workload. */
+  async ended(id: string): Promise<void> {
+    for (const [ending, owner] of this.#ending) if (owner === id) await ending;
   }
 
   /** Ends the checks. Their shells keep running for the next agent. */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const watch of this.#watches.values()) watch.detach();
     for (const { workload } of [...this.#watches.values(), ...this.#probations.values()]) this.end(workload);
-    await Promise.all(this.#ending);
+    await Promise.all(this.#ending.keys());
   }
 }
 

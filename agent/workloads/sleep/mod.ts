@@ -1,6 +1,7 @@
 /**
  * Scale to zero: stops idle workloads, holds their requests in the proxy and their connections in the kernel, and starts them again at the first one.
  * A sleeping workload keeps a created task, so that waking it is one call to containerd.
+ * A virtual machine is suspended instead of stopped, if possible (`suspension.ts`).
  * `sleep_plan.ts` decides when a workload sleeps, and what stays allocated to it.
  */
 
@@ -19,7 +20,8 @@ import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
 import { checkSharing } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
-import { allocationOf, msUntilSleep, totalUse } from "./sleep_plan.ts";
+import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
+import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
 
 /** Maximum number of tasks that are created concurrently for sleeping workloads. */
 const MAX_CONCURRENT_PREPARATIONS = 2;
@@ -99,6 +101,21 @@ export class Sleeper implements WorkloadSleeper {
    */
   async adopt(workload: Workload): Promise<void> {
     const { id, spec: { secrets }, container } = workload;
+    if (container?.status === "suspended") {
+      await this.#rest(workload);
+      // The previous agent may have ended in the middle of a suspension or a wake.
+      return this.#context.background(
+        "cannot put a workload to sleep",
+        id,
+        () =>
+          this.#context.queue.run(id, async () => {
+            if (workload.phase === "sleeping") await this.#settle(workload);
+          }),
+      );
+    }
+    if (workload.record.lastSleep === lastSleep.suspended) {
+      workload.setLastSleep(lastSleep.lost("its virtual machine has ended, for example at a reboot"));
+    }
     if (container?.status === "created") {
       const hasSecrets = secrets.files.length + Object.keys(secrets.secretEnv).length > 0;
       if (!hasSecrets) this.#prepared.set(id, { files: [], env: [] });
@@ -220,9 +237,9 @@ export class Sleeper implements WorkloadSleeper {
   async #sleep(watch: Watch): Promise<number> {
     const { engine, log } = this.#context.options;
     const { workload } = watch;
-    const { id, spec, record } = workload;
+    const { id, record } = workload;
     if (this.#watches.get(id) !== watch) return 0;
-    const next = { ...record, isAsleep: true };
+    const next = { ...record, isAsleep: true, lastSleep: undefined };
     try {
       const uses = await Promise.all([this.#hold(workload), this.#holdForwarded(id)]);
       const delayMs = this.#msUntilSleep(watch, totalUse(uses));
@@ -236,13 +253,28 @@ export class Sleeper implements WorkloadSleeper {
     }
     this.#enter(workload);
     log.info("workload falls asleep", { id });
-    try {
-      await engine.end(id, { graceMs: spec.stopGraceMs, signal: this.#context.closing.signal });
-    } catch (error) {
-      await this.#startAgain(workload, error);
-      return 0;
+    await this.#settle(workload, () => this.#context.emit("sleeping", id, workload.reason));
+    return 0;
+  }
+
+  /** Suspends a workload that has entered the phase "sleeping", or stops it and prepares its next start. `onIdle` is called in between. */
+  async #settle(workload: Workload, onIdle = () => {}): Promise<void> {
+    const { closing, options: { engine, log } } = this.#context;
+    const { id, spec } = workload;
+    if (isVm(spec)) {
+      const obstacle = await suspendVm(this.#context, workload);
+      if (obstacle === undefined) return onIdle();
+      await noteSleep(this.#context, workload, lastSleep.stopped(obstacle));
     }
-    this.#context.emit("sleeping", id, workload.reason);
+    try {
+      await engine.end(id, { graceMs: spec.stopGraceMs, signal: closing.signal });
+    } catch (error) {
+      return await this.#startAgain(workload, error);
+    }
+    if (workload.container?.status === "suspended") {
+      workload.setContainer({ ...workload.container, status: "stopped" });
+    }
+    onIdle();
     try {
       await this.#prepare(workload);
     } catch (error) {
@@ -253,7 +285,6 @@ export class Sleeper implements WorkloadSleeper {
     if (workload.container?.address !== this.#held.get(id)) {
       await this.#startAgain(workload, "its address has changed");
     }
-    return 0;
   }
 
   /** Holds the requests of a workload and enters the phase "sleeping". */
@@ -308,13 +339,20 @@ export class Sleeper implements WorkloadSleeper {
     this.#prepared.set(id, secrets);
   }
 
-  /** Starts the created task of a sleeping workload. If this fails or the secrets have changed, creates and starts a new task. */
-  async #start(workload: Workload, next: WorkloadRecord, signal: AbortSignal): Promise<void> {
-    const { options: { engine, volumes } } = this.#context;
+  /**
+   * Resumes the virtual machine of a sleeping workload, or starts its created task. If this fails or the secrets have changed, creates and
+   * starts a new task.
+   */
+  async #start(workload: Workload, signal: AbortSignal): Promise<void> {
+    const { options: { engine, volumes, nowMs } } = this.#context;
+    const startedAtMs = nowMs();
     const { id, container } = workload;
-    await checkSharing(this.#context, next.request, workload.spec.mounts);
+    await checkSharing(this.#context, workload.record.request, workload.spec.mounts);
     await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
+    if (await resumeVm(this.#context, workload, { ...secrets, signal })) return;
+    const generation = workload.record.generation + 1;
+    const next: WorkloadRecord = { ...workload.record, isAsleep: false, generation, startedAtMs };
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);
     const waitedMs = isPrepared ? await this.#startPrepared(id, signal) : undefined;
     if (waitedMs !== undefined) {
@@ -347,7 +385,7 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   async #wake(id: string): Promise<void> {
-    const { ledger, closing, options: { nowMs } } = this.#context;
+    const { ledger, closing } = this.#context;
     const workload = this.#context.workloads.get(id);
     if (workload?.phase !== "sleeping") return;
     try {
@@ -356,24 +394,21 @@ export class Sleeper implements WorkloadSleeper {
       await this.#refuse(workload, reasonOf(error));
       throw error;
     }
-    const { record } = workload;
-    const next: WorkloadRecord = {
-      ...record,
-      isAsleep: false,
-      generation: record.generation + 1,
-      startedAtMs: nowMs(),
-    };
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
       using _place = await (isVm(workload.spec) ? this.#vmWakes : this.#wakes).acquire(signal);
-      await this.#start(workload, next, signal);
+      await this.#start(workload, signal);
     } catch (error) {
       if (signal.aborted) return;
-      workload.record = { ...record, isAsleep: false }; // its resources are allocated again
+      workload.record = { ...workload.record, isAsleep: false }; // its resources are allocated again
       return await this.#startAgain(workload, error);
     }
-    this.#context.emit("woken", id, "it got a request");
+    this.#context.emit(
+      "woken",
+      id,
+      ["it got a request", workload.record.lastSleep].filter(Boolean).join("; "),
+    );
   }
 
   /**

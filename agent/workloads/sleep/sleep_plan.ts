@@ -55,3 +55,11 @@ export function allocationOf(
     memoryBytes: Math.min(spec.memoryBytes, SLEEPING_BYTES),
   };
 }
+
+/** The texts for {@linkcode WorkloadRecord.lastSleep}. */
+export const lastSleep = {
+  suspended: "suspended with its memory",
+  resumed: "resumed with its memory",
+  stopped: (reason: string) => `stopped without its memory, because ${reason}`,
+  lost: (reason: string) => `lost its memory, because ${reason}`,
+};

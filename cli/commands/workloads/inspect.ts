@@ -67,6 +67,7 @@ function attributesOf(
     ["restarts", restartsText(workload)],
     ["limits", limitsText(workload)],
     ["VM", vm && `${vm.provider}, ${vm.accelerator}, kernel ${vm.kernel}`],
+    ["sleep", workload.lastSleep],
     ["address", address],
     ["networks", workload.networks.join(", ")],
     ["labels", Object.entries(workload.labels).map(([key, value]) => `${key}=${value}`).join(", ")],

@@ -28,6 +28,21 @@ usage() {
   echo "$(($1 > $4 + $6 ? $1 - $4 - $6 : 0)) $2 $8"
 }
 
+# freeze: stops the container's processes, and writes its caches. Then waits for `thaw SECONDS MICROSECONDS`, before which the guest may
+# be suspended, or for the end of the connection.
+freeze() {
+  cd /sys/fs/cgroup/workload
+  echo 1 >cgroup.freeze
+  until grep -q 'frozen 1' cgroup.events || read -r -t 0; do usleep 10000; done
+  flush
+  echo frozen
+  read -r _ seconds micros && date -s "@$seconds" >/dev/null
+  echo 0 >cgroup.freeze
+  echo thawed
+  # date takes only whole seconds.
+  [ -z "$seconds" ] || { usleep $((2000000 - 1$micros)) && date -s "@$((seconds + 1))" >/dev/null; }
+}
+
 exec 2>/dev/null
 trap '' PIPE
 while read -r command first second third; do
@@ -44,6 +59,7 @@ while read -r command first second third; do
       ;;
     signal) signal "/run/$first" "$second" ;;
     usage) usage "$first" ;;
+    freeze) freeze ;;
   esac
 done
 if [ -n "${own-}" ]; then

@@ -2,13 +2,6 @@
 # enter NAME: runs the process whose spec control.sh has stored, with the streams of an ssh session. "main" is the container's first.
 dir=/run/$1
 
-# With virtiofs, only the pages of mapped files can be left. A sync without need would wait for whole file systems of the node.
-needs_sync() {
-  [ ! -e /dev/vda ] || return 0
-  echo 2>/dev/null >/proc/sys/vm/stat_refresh
-  grep -Eq '^(Dirty|Writeback|WritebackTmp): +[1-9]' /proc/meminfo
-}
-
 # crun 1.8 does not pass on the size of its terminal.
 follow_terminal() {
   trap 'set -- $(stty -F /dev/tty size); stty -F "/proc/$(cat "$dir/pid")/fd/0" rows "$1" cols "$2"' WINCH
@@ -29,6 +22,6 @@ if [ -t 0 ] && [ -s "$dir/pid" ] && [ -s "$dir/log" ]; then
   awk '{ if (sub(/\r$/, "")) print; else printf "%s", $0 }' "$dir/log"
 fi
 # The VMM is killed next.
-if [ "$1" = main ] && needs_sync; then sync; fi
+[ "$1" != main ] || flush
 true 2>/dev/null >"$dir/ended"
 exit $code

@@ -31,6 +31,7 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
     ...given,
     reason: given.reason.slice(0, MAX_REASON_LENGTH),
     backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
+    lastSleep: given.lastSleep.slice(0, MAX_REASON_LENGTH),
     sourceRequest: source && publishedRequest(source),
     requestIsCut: given.requestIsCut || hasSecrets(source),
   });

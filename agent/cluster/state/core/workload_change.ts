@@ -50,7 +50,7 @@ export function changeOf(
     case "sleeping":
       return { type: "sleeping", detail: after.reason };
     case "running":
-      if (before.status === "sleeping") return { type: "woken", detail: "" };
+      if (before.status === "sleeping") return { type: "woken", detail: after.lastSleep };
       return { type: "started", detail: startDetail(before, after) };
     case "stopped":
       return { type: "stopped", detail: after.reason };

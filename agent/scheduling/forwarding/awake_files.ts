@@ -1,0 +1,28 @@
+import type { FileAccess } from "../../../runtime/files/file_access.ts";
+import { isVm } from "../../spec/vm.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+
+/** Returns access to the files of workloads that keeps virtual machines awake meanwhile, because only their guests can copy files. */
+export function awakeFiles(
+  files: FileAccess,
+  manager: Pick<WorkloadManager, "find" | "keepAwake">,
+): FileAccess {
+  const keepAwake = (id: string) => {
+    const workload = manager.find(id);
+    return workload && isVm(workload.spec) ? manager.keepAwake(id) : undefined;
+  };
+  return {
+    async typeOf(id, path) {
+      using _awake = await keepAwake(id);
+      return await files.typeOf(id, path);
+    },
+    async *read(id, path, options) {
+      using _awake = await keepAwake(id);
+      yield* files.read(id, path, options);
+    },
+    async write(id, path, options) {
+      using _awake = await keepAwake(id);
+      await files.write(id, path, options);
+    },
+  };
+}

@@ -1,0 +1,61 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { WorkloadContext } from "../context.ts";
+import { encodeState } from "../labels.ts";
+import type { Workload } from "../workload.ts";
+import { lastSleep } from "./sleep_plan.ts";
+
+/**
+ * Suspends the virtual machine of a sleeping workload to a file. Returns undefined, or why it has not; the caller then stops it. Throws
+ * only if the agent stops.
+ */
+export async function suspendVm(context: WorkloadContext, workload: Workload): Promise<string | undefined> {
+  const { health, closing: { signal }, options: { engine } } = context;
+  const { id } = workload;
+  // A guest learns of the end of a check's shell only while it runs.
+  await health.ended(id);
+  const obstacle = await engine.suspend(id, { signal }).catch(reasonOf);
+  signal.throwIfAborted();
+  if (obstacle !== undefined) return obstacle;
+  workload.setContainer({ ...workload.container!, status: "suspended" });
+  await noteSleep(context, workload, lastSleep.suspended);
+}
+
+/**
+ * Resumes a workload if its virtual machine is suspended, and continues its run. Returns false if it must boot. `secrets` are those that
+ * a boot would get.
+ */
+export async function resumeVm(
+  context: WorkloadContext,
+  workload: Workload,
+  options: Parameters<WorkloadContext["options"]["engine"]["wake"]>[1] & { signal: AbortSignal },
+): Promise<boolean> {
+  const { engine, log } = context.options;
+  const { id, container } = workload;
+  if (container?.status !== "suspended") return false;
+  const loss = await engine.wake(id, options).catch(reasonOf);
+  options.signal.throwIfAborted();
+  if (loss !== undefined) {
+    log.warn("a suspended virtual machine has lost its memory, booting it", { id, reason: loss });
+    workload.setLastSleep(lastSleep.lost(loss));
+    return false;
+  }
+  const record = { ...workload.record, isAsleep: false, lastSleep: lastSleep.resumed };
+  workload.run({ ...container, status: "running" }, record);
+  // Even if this fails, the next agent adopts the running machine.
+  context.background(
+    "cannot store that a workload is awake",
+    id,
+    () => engine.setLabels(id, encodeState(record)),
+  );
+  return true;
+}
+
+/** Publishes and stores how a virtual machine sleeps. Only logs a failure, because nothing depends on this text. */
+export async function noteSleep(context: WorkloadContext, workload: Workload, text: string): Promise<void> {
+  const { engine, log } = context.options, { id } = workload;
+  if (workload.record.lastSleep === text) return;
+  workload.setLastSleep(text);
+  await engine.setLabels(id, encodeState(workload.record)).catch((error) =>
+    log.warn("cannot store how a workload sleeps", { id, error: reasonOf(error) })
+  );
+}
