@@ -22,6 +22,7 @@ import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Bypasses } from "./entry/core/bypass.ts";
 import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
+import { PublicNetworks } from "./public_networks.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
 export interface HostPortsOptions {
@@ -50,7 +51,7 @@ export async function openPrivateNetworks(
 export interface NetworkOptions {
   identity: NodeIdentity;
   proxy: Proxy;
-  networks: NodeTunnelOptions["networks"] & Pick<ContainerNetworks, "resetClients">;
+  networks: NodeTunnelOptions["networks"] & Pick<ContainerNetworks, "resetClients" | "setClusterNetworks">;
   /** Absent for nodes that share one network. */
   tunnel?: Tunnel;
   domainNetwork: DomainNetwork;
@@ -120,6 +121,20 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       log,
     }),
   );
+  const publicNetworks = stack.use(
+    new PublicNetworks({
+      nodeId,
+      addresses: () => [
+        ...options.addresses.read().addresses.map(({ cidr }) => cidr),
+        membership.self.address.host,
+        ...config.entry?.addresses ?? [],
+      ],
+      networks,
+      records,
+      enrolled,
+      log,
+    }),
+  );
   const addressesChanged = async () => {
     if (ports.addressesChanged()) await manager.syncRoutes();
   };
@@ -170,6 +185,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
       stack.use(ports);
       for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
+      stack.defer(addresses.listen(() => publicNetworks.addressesChanged()));
+      publicNetworks.addressesChanged();
     },
     async serve() {
       discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });

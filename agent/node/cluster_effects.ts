@@ -95,6 +95,8 @@ export class ClusterEffects {
       case "end-stopped":
         log.info("ending a workload that was stopped for good", { id: effect.id });
         return this.#background(() => this.#end(effect, effect.from));
+      case "extend":
+        return this.#background(() => manager.extendUntil(effect.id, effect.untilMs));
       case "reschedule":
         return this.#background(() => this.#reschedule(effect));
       case "store-requests":

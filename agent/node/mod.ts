@@ -67,6 +67,7 @@ export interface NodeOptions {
     | "readFirewall"
     | "resetClients"
     | "resetConnections"
+    | "setClusterNetworks"
     | "setPeerSubnets"
     | "setPrivateNetworks"
     | "virtualNetwork"

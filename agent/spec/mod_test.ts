@@ -313,6 +313,21 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     { networkMode: "host", ports: {}, sysctls: { "net.ipv4.ip_forward": "1" } },
     /affects the whole machine/,
   ],
+  [
+    "only the internet, and a private network",
+    { networkMode: "internet-only", networks: ["shop"] },
+    /cannot be combined with private networks/,
+  ],
+  [
+    "only the internet, and a name server in the LAN",
+    { networkMode: "internet-only", dns: ["192.168.1.1"] },
+    /internet-only closes this address/,
+  ],
+  [
+    "the node's network in a VM",
+    { networkMode: "host", ports: {}, runtime: { name: "vm" } },
+    /kernel of its own/,
+  ],
   ["the node's mounts", { hostNamespaces: ["mount"] }, /host_namespaces "mount": it must be one of/],
   [
     "the node's processes in a VM",

@@ -1,7 +1,10 @@
+import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { HOST_NAMESPACES, type HostNamespace, type NetworkMode } from "../../runtime/container_options.ts";
+import { isPrivateAddress } from "../../runtime/network/private_address.ts";
 import { invalid } from "./invalid.ts";
+import { isVm } from "./vm.ts";
 
 const JOINED = /^(container|service):([A-Za-z0-9][A-Za-z0-9_.-]{0,62})$/;
 const NETWORK_SYSCTL = /^net(\.[\w-]+)+$/;
@@ -30,8 +33,8 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
   const { networkMode: text, ports, publish, networks, domains, health, connectionsLimit, runtime } = request;
   if (text === "") return undefined;
   if (text === INTERNET_ONLY) {
-    if (networks.length === 0 && !request.internal) return undefined;
-    throw invalid("network_mode", text, "it cannot be combined with private networks");
+    checkInternetOnly(request);
+    return undefined;
   }
   const id = JOINED.exec(text)?.[2];
   if (id === undefined && text !== "host" && text !== "none") {
@@ -47,7 +50,7 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
     "domains": domains.length > 0 || request.routing !== undefined,
     "a health check by HTTP": Boolean(health?.httpPath),
     "a limit of connections": connectionsLimit > 0,
-    "a kernel of its own": hasOwnKernel(runtime?.name ?? ""),
+    "a kernel of its own": hasOwnKernel(runtime?.name ?? "") && !(text === "none" && isVm(request)),
     "a host name, name servers or extra hosts": id !== undefined &&
       request.hostname.length + request.dns.length + request.extraHosts.length > 0,
   };
@@ -56,6 +59,24 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
     throw invalid("network_mode", text, `it cannot be combined with ${conflict}`);
   }
   return id === undefined ? { type: text === "host" ? "host" : "none" } : { type: "container", id };
+}
+
+function checkInternetOnly({ networks, internal, dns }: VmSpawnRequest): void {
+  if (networks.length > 0 || internal) {
+    throw invalid("network_mode", INTERNET_ONLY, "it cannot be combined with private networks");
+  }
+  const server = dns.find((address) => isIPv4(address) && isPrivateAddress(address));
+  if (server === undefined) return;
+  throw invalid(
+    "dns",
+    server,
+    `${INTERNET_ONLY} closes this address; leave it out, and the node resolves names`,
+  );
+}
+
+/** Reports whether a request has a network that is neither its node's nor another workload's. */
+export function hasOwnNetwork({ networkMode }: Sharing): boolean {
+  return ["", "none", INTERNET_ONLY].includes(networkMode);
 }
 
 /** Validates the namespaces that a workload shares with its node. Throws `invalid`. */

@@ -42,6 +42,12 @@ export function withTtlConstraint<Request extends Partial<VmSpawnRequest>>(reque
   return { ...request, constraints: [...constraints, TTL_TAG] };
 }
 
+/** Returns a request without its time to live and that constraint. */
+export function withoutTtl(request: VmSpawnRequest): VmSpawnRequest {
+  if (request.ttlSeconds === 0) return request;
+  return { ...request, ttlSeconds: 0, constraints: request.constraints.filter((text) => text !== TTL_TAG) };
+}
+
 /** Returns a request whose time to live has begun: at `nowMs`, unless it did at an earlier start. */
 export function withTtlBegun(request: VmSpawnRequest, nowMs: number): VmSpawnRequest {
   if (request.ttlSeconds === 0 || request.expiresAtMs > 0n) return request;

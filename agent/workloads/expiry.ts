@@ -53,7 +53,7 @@ export class Expiry implements Disposable {
    * milliseconds since the epoch. Throws `invalid`, and `precondition` if it has no time to live or is being removed.
    */
   async extend(workload: Workload, seconds = workload.record.request.ttlSeconds): Promise<number> {
-    const { engine, nowMs } = this.#context.options, { id, record: { request }, phase } = workload;
+    const { nowMs } = this.#context.options, { id, record: { request }, phase } = workload;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot extend workload "${id}": ${reason}`);
     if (request.ttlSeconds === 0) throw refuse("it has no time to live, and runs until it is removed");
@@ -61,11 +61,22 @@ export class Expiry implements Disposable {
     if (msUntilExpiry(request, nowMs()) <= 0) throw refuse(EXPIRED);
     if (phase === "stopping") throw refuse("it is being removed");
     if (request.expiresAtMs === 0n) throw refuse("its time begins only when it has started");
+    return await this.extendUntil(workload, wantedMs);
+  }
+
+  /** Lets a workload live at least until `untilMs`, and returns when it then expires; both in milliseconds since the epoch. */
+  async extendUntil(workload: Workload, untilMs: number): Promise<number> {
+    const { queue, options: { engine } } = this.#context, { id } = workload;
     // Not queued, because a boot or a move can take longer than the time that is left.
-    workload.extend(wantedMs);
-    const expiresAtMs = workload.record.request.expiresAtMs;
-    await engine.setLabels(id, expiryLabels(expiresAtMs));
-    return Number(expiresAtMs);
+    workload.extend(untilMs);
+    const store = async () => {
+      if (workload.phase !== "stopping") {
+        await engine.setLabels(id, expiryLabels(workload.record.request.expiresAtMs));
+      }
+    };
+    // Before its first start it has no container for the label.
+    await (workload.container === undefined ? queue.run(id, store) : store());
+    return Number(workload.record.request.expiresAtMs);
   }
 
   [Symbol.dispose](): void {

@@ -325,6 +325,12 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#expiry.extend(this.get(idOrName), seconds);
   }
 
+  /** Does nothing if this node does not have the workload; see {@linkcode Expiry.extendUntil}. */
+  async extendUntil(id: string, untilMs: number): Promise<void> {
+    const workload = this.find(id);
+    if (workload !== undefined) await this.#expiry.extendUntil(workload, untilMs);
+  }
+
   /** Returns the names of a workload's volumes, including those that its image declares. */
   volumesOf(workload: Workload): Promise<string[]> {
     return volumesOf(this.#context, workload);

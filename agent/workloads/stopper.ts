@@ -34,7 +34,8 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   workload.setTimer(undefined);
   workload.hold?.cancel();
   workload.hold = undefined;
-  const disk = options.replaced !== undefined
+  // A workload with a time to live leaves no files.
+  const disk = options.replaced !== undefined && workload.record.request.ttlSeconds === 0
     ? `hypercore-kept-${id}-${workload.record.generation}`
     : undefined;
   if (disk !== undefined) {

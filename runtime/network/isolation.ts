@@ -14,6 +14,7 @@ import {
   ruleset,
   tableName,
 } from "./ruleset.ts";
+import { ALL_NETWORKS } from "./egress/cluster_networks.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
 import { Nft } from "./nft.ts";
 import type { Routed } from "./routing.ts";
@@ -192,8 +193,10 @@ export class Isolation {
 }
 
 function isSameAccess(a: Listing["access"], b: Listing["access"]): boolean {
-  const text = ({ openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses }: HostAccess) =>
-    [openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses]
+  const text = (
+    { openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses, clusterNetworks }: HostAccess,
+  ) =>
+    [openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses, clusterNetworks ?? ALL_NETWORKS]
       .map((items) => [...new Set<number | string>(items)].sort().join()).join(";");
   return text(a) === text(b);
 }

@@ -27,6 +27,7 @@ import {
 import { ConnectionGuard, type ConnectionGuardSettings } from "./connection_guard.ts";
 import { conntrack, Forwarding } from "./forwarding.ts";
 import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
+import { setElements } from "./egress/cluster_networks.ts";
 import { type Firewall, readFirewall } from "./firewall/mod.ts";
 import { HostWatch } from "./host_watch.ts";
 import { CONTAINER_INTERFACE, PORT_LOOP_PREFIX } from "./interface_names.ts";
@@ -308,6 +309,14 @@ export class ContainerNetworks implements Network {
 
   async setHostAccess(access: Partial<HostAccess>): Promise<void> {
     await this.#tableLock.run(() => this.#isolation.setAccess(access));
+  }
+
+  /**
+   * Closes these networks, in canonical form, to the containers that may reach only the internet. Until the first call, those of an
+   * earlier agent are closed, or else all. Throws `failed`; the next {@linkcode ensureHost} then tries again.
+   */
+  setClusterNetworks(networks: readonly string[]): Promise<void> {
+    return this.setHostAccess({ clusterNetworks: setElements(networks) });
   }
 
   /** Returns the nft table of a concern. `name` is a word in lower case. */
@@ -614,6 +623,8 @@ export class ContainerNetworks implements Network {
     const { signal } = options;
     await this.#records.write(record);
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
+    // Without a link, the tap device for a guest's packets leads nowhere.
+    if (record.tap) await this.#links.addTaps(netnsPath, { firstHostId: record.firstHostId, signal });
     if (options.isLoopbackOnly) {
       await this.#records.write({ ...record, isLoopbackOnly: true, complete: true });
       return this.#container(record, NO_LINK);
@@ -628,7 +639,6 @@ export class ContainerNetworks implements Network {
     }
     const container = this.#container(record, link);
     try {
-      if (record.tap) await this.#links.addTaps(netnsPath, { firstHostId: record.firstHostId, signal });
       await this.#links.create(link, { netnsPath, tap: record.tap, signal });
       options.onAddress?.(container);
       await this.#links.configure(link);

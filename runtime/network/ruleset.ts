@@ -8,6 +8,7 @@ import {
   parseConnectionElements,
 } from "./connection_limits.ts";
 import { DOCKER_RESOLVER } from "./docker_resolver.ts";
+import { clusterNetworkSets, networkOf } from "./egress/cluster_networks.ts";
 import { internetOnlyChain } from "./egress/internet_only.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
@@ -37,6 +38,8 @@ export interface HostAccess {
   nodePorts?: readonly number[];
   /** IP addresses of the cluster's nodes, without zones. */
   nodeAddresses?: readonly string[];
+  /** Elements of the sets of egress/cluster_networks.ts; all addresses by default. */
+  clusterNetworks?: readonly string[];
 }
 
 /** Default port settings: no port of this host is open to containers, and no port of other machines is closed to them. */
@@ -289,6 +292,16 @@ function setBlocks(
     typeof ip6 daddr
     ${elements(nodeAddressSets(access).ipv6)}
   }
+  set cluster_networks {
+    typeof ip daddr
+    flags interval
+    ${elements(clusterNetworkSets(access.clusterNetworks).ipv4)}
+  }
+  set cluster_networks6 {
+    typeof ip6 daddr
+    flags interval
+    ${elements(clusterNetworkSets(access.clusterNetworks).ipv6)}
+  }
   map egress {
     typeof ip saddr : verdict
     ${elements(mapElements("egress", containers, IPV4))}
@@ -367,6 +380,8 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     ...replace("node_ports", access.nodePorts ?? []),
     ...replace("node_addresses", nodeAddressSets(access).ipv4),
     ...replace("node_addresses6", nodeAddressSets(access).ipv6),
+    ...replace("cluster_networks", clusterNetworkSets(access.clusterNetworks).ipv4),
+    ...replace("cluster_networks6", clusterNetworkSets(access.clusterNetworks).ipv6),
   ]
     .join("\n") + "\n";
 }
@@ -391,7 +406,7 @@ export function parseListing(text: string): Listing {
   const pairs = text.matchAll(/"([^"\s]+)" \. ([\da-f]+[.:][\da-f.:]+)/g);
   const items = (set: string): string[] => {
     const elements = new RegExp(`\\bset ${set} \\{[^{}]*elements = \\{([^}]*)\\}`).exec(text)?.[1] ?? "";
-    return elements.match(/[\da-f.:]+/g) ?? [];
+    return elements.match(/[\da-f.:/]+/g) ?? [];
   };
   const ports = (set: string) => items(set).map(Number);
   const ipv6Nodes = items("node_addresses6").map((address) => formatAddress(parseAddress(address)!));
@@ -404,6 +419,11 @@ export function parseListing(text: string): Listing {
       closedPorts: ports("closed_ports"),
       nodePorts: ports("node_ports"),
       nodeAddresses: [...items("node_addresses"), ...ipv6Nodes.filter((address) => !isNat64(address))],
+      ...text.includes("set cluster_networks {") && {
+        clusterNetworks: ["cluster_networks", "cluster_networks6"].flatMap(items).map((item) =>
+          networkOf(item)!
+        ),
+      },
     },
     connections: parseConnectionElements(text),
     ...parseChains(text),

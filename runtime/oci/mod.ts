@@ -196,6 +196,8 @@ export class HostSpecBuilder {
   }
 
   #withDefaultDns<T extends ResolvConfOptions>(options: T): T {
+    // These servers may be in the LAN. The agent's name server asks them for such a container.
+    if (options.networkRules?.isInternetOnly) return options;
     return { ...options, dns: options.dns?.length ? options.dns : this.#dns };
   }
 

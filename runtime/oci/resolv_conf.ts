@@ -2,6 +2,7 @@ import { isIP, isIPv4 } from "node:net";
 import { HOST_GATEWAY, type NetworkMode } from "../engine.ts";
 import { readIfExists } from "../lib/files.ts";
 import { ipv4Number, networkBase } from "../lib/ipv4.ts";
+import { isPrivateAddress } from "../network/private_address.ts";
 import { includesPort, type NetworkRules, parseCidr } from "../network/rules.ts";
 
 /** Number of characters of a host's resolv.conf that are used. */
@@ -61,13 +62,17 @@ function isUsable(server: string): boolean {
 
 /** Returns the resolv.conf of a container, with the host's search domains and options. With the host's network, it is the host's. */
 export function containerResolvConf(host: HostResolvers, container: ResolvConfOptions): string {
-  const { dns = [], gateway = "127.0.0.1", networkMode } = container;
+  const { dns = [], gateway = "127.0.0.1", networkMode, networkRules } = container;
   if (networkMode?.type === "host" && dns.length === 0) return host.own;
   const { search, options } = parseResolvConf(host.own);
   const servers = containerServers(host, { ...container, gateway }).slice(0, MAX_NAMESERVERS);
   const lines = [
     ...servers.map((server) => ["nameserver", server]),
-    ["search", ...dns.includes(HOST_GATEWAY) ? [WORKLOAD_DOMAIN] : [], ...search],
+    [
+      "search",
+      ...dns.includes(HOST_GATEWAY) ? [WORKLOAD_DOMAIN] : [],
+      ...networkRules?.isInternetOnly ? [] : search,
+    ],
     // The servers after the agent's know less than it.
     ["options", ...options.filter((option) => option !== "rotate" || servers[0] !== gateway)],
   ];
@@ -85,6 +90,7 @@ function containerServers(
   if (dns.length > 0) return dns.includes(HOST_GATEWAY) ? [gateway] : dns;
   const [own, upstream] = [host.own, host.upstream].map((text) =>
     parseResolvConf(text).servers.filter((server) => isUsable(server) && !host.addresses.includes(server))
+      .filter((server) => !(networkRules?.isInternetOnly && isPrivateAddress(server)))
   );
   // Not systemd-resolved's upstream servers: musl asks all at once, and they would deny the names of a VPN.
   if (allowsQueries(networkRules, gateway)) return [gateway, ...own];

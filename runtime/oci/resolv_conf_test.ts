@@ -47,3 +47,9 @@ Deno.test("a guest whose egress rules exclude the agent's server asks the host's
     assert.deepEqual(servers(STUB, { networkRules: { egress: [rule] } }), [server]);
   }
 });
+
+Deno.test("an internet-only container gets no private name server and no search domain", () => {
+  const own = "nameserver 192.168.1.1\nnameserver 1.1.1.1\nsearch office.example\n";
+  const expected = `nameserver ${GATEWAY}\nnameserver 1.1.1.1\n`;
+  assert.equal(conf(own, { networkRules: { isInternetOnly: true } }), expected);
+});

@@ -28,7 +28,7 @@ export interface Machine {
   memoryMiB: number;
   /** Limit of open files in the VMM's container. */
   maxOpenFiles: number;
-  /** IPv4 address of the container. */
+  /** IPv4 address of the container; empty if it has only a loopback interface. */
   address: string;
   gateway: string;
   /** Whether the node has IPv6 already. Otherwise the guest waits for it. */
@@ -172,7 +172,7 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
     ...tscKHz === undefined ? [] : [`tsc=reliable tsc_early_khz=${tscKHz}`],
     ...own,
     `vm_address=${address} vm_gateway=${gateway} vm_control=${CONTROL_TAP.guestAddress}`,
-    `vm_address6=${ipv6Of(address)} vm_has_ipv6=${machine.hasIpv6 ? 1 : 0}`,
+    `vm_address6=${address && ipv6Of(address)} vm_has_ipv6=${machine.hasIpv6 ? 1 : 0}`,
   ].join(" ");
 }
 

@@ -312,3 +312,19 @@ Deno.test("a guest that does not boot in time is ended", async () => {
   await assert.rejects(creating, /did not boot within 1 s; .*--vm-boot-timeout/);
   assert.deepEqual(await bench.engine.list(), []);
 });
+
+Deno.test("a guest without a network has only loopback, and its exec, files and log", async () => {
+  await using bench = await vmBench();
+  const { engine } = bench, id = bench.id();
+  const args = ["sh", "-c", "httpd -p 80 -h /etc; echo up; exec sleep 9999"];
+  const { address } = await engine.create(bench.spec(id, { args, networkMode: { type: "none" } }));
+  assert.ok(!address);
+  assert.equal(await until("it logs", () => logOf(engine, id)), "up\n");
+  await engine.files.write(id, "/tmp", { archive: engine.files.read(id, "/etc/hostname") });
+  const script = "ls /sys/class/net; wget -qO- http://127.0.0.1/hostname; cat /tmp/hostname";
+  await using session = await engine.exec(id, { args: ["sh", "-c", script] });
+  assert.equal((await follow(session).ended).stdout, `lo\n${id}\n${id}\n`);
+  // Whatever its kernel sends, no link leaves the namespace of its VMM.
+  const links = await Deno.readTextFile(`/proc/${(await engine.get(id)).pid}/net/dev`);
+  assert.deepEqual(links.match(/\b(eth|tap)\d(?=:)/g)?.sort(), ["tap0", "tap1"]);
+});

@@ -271,6 +271,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       readFirewall: () => Promise.resolve({ chains: [], nftablesConf: "" }),
       resetClients: done,
       resetConnections: done,
+      setClusterNetworks: done,
       setPeerSubnets: done,
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),

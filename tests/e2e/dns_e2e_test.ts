@@ -19,10 +19,14 @@ Deno.test("workloads use their own name servers or the agent's, also after a pow
   await agent.load(busyboxImage(), IMAGE);
   const plain = await agent.spawn(...SPAWN);
   const own = await agent.spawn(...SPAWN, "--dns", "10.4.4.4", "--dns", "10.4.4.5");
+  const box = await agent.spawn(...SPAWN, "--network", "internet-only", "--ttl", "1h");
+  const expiresAt = (await agent.ok("extend", box, "--ttl", "2h")).trim();
   const check = async () => {
-    await until("both run", async () => (await agent.list()).every(({ status }) => status === "running"));
+    await until("all run", async () => (await agent.list()).every(({ status }) => status === "running"));
     assert.deepEqual(await nameServers(agent, plain), ["10.2.2.2"]);
     assert.deepEqual(await nameServers(agent, own), ["10.4.4.4", "10.4.4.5"]);
+    assert.deepEqual(await nameServers(agent, box), ["192.168.127.1"]);
+    assert.equal(JSON.parse(await agent.ok("inspect", box, "--json")).expiresAt, expiresAt);
   };
   await check();
   await agent.killMachine();
@@ -90,6 +94,12 @@ Deno.test("every workload resolves what its machine resolves", async (t) => {
       assert.match(await lookUp(id, "nas.test."), /^(?=[^]*192\.0\.2\.9)[^]*2001:db8::9/);
     }
     assert.doesNotMatch(await lookUp(plain, "own.vpn.test."), /127\.0\.1\.1/);
+  });
+
+  await t.step("with internet-only, without the names in that file", async () => {
+    const box = await agent.spawn(...SPAWN, "--network", "internet-only");
+    assert.match(await lookUp(box, "a.vpn.test."), /192\.0\.2\.7/);
+    assert.doesNotMatch(await lookUp(box, "nas.test."), /192\.0\.2\.9/);
   });
 
   await t.step("egress rules that exclude the node lead to the servers behind the stub", async () => {

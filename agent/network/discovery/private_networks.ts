@@ -16,6 +16,7 @@ import { DirectoryFile } from "./directory_file.ts";
 import type { Resolution } from "./dns/dns_server.ts";
 import { reversedAddress } from "./dns/message.ts";
 import { NodeResolvers } from "./dns/node_resolvers.ts";
+import { isLocalName } from "./dns/public_names.ts";
 import { stillUnknown, withRemembered } from "./remembered_members.ts";
 
 /**
@@ -122,6 +123,7 @@ export class PrivateNetworks implements AsyncDisposable {
   async #resolveLater(container: string, name: string): Promise<Resolution> {
     const workload = await this.#known(container);
     if (workload === undefined) return undefined;
+    if (workload.spec.isInternetOnly) return await this.#resolvePublic(name);
     const records = this.#findUsable(container, name) ?? (await this.#updating, this.#find(container, name));
     if (records !== undefined) return records;
     const { dns: own, isInternal } = workload.spec, { dns = [] } = this.#options;
@@ -130,6 +132,17 @@ export class PrivateNetworks implements AsyncDisposable {
     // The agent reaches every container, and must not do so for a workload.
     if (own.length > 0) return { type: "forward", servers: own.filter((server) => !this.#isInside(server)) };
     return dns.length > 0 ? { type: "forward", servers: dns } : await this.#resolvers.resolve(name);
+  }
+
+  /** Resolves a name by the node's name servers, without the node's `hosts` and the names of its local networks. */
+  async #resolvePublic(name: string): Promise<Resolution> {
+    if (isLocalName(name)) return { type: "unknown" };
+    const { dns = [] } = this.#options;
+    return {
+      type: "forward",
+      servers: dns.length > 0 ? dns : await this.#resolvers.servers(),
+      isPublicOnly: true,
+    };
   }
 
   /** Reports whether an IP address may be that of a workload, real or virtual. */

@@ -9,6 +9,7 @@ import { overlaps } from "../../cluster/subnets/core/cidr.ts";
 import { Claims } from "../../cluster/subnets/core/claims.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { DirectoryFile } from "./directory_file.ts";
+import { NodeResolvers } from "./dns/node_resolvers.ts";
 import { type NetworkCluster, PrivateNetworks } from "./private_networks.ts";
 import { replica, SELF } from "./testing.ts";
 
@@ -31,7 +32,10 @@ async function start(
   for (const [i, id] of [SELF, "n2"].entries()) claims.set(id, { cidr: `10.48.${i}.0/24`, sinceMs: 1 });
   const networks = await PrivateNetworks.open({
     stateDir,
-    manager: { find: (id) => id === WEB.id ? workload : undefined, at: () => undefined },
+    manager: {
+      find: (id) => id === WEB.id ? workload : undefined,
+      at: (address) => address === LOCAL && workload.spec.networks.length === 0 ? workload : undefined,
+    },
     networks: {
       virtualNetwork: "10.127.0.0/16",
       setPrivateNetworks: (rules) => Promise.resolve(void applied.push(rules)),
@@ -75,6 +79,22 @@ Deno.test("a workload in internal networks resolves only their names", async () 
   });
   assert.deepEqual(await node.resolve(LOCAL, "tasks.db"), { type: "A", data: [REMOTE] });
   assert.deepEqual(await node.resolve(LOCAL, "example.org"), { type: "unknown" });
+});
+
+Deno.test("an internet-only workload resolves no name of the cluster or a local network", async () => {
+  await using dir = await tempDir();
+  await using node = await start(dir.path, {
+    members: [DB],
+    spec: { isInternetOnly: true, networks: [], dns: [OUTSIDE] },
+  });
+  const reversed = ["1.1.168.192.in-addr.arpa", "1.0.d.f.ip6.arpa"];
+  for (const name of ["db", "db.shop.internal", "nas.lan", "nas.home.arpa", ...reversed]) {
+    assert.deepEqual(await node.resolve(LOCAL, name), { type: "unknown" }, name);
+  }
+  const servers = await new NodeResolvers().servers();
+  for (const name of ["example.org", "db.shop"]) {
+    assert.deepEqual(await node.resolve(LOCAL, name), { type: "forward", servers, isPublicOnly: true });
+  }
 });
 
 Deno.test("the name of a service that has just started resolves once its rules apply", async () => {

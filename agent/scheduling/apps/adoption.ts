@@ -87,6 +87,7 @@ export class Adoption {
   #refusal(id: string, request: VmSpawnRequest): string | undefined {
     if (request.name === "") return "its URL contains its id, which an update changes; spawn it with a name";
     if (request.job !== undefined) return "it is a command that runs once";
+    if (request.ttlSeconds > 0) return "it has a time to live; spawn another one";
     if (this.#options.volumeRecords.holders().some(({ name }) => isAnonymous(name) && name.startsWith(id))) {
       return "it has a volume without a name, which the new version would not get; spawn it with --volume";
     }

@@ -16,7 +16,7 @@ import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
+import { hasOwnNetwork, joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import { overlap, parseHostPorts } from "../../spec/ports.ts";
 import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
@@ -252,7 +252,7 @@ function checkNetworkOwner({ template, dependsOn, isGlobal }: Service, services:
   if (!dependsOn.some(({ service, condition }) => service === name && condition !== "completed")) {
     throw refuse("it needs depends_on for that service, with service_started or service_healthy");
   }
-  if (!["", "none"].includes(owner.template.networkMode)) {
+  if (!hasOwnNetwork(owner.template)) {
     throw refuse("that service has no network of its own");
   }
   if (isVm(owner.template) || owner.template.sleepAfterMs > 0) {

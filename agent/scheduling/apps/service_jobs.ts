@@ -16,7 +16,7 @@ import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
-import { withTtlConstraint } from "../../spec/ttl.ts";
+import { withoutTtl, withTtlConstraint } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
@@ -69,7 +69,7 @@ export class ServiceJobs {
     const [given] = application.services, releases = revision.services;
     const before = releases.map(({ service }) => service!);
     // Only the job can have a time to live.
-    const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
+    const lasting = { ...given, template: given.template && withoutTtl(given.template) };
     checkApplication({
       ...application,
       services: [...before.filter((each) => each.name !== given.name), lasting],

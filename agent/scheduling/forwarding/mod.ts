@@ -154,7 +154,15 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     () => answers.dropped,
   );
   const workloads = new WorkloadApi({ localCalls, manager, engine }).service();
-  const forwarded = clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates });
+  const forwarded = clusterWorkloads(workloads, {
+    view,
+    logs,
+    core,
+    network,
+    placer,
+    scheduleStates,
+    states,
+  });
   const files = localFiles({ engine: { files: awakeFiles(engine.files, manager) } });
   const stats = localStats({ nodeName, manager, engine });
   return {

@@ -15,6 +15,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { redactSpec } from "../../spec/redaction.ts";
 import type { Placer } from "../placement/placer.ts";
@@ -251,6 +252,7 @@ export interface ClusterWorkloadsOptions {
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;
   placer: Pick<Placer, "spawn">;
+  states: Pick<StateFetcher, "catchUp">;
   scheduleStates: Pick<ScheduleStates, "find">;
 }
 
@@ -259,7 +261,7 @@ type Workloads = ServiceImpl<typeof WorkloadService>;
 /** Returns the workload service of the whole cluster, which forwards each call to the workload's node. */
 export function clusterWorkloads(
   local: LocalWorkloads,
-  { view, logs, core, network, placer, scheduleStates }: ClusterWorkloadsOptions,
+  { view, logs, core, network, placer, scheduleStates, states }: ClusterWorkloadsOptions,
 ): Workloads {
   const remote = (nodeId: string) => network.client(WorkloadService, nodeId);
   return {
@@ -297,10 +299,13 @@ export function clusterWorkloads(
       if (nodeId === undefined) return local.resume({ ...request, id }, context);
       return remote(nodeId).resume({ ...request, id }, forwarded(context));
     },
-    extend(request, context) {
+    async extend(request, context) {
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.extend({ ...request, id }, context);
-      return remote(nodeId).extend({ ...request, id }, forwarded(context));
+      const response = await remote(nodeId).extend({ ...request, id }, forwarded(context));
+      // This node then knows the new time, even if the other one fails.
+      await states.catchUp(nodeId);
+      return response;
     },
     streamLogs: (request, context) => clusterLogs(request, context, { logs, core, network, local }),
     async *exec(requests, context) {

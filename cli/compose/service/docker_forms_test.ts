@@ -83,3 +83,15 @@ Deno.test("a volume that Docker would mount is refused with the way out", async 
   assert.match(await errorFor('type: nfs4, device: ":/db"'), /on each node.*shared_folders$/);
   assert.match(await errorFor("type: ext4, device: /dev/sdb1"), /mount the file system on a node/);
 });
+
+Deno.test("an internet-only service keeps its ports, and others can join its network", async () => {
+  const text = fileOf(
+    "network_mode: internet-only\n    ports: ['5353:53/udp']",
+    '  helper: {image: x, network_mode: "service:web"}',
+  );
+  const { application: { services } } = await readFiles({ "compose.yaml": text });
+  assert.deepEqual(
+    services.map(({ template }) => [template!.networkMode, template!.networks, template!.publish.length]),
+    [["internet-only", [], 1], ["service:web", [], 0]],
+  );
+});

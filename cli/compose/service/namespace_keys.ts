@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { hasHostUsers, idleCapabilities } from "../../../agent/spec/host_privileges.ts";
-import { isOwnSysctl } from "../../../agent/spec/namespaces.ts";
+import { hasOwnNetwork, INTERNET_ONLY, isOwnSysctl } from "../../../agent/spec/namespaces.ts";
 import { DependencySchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ReadService } from "../dependencies.ts";
@@ -48,7 +48,7 @@ export function completeNamespaces(draft: ServiceDraft): void {
       ? "the service uses the host network"
       : "the service has no network";
     drop("ports", { fields: { ports: {}, publish: [], ownPorts: [], http2Ports: [] }, reason });
-  } else if (networkMode !== "") {
+  } else if (!hasOwnNetwork(template)) {
     const reason = "the service shares another service's network, and uses that one's setting";
     drop("hostname", { fields: { hostname: "" }, reason });
     drop("dns", { fields: { dns: [] }, reason });
@@ -143,7 +143,7 @@ export function linkNetworks(services: readonly ReadService[]): void {
 
 /** Reports whether a value of `network_mode` names a network, as with `docker run --network`. */
 function isNetworkName(mode: string): boolean {
-  return /^[\w.-]+$/.test(mode) && !["bridge", "default", "host", "none"].includes(mode);
+  return /^[\w.-]+$/.test(mode) && !["bridge", "default", "host", "none", INTERNET_ONLY].includes(mode);
 }
 
 /** Returns a network mode in which a service is named by its key. Follows services that have the network of another, or the node's. */
@@ -153,7 +153,7 @@ function networkModeOf(
 ): string {
   const text = textOf(value);
   if (["", "bridge", "default"].includes(text) || isNetworkName(text)) return "";
-  if (text === "host" || text === "none") return text;
+  if (["host", "none", INTERNET_ONLY].includes(text)) return text;
   const [, kind, name] = /^(service|container):(.+)$/.exec(text) ?? [];
   if (kind === undefined) {
     throw invalid(
@@ -176,7 +176,7 @@ function networkModeOf(
   }
   const next = entryOf(section, "network_mode");
   const mode = next === undefined ? "" : networkModeOf(next, { project, trail: [...trail, section] });
-  return mode === "" || mode === "none" ? `service:${key}` : mode;
+  return hasOwnNetwork({ networkMode: mode }) ? `service:${key}` : mode;
 }
 
 /** Returns the reader of a key whose value is `host`, or one of `own` for a namespace of the service's own. */

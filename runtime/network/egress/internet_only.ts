@@ -26,6 +26,12 @@ export function internetOnlyChain({ toDns, toWorkloads }: { toDns: string; toWor
     "ip daddr @node_addresses",
     "ip6 daddr @node_addresses6",
   ];
-  const rules = [`${toDns} return`, ...rejected.map((condition) => `${condition} goto rejected`)];
+  const rules = [
+    `${toDns} return`,
+    ...rejected.map((condition) => `${condition} goto rejected`),
+    // Dropped, so that a client tries again if these sets still have all addresses.
+    "ip daddr @cluster_networks drop",
+    "ip6 daddr @cluster_networks6 drop",
+  ];
   return `  chain internet_only {\n${rules.map((rule) => `    ${rule}\n`).join("")}  }\n`;
 }

@@ -64,12 +64,13 @@ else
   limit_cached_files &
 fi
 
-# eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached.
+# eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached. Without an address it stays down.
 # For 127.0.0.11, see runtime/network/docker_resolver.ts.
 : >/run/net
 unshare --net=/run/net sh -ec '
-  nsenter -t 1 -n ip link set eth0 netns $$
   ip link set lo up
+  [ -n "$vm_address" ] || exit 0
+  nsenter -t 1 -n ip link set eth0 netns $$
   [ ! -e /proc/sys/net/ipv6 ] || echo 0 >/proc/sys/net/ipv6/conf/eth0/accept_dad
   ip link set eth0 up
   ip address add "$vm_address/32" dev eth0
@@ -81,7 +82,7 @@ unshare --net=/run/net sh -ec '
 add_ipv6='ip address add "$vm_address6/128" dev eth0 && ip -6 route add default via fe80::1 dev eth0'
 if [ -e /proc/sys/net/ipv6 ] && [ "$vm_has_ipv6" = 1 ]; then
   nsenter --net=/run/net sh -c "$add_ipv6"
-elif [ -e /proc/sys/net/ipv6 ]; then
+elif [ -e /proc/sys/net/ipv6 ] && [ -n "$vm_address" ]; then
   nsenter --net=/run/net sh -c "until sleep 5 && ping6 -c 1 -W 1 fe80::1%eth0; do :; done; $add_ipv6" >/dev/null 2>&1 &
 fi
 ifconfig eth1 "$vm_control" netmask 255.255.255.252

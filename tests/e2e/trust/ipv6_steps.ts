@@ -9,6 +9,8 @@ import { IMAGE, type Steps } from "./trust_cluster.ts";
 const [N1, N2, STRANGER] = ["2001:db8:77::1", "2001:db8:77::2", "2001:db8:77::4"];
 /** Further addresses of the stranger, and that of a machine in a LAN behind n1. */
 const FAR = "2001:db8:99::1", METADATA = "fd00:ec2::254", PRIVATE = "fd93::2";
+/** A further address of n2, which it does not announce. */
+const PUBLIC_N2 = "203.0.113.2";
 /** Published ports of a server that listens on both IP versions, of one that listens on IPv4, and of one in gVisor. */
 const [BOTH, ONLY_IPV4, GVISOR] = [9321, 9322, 9323];
 const SERVERS = `${TELL_CLIENT}; httpd -p 0.0.0.0:81 -h /www; exec httpd -f -p 80 -h /www`;
@@ -71,6 +73,23 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
     await reaches(ipv6, [outside]);
     assert.deepEqual(await reached(ipv6, [`http://[${STRANGER}]:8080/`], 1), []);
     assert.deepEqual(await reached(ipv4, [outside], 1), []);
+  });
+
+  await test.step("an internet-only workload reaches neither the LAN nor any address of a node", async () => {
+    // Only n2 itself knows that it has this address.
+    await sh(n2.host, `ip address add ${PUBLIC_N2} dev lan0`);
+    undo.defer(async () => void await sh(n2.host, `ip address delete ${PUBLIC_N2}/32 dev lan0`));
+    await sh(n1.host, `ip route add ${PUBLIC_N2} dev lan0`);
+    undo.defer(async () => void await sh(n1.host, `ip route delete ${PUBLIC_N2}`));
+    const closed = [`[${STRANGER}]:8080`, `[${N1}]:8080`, `[${N1}]:${BOTH}`, `${PUBLIC_N2}:8080`]
+      .map((to) => `http://${to}/`);
+    const [box] = await Promise.all([spawn("--network", "internet-only"), reaches(early, closed)]);
+    await reaches(box, [outside]);
+    await cluster.until(
+      "n1 knows the address",
+      async () => (await sh(n1.host, "nft list sets")).stdout.includes(PUBLIC_N2),
+    );
+    assert.deepEqual(await reached(box, closed, 1), []);
   });
 
   await test.step("an IPv6 client reaches published ports, and a server on IPv6 sees its address", async () => {

@@ -35,6 +35,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "certificate-request",
     "offsite/progress",
     "offsite/recovery",
+    "public-networks",
     "sent-folder",
     "subnet",
     "tunnel",

@@ -93,7 +93,10 @@ export class ClusterCore {
     this.#heartbeats = new Heartbeats(context, { tracker: this.#sync, detector: this.#detector, records });
     this.#duplicates = new DuplicateWatch({ selfId, instances });
     this.#names = new NameWatch({ selfId, instances });
-    this.#failover = new Failover(context, options.respawnQuorum);
+    this.#failover = new Failover(context, {
+      quorum: options.respawnQuorum,
+      bury: (id, generation) => this.#stopped.stop(id, generation),
+    });
     this.#routes = new RoutePlan({
       selfId,
       instances,

@@ -67,6 +67,8 @@ export type ClusterEffect =
   | { kind: "end-duplicate"; id: string; generation: bigint; winner: string; reason: string }
   /** Ends a local workload that has a tombstone. `from` is the node that published it, unless this node did. */
   | { kind: "end-stopped"; id: string; generation: bigint; from?: string }
+  /** Postpones the end of a local workload's time to live to that of another instance, milliseconds since the epoch. */
+  | { kind: "extend"; id: string; untilMs: number }
   /** Reschedules a failed node's workload, as an instance with this generation. Result: `rescheduled`. */
   | {
     kind: "reschedule";

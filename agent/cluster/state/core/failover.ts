@@ -5,6 +5,7 @@ import {
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Absence, type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
+import { EXPIRED, msUntilExpiry } from "../../../spec/ttl.ts";
 import type { CoreContext } from "./context.ts";
 import { hasEnded, type Instance } from "./instances.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
@@ -25,6 +26,15 @@ import { Witnesses } from "./witnesses.ts";
 const REPLAN_MS = 500;
 /** Interval of the check for a cluster of two members, in milliseconds. */
 const PAIR_SWEEP_MS = 60_000;
+/** Number of nodes that take turns in removing an expired workload of an unreachable node. The others follow together. */
+const EXPIRY_TURNS = 8;
+
+export interface FailoverOptions {
+  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
+  quorum: "none" | "majority";
+  /** Publishes the tombstone of a workload. */
+  bury(id: string, generation: bigint): void;
+}
 
 /**
  * Reschedules this node's share of the workloads of failed nodes, including all replicas of applications. Also decides which spawn
@@ -32,8 +42,10 @@ const PAIR_SWEEP_MS = 60_000;
  */
 export class Failover implements RescheduleView {
   readonly #context: CoreContext;
-  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
-  readonly #quorum: "none" | "majority";
+  readonly #quorum: FailoverOptions["quorum"];
+  readonly #bury: FailoverOptions["bury"];
+  /** Ids of the workloads with a time to live that only unreachable nodes have. */
+  readonly #expiring = new Set<string>();
   readonly #rescheduler: Rescheduler;
   readonly #evacuations: Evacuations;
   readonly witnesses: Witnesses;
@@ -47,9 +59,10 @@ export class Failover implements RescheduleView {
   /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
   #hasReportedUnseen = false;
 
-  constructor(context: CoreContext, quorum: "none" | "majority") {
+  constructor(context: CoreContext, { quorum, bury }: FailoverOptions) {
     this.#context = context;
     this.#quorum = quorum;
+    this.#bury = bury;
     this.#evacuations = new Evacuations(context);
     const { selfId, random } = context;
     this.unattended = new UnattendedWorkloads(context);
@@ -68,6 +81,46 @@ export class Failover implements RescheduleView {
   check(id: string): void {
     this.unattended.check(id, this.#context.instances.live(id)[0] ?? this.#best(id));
     this.#rescheduler.check(id, this.#context.nowMs);
+    this.#checkExpiry(id);
+  }
+
+  /** Passes an extension on to this node's instance. During a move or a partition, another one may have got it. */
+  #checkExpiry(id: string): void {
+    const { instances, selfId } = this.#context, expiresAtMs = instances.expiresAtMs(id);
+    if (expiresAtMs > 0n && this.#best(id) !== undefined) this.#expiring.add(id);
+    else this.#expiring.delete(id);
+    const own = instances.instanceOf(id, selfId)?.state;
+    if (
+      own?.sourceRequest?.ttlSeconds && own.sourceRequest.expiresAtMs < expiresAtMs &&
+      own.status !== "stopping"
+    ) {
+      this.#context.emit({ kind: "extend", id, untilMs: Number(expiresAtMs) });
+    }
+  }
+
+  /** Returns for how long a workload has been expired, in milliseconds; a negative number if it has not. */
+  #overdueMs(id: string): number {
+    const { instances, wallMs } = this.#context;
+    return -msUntilExpiry({ expiresAtMs: instances.expiresAtMs(id) }, wallMs);
+  }
+
+  /**
+   * Frees the names and stored requests of the expired workloads of unreachable nodes. That takes the same confirmation as a failover,
+   * because the other side of a partition may extend them.
+   */
+  #buryExpired(): void {
+    const { absent, table, selfId } = this.#context;
+    for (const id of this.#expiring) {
+      const best = this.#best(id), overdueMs = this.#overdueMs(id);
+      if (best === undefined || overdueMs < 0) continue;
+      const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
+      if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;
+      const { nodeId: from, state: { generation } } = best, view = table.get(from);
+      const deadMs = (absent.get(from) ?? view)?.deadMs ?? view?.heardMs ?? 0;
+      if (!this.#isConfirmed({ from, deadMs })) continue;
+      this.#bury(id, generation);
+      this.#context.note(from, `Removing workload "${id}" of an unreachable node: ${EXPIRED}`);
+    }
   }
 
   /**
@@ -179,7 +232,7 @@ export class Failover implements RescheduleView {
 
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
-    if (best === undefined) return undefined;
+    if (best === undefined || this.#overdueMs(id) >= 0) return undefined;
     // The workloads of an absent node are known only from the records. It is awaited if it may just have shut down.
     const absent = this.#context.absent.get(best.nodeId);
     const view = this.#context.table.get(best.nodeId), failedMs = (absent ?? view)?.deadMs;
@@ -227,7 +280,7 @@ export class Failover implements RescheduleView {
    * Only members heard from after the failure count as reachable. A partition is detected member by member, so a minority may
    * briefly look like a majority.
    */
-  #isConfirmed({ from, deadMs }: LostWorkload): boolean {
+  #isConfirmed({ from, deadMs }: Pick<LostWorkload, "from" | "deadMs">): boolean {
     const { nowMs, rank, absent } = this.#context;
     const isAbsent = absent.get(from) !== undefined;
     // A live node whose state is still unknown may have the workload.
@@ -312,6 +365,10 @@ export class Failover implements RescheduleView {
       create(VmSpawnRequestSchema, {
         ...request,
         replica,
+        // The stored request may be from before an extension.
+        expiresAtMs: instances.expiresAtMs(id) > request.expiresAtMs
+          ? instances.expiresAtMs(id)
+          : request.expiresAtMs,
         hostname: hostname || request.hostname,
         imageDigest: imageDigest || request.imageDigest,
       });
@@ -334,6 +391,7 @@ export class Failover implements RescheduleView {
     this.#requestSweepMs = nowMs + REQUEST_SWEEP_MS;
     absent.sweep();
     this.#storeRequests();
+    this.#buryExpired();
     this.#removeRequests();
   }
 

@@ -10,7 +10,7 @@ import {
 import { MAX_HEARTBEAT_GAP_MS } from "../../../../runtime/mirror/contract.ts";
 import { AGENT_GRACE_MS } from "../../../spec/failover.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS, TAKEOVER_MS } from "./limits.ts";
-import { Bench, local, member, spawnRequest, workload } from "./testing.ts";
+import { Bench, local, member, spawnRequest, START_MS, workload } from "./testing.ts";
 
 const ID = "aaaaaaaaaaaa";
 const DIGEST = `sha256:${"a".repeat(64)}`;
@@ -393,4 +393,46 @@ Deno.test("a crash-looping agent loses a mirrored workload only if that is down"
       Number(status === "backing-off"),
     ]);
   }
+});
+
+const expiring = (expiresAtMs: number) => withSecret({ ttlSeconds: 60, expiresAtMs: BigInt(expiresAtMs) });
+
+Deno.test("a workload fails over with the time to live of its latest extension", () => {
+  const bench = cluster([expiring(START_MS + 2_000)]);
+  run(bench, "a", [expiring(START_MS + 600_000)]);
+  bench.advance(1_000);
+  fail(bench, "a");
+  bench.advance(8_000);
+  assert.equal(Number(started(bench)[0].request.expiresAtMs), START_MS + 600_000);
+});
+
+Deno.test("an expired workload of a failed node is removed instead of rescheduled", () => {
+  for (const others of [["b", "c"], ["b"]]) {
+    const bench = cluster([expiring(START_MS + 1_001)], others), hasMajority = others.length > 1;
+    fail(bench, "a");
+    bench.advance(60_000);
+    assert.deepEqual(started(bench), []);
+    assert.equal(bench.cores.get("b")!.isStopped(ID), hasMajority);
+    assert.deepEqual(stored(bench, "a"), hasMajority ? [] : [ID]);
+    assert.equal(/time to live has passed/.test(others.map((id) => notes(bench, id)).join()), hasMajority);
+  }
+});
+
+Deno.test("a workload that cannot fail over stays listed until it expires", () => {
+  const expiresAtMs = BigInt(START_MS + 120_000);
+  const bench = cluster([withSecret({ ttlSeconds: 120, expiresAtMs, restart: "no" })]);
+  fail(bench, "a");
+  bench.advance(118_000);
+  assert.equal(bench.cores.get("b")!.isStopped(ID), false);
+  bench.advance(30_000);
+  assert.equal(bench.cores.get("b")!.isStopped(ID), true);
+});
+
+Deno.test("an extension during a move reaches the new instance", () => {
+  const bench = cluster([expiring(START_MS + 60_000)]);
+  run(bench, "b", [{ ...expiring(START_MS + 60_000), generation: 2n, status: "starting" }]);
+  run(bench, "a", [expiring(START_MS + 90_000)]);
+  bench.advance(1_000);
+  assert.deepEqual(bench.seen("b", "extend")[0], { kind: "extend", id: ID, untilMs: START_MS + 90_000 });
+  assert.deepEqual(bench.seen("a", "extend"), []);
 });

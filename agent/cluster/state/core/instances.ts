@@ -123,6 +123,17 @@ export class InstanceIndex {
     );
   }
 
+  /** Returns the latest end of a workload's time to live among its instances, milliseconds since the epoch; 0 for none. */
+  expiresAtMs(id: string): bigint {
+    let latest = 0n;
+    for (const { state: { sourceRequest } } of this.of(id)) {
+      if (sourceRequest !== undefined && sourceRequest.expiresAtMs > latest) {
+        latest = sourceRequest.expiresAtMs;
+      }
+    }
+    return latest;
+  }
+
   /**
    * Returns the instances of a workload on live nodes, highest rank first. Excludes instances that are being stopped. Returns none if the
    * workload has a tombstone.

@@ -14,6 +14,7 @@ import {
   unknownResponse,
   writeMessage,
 } from "./message.ts";
+import { withoutPrivateAddresses } from "./public_names.ts";
 
 /**
  * Maximum number of concurrent DNS queries of a container; further ones are dropped. Those that wait for other name servers are counted
@@ -40,6 +41,8 @@ export type Resolution =
     servers: readonly string[];
     /** IPv4 and IPv6 addresses of the name. If present, only queries for other types of records are forwarded. */
     addresses?: readonly string[];
+    /** Whether a name with a private address does not exist for the container. */
+    isPublicOnly?: boolean;
   }
   | undefined;
 
@@ -185,7 +188,9 @@ export class DnsServer implements AsyncDisposable {
       if (records !== undefined) return recordsResponse(query, { ...records, isTcp });
       if (this.#forwarded.isFull(container)) return undefined;
       const forward = () => this.#forwarder.forward(bytes, { servers, isTcp });
-      return await this.#forwarded.during(container, forward) ?? failureResponse(query);
+      const response = await this.#forwarded.during(container, forward);
+      if (response === undefined) return failureResponse(query);
+      return known.isPublicOnly ? withoutPrivateAddresses(query, response) : response;
     } catch (error) {
       this.#options.log.debug("cannot answer a DNS query", { error: reasonOf(error) });
       return failureResponse(query);

@@ -57,6 +57,18 @@ Deno.test("IPv6 addresses of outside names are passed on", async () => {
   assert.deepEqual(await server.ask("example.org.", "AAAA"), ["2001:db8::7"]);
 });
 
+Deno.test("an internet-only container learns no private address", async () => {
+  const records = { "web.example": "192.0.2.7", "nas.example": "192.168.1.7", "v6.example": "fd00::7" };
+  await using upstream = start((_, name) => ({
+    type: name === "v6.example" ? "AAAA" : "A",
+    data: [records[name as keyof typeof records]],
+  }));
+  await using server = start(() => ({ type: "forward", servers: [HOST], isPublicOnly: true }), upstream.port);
+  assert.deepEqual(await server.ask("web.example."), ["192.0.2.7"]);
+  await assert.rejects(server.ask("nas.example."), Deno.errors.NotFound);
+  await assert.rejects(server.ask("v6.example.", "AAAA"), Deno.errors.NotFound);
+});
+
 Deno.test("a name that no server answers is a failure, not a missing name", async () => {
   await using server = start(() => Promise.resolve({ type: "forward", servers: [] }));
   using socket = await Deno.connect({ hostname: HOST, port: server.port });

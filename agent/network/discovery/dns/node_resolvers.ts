@@ -11,18 +11,19 @@ const LOCAL_RANGES: readonly string[] = ["unspecified", "loopback", "linkLocal",
 
 /** Resolves names as this node does: by its `hosts`, then by the name servers of its `resolv.conf`. Changes apply within a second. */
 export class NodeResolvers {
-  readonly #servers: () => Promise<readonly string[]>;
+  /** Returns the IP addresses of the name servers. */
+  readonly servers: () => Promise<readonly string[]>;
   readonly #hosts: () => Promise<ReadonlyMap<string, readonly string[]>>;
 
   /** `dir` has the two files. */
   constructor(dir = "/etc") {
-    this.#servers = cached(`${dir}/resolv.conf`, nameServers);
+    this.servers = cached(`${dir}/resolv.conf`, nameServers);
     this.#hosts = cached(`${dir}/hosts`, hostAddresses);
   }
 
   /** Returns the name servers, and the addresses that `hosts` has for a lower-case name. */
   async resolve(name: string): Promise<Resolution> {
-    const [servers, hosts] = await Promise.all([this.#servers(), this.#hosts()]);
+    const [servers, hosts] = await Promise.all([this.servers(), this.#hosts()]);
     return { type: "forward", servers, ...hosts.has(name) && { addresses: hosts.get(name) } };
   }
 }

@@ -1,6 +1,7 @@
 /** The default host names of replicas, which outlast their containers. See docs/decisions/host-names.md. */
 
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { hasOwnNetwork } from "../../../spec/namespaces.ts";
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { desiredReplicas, slotIdOf } from "./situation.ts";
@@ -13,7 +14,7 @@ export type InheritedNames = Readonly<Record<string, string>>;
 
 /** Reports whether a service neither sets a host name, nor shares that of its node or of another service. */
 export function usesDefaultHostname({ hostname, networkMode, hostNamespaces }: VmSpawnRequest): boolean {
-  return hostname === "" && ["", "none"].includes(networkMode) && !hostNamespaces.includes("uts");
+  return hostname === "" && hasOwnNetwork({ networkMode }) && !hostNamespaces.includes("uts");
 }
 
 /**

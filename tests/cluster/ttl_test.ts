@@ -1,0 +1,61 @@
+import assert from "node:assert/strict";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { until } from "../support/until.ts";
+import { clientOf, joinAs, startNodes } from "./nodes.ts";
+
+Deno.test("a time to live holds on all nodes", async (t) => {
+  await using cluster = await startNodes(["n1", "n2"], () => ({ cluster: { respawn: true } }));
+  const { nodes } = cluster, [n1, n2] = nodes;
+  const env = { HYPERCORE_API: `127.0.0.1:${n1.running.apiAddress.port}`, HYPERCORE_DATA_DIR: n1.dataDir };
+  const cli = (line: string) => runCli(line.split(" "), { env });
+  const ok = async (line: string) => {
+    const { code, out, err } = await cli(line);
+    assert.equal(code, 0, `${line}: ${err}`);
+    return out.trim();
+  };
+  const expiresAt = async () => JSON.parse(await ok("inspect box --json")).expiresAt;
+
+  await t.step("it is extended through another node, and moves with its workload", async () => {
+    await ok("spawn --name box --node n2 --ttl 1h web:1");
+    const first = await expiresAt(), extended = await ok("extend box --ttl 2h");
+    assert.ok(Date.parse(extended) >= Date.parse(first) + 3_600_000);
+    assert.equal(await ok("extend box"), extended);
+    assert.match(await ok("inspect box"), new RegExp(`expires.* ${extended}, in `));
+    await ok("move box --to n1 --min-uptime 0s");
+    assert.equal(await expiresAt(), extended);
+  });
+
+  await t.step("at its end the name is free, and all nodes say why", async () => {
+    const closing = new AbortController(), seen: string[] = [];
+    const watching = (async () => {
+      for await (const event of n1.running.cluster.events.watch(closing.signal)) {
+        seen.push(JSON.stringify(event, (_, value) => typeof value === "bigint" ? 0 : value));
+      }
+    })();
+    const request = { imageRef: "web:1", name: "brief", node: "n2", ttlSeconds: 1 };
+    const { expiresAtMs } = await n1.call("cluster.services.api.ClusterService/Spawn", request);
+    await until(
+      "it has expired",
+      () => seen.some((text) => /removed; its time to live has passed/.test(text)),
+    );
+    closing.abort();
+    await watching;
+    assert.ok(Date.now() >= Number(expiresAtMs));
+    assert.deepEqual(await n2.engine.list(), []);
+    await ok("spawn --name brief web:1");
+  });
+
+  await t.step("no application has one", async () => {
+    const services = [{ name: "web", template: { imageRef: "web:1", ttlSeconds: 5 } }];
+    const deploying = clientOf(n1, AppService).deploy({ application: { name: "shop", services } });
+    await assert.rejects(Array.fromAsync(deploying), /would start its replicas again/);
+    assert.match((await cli("update box --image web:2")).err, /it has a time to live/);
+  });
+
+  await t.step("a node that would ignore it does not get the workload", async () => {
+    await using _old = await joinAs(n1, "old", { hc: "1" });
+    const request = { imageRef: "web:1", node: "old", ttlSeconds: 5 };
+    await assert.rejects(n1.call("cluster.services.api.ClusterService/Spawn", request), /must be upgraded/);
+  });
+});
