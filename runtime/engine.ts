@@ -192,6 +192,8 @@ export interface ContainerSpec extends OciOptions {
    */
   dns?: readonly string[];
   runtime: RuntimeSelection;
+  /** Whether it has the modules, devices, cgroups and parameters of its virtual machine's kernel. It gets nothing of the node by that. */
+  hasPrivilegedGuest?: boolean;
   /** Restrictions of the container's connections; none by default. */
   networkRules?: NetworkRules;
   /** Mounts in addition to the volumes that the image declares. */

@@ -9,7 +9,7 @@ readonly DOWNLOAD_TIMEOUT_SECONDS=300
 readonly APT_LOCK_TIMEOUT_SECONDS=300
 
 run_packages="containerd runc containernetworking-plugins iptables nftables conntrack wireguard-tools wireguard-go iproute2 busybox-static rsync e2fsprogs qemu-system-common qemu-utils umoci restic ca-certificates curl"
-vm_packages="qemu-system-x86 age crun dropbear-bin openssh-client lz4 xz-utils zstd"
+vm_packages="qemu-system-x86 age crun dropbear-bin openssh-client kmod lz4 xz-utils zstd"
 # In these releases, virtiofsd is a part of QEMU's package.
 case $(os_release VERSION_CODENAME) in bookworm | jammy) ;; *) vm_packages+=" virtiofsd" ;; esac
 if [ "$(os_release ID)" = ubuntu ]; then browser=chromium-browser; else browser=chromium; fi

@@ -89,12 +89,13 @@ export class RuntimeCatalog {
    */
   async resolve(
     selection: RuntimeSelection,
-    options: { signal?: AbortSignal } = {},
+    options: { signal?: AbortSignal; hasPrivilegedGuest?: boolean } = {},
   ): Promise<ResolvedRuntime> {
     if (selection.name === GVISOR_RUNTIME) return await this.#gvisor(selection, options.signal);
     if (selection.name === CRUN_RUNTIME) return await this.#crun(selection);
     if (selection.name === VM_RUNTIME) {
-      const vm = await this.#options.vmHost.resolve(parseVmSelection(selection.options));
+      const vm = await this.#options.vmHost.resolve(parseVmSelection(selection.options), {
+ isPrivileged: options.hasPrivilegedGuest });
       return { ...await this.resolve({ name: DEFAULT_RUNTIME, options: {} }), vm };
     }
     const plan = planRuntime(selection);

@@ -138,8 +138,8 @@ export class Creation {
   }
 
   async #check(signal: AbortSignal): Promise<void> {
-    const { id, runtime } = this.#spec;
-    const resolving = this.#context.runtimes.resolve(runtime, { signal });
+    const { id, runtime, hasPrivilegedGuest } = this.#spec;
+    const resolving = this.#context.runtimes.resolve(runtime, { signal, hasPrivilegedGuest });
     resolving.catch(() => {});
     const present = await findContainer(this.#context, id, signal);
     const phase = present && decodeRecord(present)?.phase;

@@ -159,7 +159,7 @@ class Restart {
   async #check(signal: AbortSignal): Promise<void> {
     const { folders, runtimes, io, vms } = this.#context;
     const { id } = this.#container;
-    const { hasUserNamespace, userNamespaceNeed, options: { runtime } } = this.#record;
+    const { hasUserNamespace, userNamespaceNeed, options: { runtime, hasPrivilegedGuest } } = this.#record;
     const task = this.#previous;
     if (task !== undefined && isAlive(task) && task.status !== Status.CREATED && !vms.isSuspended(id)) {
       throw new RuntimeError("precondition", `Cannot restart container "${id}": it is running`);
@@ -169,7 +169,7 @@ class Restart {
     this.#clearing = this.#clear(task, signal);
     this.#clearing.catch(() => {}); // thrown by the step "task"
     await folders.check(this.#spec);
-    this.#runtime = await runtimes.resolve(runtime, { signal });
+    this.#runtime = await runtimes.resolve(runtime, { signal, hasPrivilegedGuest });
   }
 
   /** Deletes the previous task. */

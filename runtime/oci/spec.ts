@@ -426,7 +426,7 @@ export function mergeEnv(under: readonly string[], over: readonly string[]): str
 }
 
 /** Paths in /proc and /sys that are hidden from containers, because they expose or affect the machine. */
-const MASKED_PATHS: readonly string[] = [
+export const MASKED_PATHS: readonly string[] = [
   "/proc/acpi",
   "/proc/asound",
   "/proc/interrupts",
@@ -442,7 +442,7 @@ const MASKED_PATHS: readonly string[] = [
 ];
 
 /** Paths in /proc that are read-only in containers. */
-const READONLY_PATHS: readonly string[] = [
+export const READONLY_PATHS: readonly string[] = [
   "/proc/bus",
   "/proc/fs",
   "/proc/irq",

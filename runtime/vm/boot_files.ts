@@ -1,13 +1,17 @@
 import { createHash } from "node:crypto";
 import { statSync } from "node:fs";
+import { dirname } from "node:path";
 import { directories, makeDirectory, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { buildInitramfs, GUEST_TEXTS } from "./initramfs.ts";
 import { type FindProgram, readKernel } from "./kernel.ts";
+import { writeModulesDisk } from "./modules_disk.ts";
 
 /** The files from which guests boot, as paths on the node. */
 export interface BootFiles {
   kernel: string;
   initramfs: string;
+  /** Disk with all modules of the kernel. Only privileged guests have it. */
+  modules?: string;
   /** Release of the kernel, as in `uname -r`. */
   release: string;
 }
@@ -18,6 +22,8 @@ interface Manifest {
   /** Paths of the node's files; that of the kernel is the first. */
   sources: string[];
   fingerprint: string;
+  /** Whether the disk of modules belongs to these files. The first privileged guest has it built. */
+  hasModules?: boolean;
 }
 
 /**
@@ -26,23 +32,35 @@ interface Manifest {
  */
 export async function ensureBootFiles(
   source: string,
-  { dir, find }: { dir: string; find: FindProgram },
+  { dir, find, isPrivileged }: { dir: string; find: FindProgram; isPrivileged?: boolean },
 ): Promise<BootFiles> {
   const own = `${dir}/${hash(source)}`;
-  const paths = { kernel: `${own}/kernel`, initramfs: `${own}/initramfs` };
   const known = await readManifest(own);
-  if (known && known.fingerprint === fingerprint(known.sources)) return { ...paths, release: known.release };
+  const isCurrent = known !== undefined && known.fingerprint === fingerprint(known.sources);
+  const manifest = isCurrent ? known : await build(source, { own, find });
+  const { release } = manifest;
+  const files = { kernel: `${own}/kernel`, initramfs: `${own}/initramfs`, release };
+  if (!isPrivileged) return files;
+  const modules = `${own}/modules`;
+  if (!manifest.hasModules) {
+    await writeModulesDisk(modules, { source, release, find });
+    await writeManifest(own, { ...manifest, hasModules: true });
+  }
+  return { ...files, modules };
+}
 
+/** Writes the kernel and the initramfs to the folder `own`. */
+async function build(source: string, { own, find }: { own: string; find: FindProgram }): Promise<Manifest> {
   const { release, image, modules } = await readKernel(source, find);
   const initramfs = await buildInitramfs(modules, find);
-  await removeOrphans(dir);
+  await removeOrphans(dirname(own));
   await makeDirectory(own, { mode: 0o700 });
-  await writeAtomically(paths.kernel, image, { mode: 0o444 });
-  await writeAtomically(paths.initramfs, initramfs.archive, { mode: 0o444 });
+  await writeAtomically(`${own}/kernel`, image, { mode: 0o444 });
+  await writeAtomically(`${own}/initramfs`, initramfs.archive, { mode: 0o444 });
   const sources = [source, ...initramfs.sources];
   const manifest: Manifest = { release, sources, fingerprint: fingerprint(sources) };
-  await writeAtomically(`${own}/manifest.json`, JSON.stringify(manifest));
-  return { ...paths, release };
+  await writeManifest(own, manifest);
+  return manifest;
 }
 
 /** Removes the boot files of kernels that no longer exist. */
@@ -56,6 +74,10 @@ async function removeOrphans(dir: string): Promise<void> {
 async function readManifest(dir: string): Promise<Manifest | undefined> {
   const text = await readIfExists(`${dir}/manifest.json`);
   return text === undefined ? undefined : JSON.parse(text);
+}
+
+function writeManifest(dir: string, manifest: Manifest): Promise<void> {
+  return writeAtomically(`${dir}/manifest.json`, JSON.stringify(manifest));
 }
 
 function fingerprint(sources: readonly string[]): string {

@@ -7,6 +7,7 @@ import type { Accelerator, VmProvider } from "./selection.ts";
 export const VMM_PATHS = {
   kernel: "/kernel",
   initramfs: "/initramfs",
+  modules: "/modules",
   config: "/state/vmm.json",
   virtiofs: "/run/virtiofs",
   disk: "/disk/root.ext4",
@@ -37,6 +38,10 @@ export interface Machine {
   tscKHz?: number;
   /** Whether its RAM is a file and it has a monitor, as suspend.sh needs them. Only for QEMU. */
   canSuspend?: boolean;
+  /** Whether the guest gets the read-only disk `VMM_PATHS.modules`. */
+  isPrivileged?: boolean;
+  /** Index of the shared mount that gets a file system for Docker's data. Only if it is privileged. */
+  dockerDataIndex?: number;
 }
 
 /** What differs between virtual machine monitors (VMMs). */
@@ -57,16 +62,18 @@ const qemu: VmDriver = {
   root: "virtiofs",
   canEmulate: true,
   launch(machine) {
-    const { architecture, accelerator, cpus, memoryMiB } = machine;
+    const { architecture, accelerator, cpus, memoryMiB, isPrivileged } = machine;
     const isX86 = architecture === "x86_64";
     // Emulated, five levels of page tables and "fast" string instructions are slower than their alternatives.
     const emulated = isX86 ? "max,la57=off,erms=off,fsrm=off" : "max";
     const ram = machine.canSuspend ? `file,mem-path=${VMM_PATHS.ram}` : "memfd";
+    // A guest that can load KVM's modules would reach the node's code for nested virtualization.
+    const unnested = isX86 && isPrivileged ? ",vmx=off,svm=off" : "";
     const options = [
       ["-M", `${isX86 ? "microvm,rtc=on" : "virt,gic-version=max"},memory-backend=ram`],
       accelerator === "kvm"
-        ? ["-accel", "kvm", "-cpu", "host"]
-        : ["-accel", "tcg,tb-size=32", "-cpu", emulated],
+        ? ["-accel", "kvm", "-cpu", `host${unnested}`]
+        : ["-accel", "tcg,tb-size=32", "-cpu", `${emulated}${unnested}`],
       // With SeaBIOS, the default of Debian 13's QEMU 10, some guests hang at boot.
       isX86 ? ["-bios", "qboot.rom"] : [],
       ["-smp", `${cpus}`, "-m", `${memoryMiB}`],
@@ -88,6 +95,8 @@ const qemu: VmDriver = {
         ["-netdev", `tap,id=${name},ifname=${name},script=no,downscript=no`],
         ["-device", `virtio-net-device,netdev=${name},mac=${mac}`],
       ]),
+      isPrivileged ? ["-drive", `id=modules,file=${VMM_PATHS.modules},format=raw,if=none,readonly=on`] : [],
+      isPrivileged ? ["-device", "virtio-blk-device,drive=modules"] : [],
     ];
     return { args: options.flat() };
   },
@@ -105,9 +114,17 @@ const cloudHypervisor: VmDriver = {
       ["--fs", `tag=share,socket=${VMM_PATHS.virtiofs}`],
       ["--balloon", "size=0,free_page_reporting=on"],
       ["--net", ...TAPS.map(({ name, mac }) => `tap=${name},mac=${mac}`)],
+      machine.isPrivileged ? ["--disk", `path=${VMM_PATHS.modules},readonly=on`] : [],
       ["--serial", "tty", "--console", "off"],
     ].flat(),
   }),
+};
+
+const MODULES_DRIVE = {
+  drive_id: "modules",
+  path_on_host: VMM_PATHS.modules,
+  is_root_device: false,
+  is_read_only: true,
 };
 
 const firecracker: VmDriver = {
@@ -131,7 +148,7 @@ const firecracker: VmDriver = {
         is_read_only: false,
         // The default ignores the guest's fsync.
         cache_type: "Writeback",
-      }],
+      }, ...machine.isPrivileged ? [MODULES_DRIVE] : []],
       "balloon": { amount_mib: 0, deflate_on_oom: false, free_page_reporting: true },
       "network-interfaces": TAPS.map(({ name, mac }) => ({
         iface_id: name,
@@ -171,6 +188,8 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
     // An emulated guest cannot measure its clock reliably.
     ...tscKHz === undefined ? [] : [`tsc=reliable tsc_early_khz=${tscKHz}`],
     ...own,
+    ...machine.isPrivileged ? [`vm_modules=${own.includes("vm_root=disk") ? "vdb" : "vda"}`] : [],
+    ...machine.dockerDataIndex === undefined ? [] : [`vm_docker_data=${machine.dockerDataIndex}`],
     `vm_address=${address} vm_gateway=${gateway} vm_control=${CONTROL_TAP.guestAddress}`,
     `vm_address6=${address && ipv6Of(address)} vm_has_ipv6=${machine.hasIpv6 ? 1 : 0}`,
   ].join(" ");

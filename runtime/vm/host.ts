@@ -7,6 +7,7 @@ import { type BootFiles, ensureBootFiles } from "./boot_files.ts";
 import { DRIVERS, KVM, TUN } from "./drivers.ts";
 import {
   type Accelerator,
+  chooseAccelerator,
   VM_PROVIDERS,
   vmError,
   type VmProvider,
@@ -23,12 +24,13 @@ const COMMON_PACKAGES: Readonly<Record<string, string>> = {
   tc: "iproute2",
 };
 
-/** Debian's packages of the programs that depend on the provider or the kernel. */
+/** Debian's packages of the programs that depend on the provider, the kernel or the privileges. */
 const OTHER_PACKAGES: Readonly<Record<string, string>> = {
   [`qemu-system-${Deno.build.arch}`]: Deno.build.arch === "x86_64" ? "qemu-system-x86" : "qemu-system-arm",
   "virtiofsd": "virtiofsd",
   "mkfs.ext4": "e2fsprogs",
   "age": "age",
+  "depmod": "kmod",
   "lz4": "lz4",
   "xz": "xz-utils",
   "zstd": "zstd",
@@ -71,12 +73,13 @@ export class VmHost {
   }
 
   /** Returns all that a virtual machine needs. Builds its boot files if necessary, which takes about a second. */
-  async resolve(selection: VmSelection): Promise<ResolvedVm> {
-    return { ...await this.check(selection), boot: await this.prepareGuest(selection.kernel) };
+  async resolve(selection: VmSelection, guest: { isPrivileged?: boolean } = {}): Promise<ResolvedVm> {
+    return { ...await this.check(selection), boot: await this.prepareGuest(selection.kernel, guest) };
   }
 
   /** Like {@linkcode resolve}, but only checks that the kernel's file exists. */
-  async check({ provider, kernel }: VmSelection): Promise<Omit<ResolvedVm, "boot">> {
+  async check(selection: VmSelection): Promise<Omit<ResolvedVm, "boot">> {
+    const { provider, kernel } = selection;
     const driver = DRIVERS[provider];
     const program = this.#require(driver.program(Deno.build.arch));
     const files = this.#require(driver.root === "virtiofs" ? "virtiofsd" : "mkfs.ext4");
@@ -86,7 +89,11 @@ export class VmHost {
       throw vmError("precondition", `the node has no ${TUN.path}; load its driver with \`modprobe tun\``);
     }
     const virtiofsd = { program: files, isLegacy: files.startsWith(`${LEGACY_VIRTIOFSD_DIR}/`) };
-    const accelerator = await this.#accelerator(provider);
+    const accelerator = chooseAccelerator(selection, {
+      kvmProblem: await kvmProblem(),
+      canEmulate: driver.canEmulate,
+      allowsEmulation: this.#options.settings.allowsEmulation,
+    });
     const suspendObstacle = this.#suspendObstacle(provider, virtiofsd);
     return {
       provider,
@@ -122,11 +129,12 @@ export class VmHost {
   }
 
   /** Returns the boot files for a kernel, or for the default one. Builds them unless they are up to date. */
-  async prepareGuest(kernel?: string): Promise<BootFiles> {
+  async prepareGuest(kernel?: string, { isPrivileged }: { isPrivileged?: boolean } = {}): Promise<BootFiles> {
     const source = this.#kernel(kernel);
     const options = {
       dir: `${this.#options.dataDir}/boot-files`,
       find: (name: string) => this.#require(name),
+      isPrivileged,
     };
     return await this.#builds.run(source, () => ensureBootFiles(source, options));
   }
@@ -138,19 +146,6 @@ export class VmHost {
     if (findProgram("age", ["/usr/bin"]) === undefined) {
       return `program "age" was missing at its start; ${INSTALL}`;
     }
-  }
-
-  async #accelerator(provider: VmProvider): Promise<Accelerator> {
-    const problem = await kvmProblem();
-    if (problem === undefined) return "kvm";
-    const { canEmulate } = DRIVERS[provider];
-    if (canEmulate && this.#options.settings.allowsEmulation) return "emulation";
-    const other = canEmulate ? "start the agent" : "use the provider qemu on an agent";
-    throw vmError(
-      "precondition",
-      `${provider} needs KVM, but ${problem}; enable virtualization for this machine, ` +
-        `or ${other} with --vm-emulation, which is slow and not a security boundary`,
-    );
   }
 
   /** Returns the path of a workload's kernel, or of the default one. */

@@ -1,15 +1,14 @@
 import { Buffer } from "node:buffer";
 import { basename, dirname } from "node:path";
-import { runCommand } from "../lib/command.ts";
 import { removeAll } from "../lib/files.ts";
 import control from "./guest/control.sh" with { type: "text" };
+import dockerDisk from "./guest/docker_disk.sh" with { type: "text" };
 import enter from "./guest/enter.sh" with { type: "text" };
 import flush from "./guest/flush.sh" with { type: "text" };
 import init from "./guest/init.sh" with { type: "text" };
+import privileged from "./guest/privileged.sh" with { type: "text" };
 import type { FindProgram, Kernel } from "./kernel.ts";
-import { vmError } from "./selection.ts";
-
-const PROGRAM_TIMEOUT_MS = 60_000;
+import { librariesOf, outputOf } from "./programs.ts";
 
 /** Names of the node's programs that a guest has, by their names there. */
 const PROGRAMS = { busybox: "busybox", crun: "crun", dropbear: "dropbear", gnutar: "tar" };
@@ -20,6 +19,8 @@ export const GUEST_TEXTS: Readonly<Record<string, string>> = {
   "bin/control": control,
   "bin/enter": enter,
   "bin/flush": flush,
+  "bin/privileged": privileged,
+  "bin/docker-disk": dockerDisk,
   "etc/passwd": "root::0:0::/:/bin/sh\n",
   "etc/fstab": ["/proc proc", "/sys sysfs", "/sys/fs/cgroup cgroup2", "/run tmpfs", "/dev/pts devpts"]
     .map((line) => `none ${line} defaults\n`).join(""),
@@ -41,13 +42,9 @@ export async function buildInitramfs(
   find: FindProgram,
 ): Promise<{ archive: Uint8Array; sources: string[] }> {
   const files = new Map(Object.entries(PROGRAMS).map(([name, program]) => [name, find(program)]));
-  const linked = await output(find("ldd"), [
-    files.get("crun")!,
-    files.get("dropbear")!,
-    files.get("gnutar")!,
-  ]);
-  for (const [, path] of linked.matchAll(/(\/\S+) \(0x/g)) files.set(basename(path), path);
-  const applets = (await output(files.get("busybox")!, ["--list"])).trim().split("\n");
+  const linked = ["crun", "dropbear", "gnutar"].map((name) => files.get(name)!);
+  for (const path of await librariesOf(linked, find)) files.set(basename(path), path);
+  const applets = (await outputOf(files.get("busybox")!, ["--list"])).trim().split("\n");
   const archive = cpio([
     ...["dev", "proc", "sys", "run", "share"].map((path) => ({ path })),
     ...["lib", "lib64"].map((path) => ({ path, link: "bin" })),
@@ -67,21 +64,11 @@ export async function buildInitramfs(
 async function hostKey(dropbearkey: string): Promise<Uint8Array> {
   const dir = await Deno.makeTempDir();
   try {
-    await output(dropbearkey, ["-t", "ed25519", "-f", `${dir}/key`]);
+    await outputOf(dropbearkey, ["-t", "ed25519", "-f", `${dir}/key`]);
     return await Deno.readFile(`${dir}/key`);
   } finally {
     await removeAll(dir);
   }
-}
-
-async function output(program: string, args: readonly string[]): Promise<string> {
-  const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: PROGRAM_TIMEOUT_MS });
-  // ldd fails if one of the programs is static, and still lists the libraries of the others.
-  if (code === 0 || stdout.includes(" => /")) return stdout;
-  throw vmError(
-    "precondition",
-    `"${program}" fails (${stderr.trim().split("\n")[0]}); reinstall its package`,
-  );
 }
 
 /** Returns an archive with the entries and their parents, in the format of Linux's early-userspace/buffer-format.rst. Root owns all. */

@@ -16,7 +16,7 @@ const DECOMPRESSORS: Readonly<Record<string, string>> = {
   "1f8b": "gzip",
 };
 
-/** Modules that guests load, in this order, unless they are built in. guest/init.sh loads `common`, one bus and one kind of root. */
+/** Modules that guests load, in this order, unless they are built in. guest/init.sh loads `common`, one bus, one kind of root, and `disk` if privileged. */
 const MODULES: Readonly<Record<string, readonly string[]>> = {
   common: [
     "drivers/virtio/virtio_ring",
@@ -68,11 +68,11 @@ export async function readKernel(path: string, find: FindProgram): Promise<Kerne
       `"${path}" is not a Linux kernel; name a vmlinuz or vmlinux, or use the one from \`hypercore install --vm\``,
     );
   }
-  const dirs = ["lib", "usr/lib"].map((lib) => `${dirname(path)}/../${lib}/modules/${release}/kernel`);
+  const dir = modulesDir(path, release);
   const modules: Kernel["modules"] = [];
   for (const [group, names] of Object.entries(MODULES)) {
     for (const [index, name] of names.entries()) {
-      const source = dirs.flatMap((dir) => ["", ".xz", ".zst", ".gz"].map((end) => `${dir}/${name}.ko${end}`))
+      const source = dir && ["", ".xz", ".zst", ".gz"].map((end) => `${dir}/kernel/${name}.ko${end}`)
         .find((each) => existsSync(each));
       if (source === undefined) continue;
       const data = await decompress(await Deno.readFile(source), { path: source, find });
@@ -80,6 +80,12 @@ export async function readKernel(path: string, find: FindProgram): Promise<Kerne
     }
   }
   return { release, image, modules };
+}
+
+/** Returns the folder with the modules of the kernel at `path`; undefined if it has none. */
+export function modulesDir(path: string, release: string): string | undefined {
+  return ["lib", "usr/lib"].map((lib) => `${dirname(path)}/../${lib}/modules/${release}`)
+    .find((dir) => existsSync(`${dir}/kernel`));
 }
 
 /** Returns the compressed kernel in a bzImage (Linux's Documentation/arch/x86/boot.rst); any other file unchanged. */

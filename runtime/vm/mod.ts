@@ -23,12 +23,14 @@ import type { MountCalls } from "../userns/mount_calls.ts";
 import { isDirectoryMount } from "../volumes/container_mounts.ts";
 import { DRIVERS, KVM, TUN, virtiofsdArguments, VMM_PATHS } from "./drivers.ts";
 import { type ResolvedVm, tscKHz } from "./host.ts";
+import { dockerDataIndex } from "./privileged.ts";
 import { checkVmNeeds, vmMemory } from "./selection.ts";
 import {
   bindMount,
   guestProcess,
   guestSpec,
   SHARED_ROOT,
+  sharedPath,
   supervisorProcess,
   virtualCpus,
   vmmSpec,
@@ -127,6 +129,7 @@ export class VirtualMachines {
       ...devices.map(({ path }) => bindMount(`${mountDir}/devices/${basename(path)}`, path)),
       bindMount(vm.boot.kernel, VMM_PATHS.kernel),
       bindMount(vm.boot.initramfs, VMM_PATHS.initramfs),
+      ...vm.boot.modules === undefined ? [] : [bindMount(vm.boot.modules, VMM_PATHS.modules, "ro")],
       bindMount(this.#state(id).dir, "/state"),
       // containerd mounts the container's layers there, in the task's bundle.
       bindMount("rootfs", SHARED_ROOT),
@@ -293,6 +296,8 @@ export class VirtualMachines {
   #writeState(id: string, { spec, vm, network }: VmRequest, maxOpenFiles: number): void {
     const { accelerator, virtiofsd } = vm;
     const canSuspend = vm.suspendObstacle === undefined;
+    const isPrivileged = vm.boot.modules !== undefined;
+    const dockerData = isPrivileged ? dockerDataIndex(spec) : undefined;
     const { args, config } = DRIVERS[vm.provider].launch({
       architecture: Deno.build.arch,
       accelerator,
@@ -304,6 +309,8 @@ export class VirtualMachines {
       hasIpv6: network.hasIpv6,
       canSuspend,
       tscKHz: accelerator === "emulation" ? tscKHz(Deno.readTextFileSync("/proc/cpuinfo")) : undefined,
+      isPrivileged,
+      dockerDataIndex: dockerData,
     });
     const unprivileged = [
       `--reuid=${TAP_USER}`,
@@ -322,11 +329,11 @@ export class VirtualMachines {
     state.create(
       "settings",
       `guest=${CONTROL_TAP.guestAddress} boot_seconds=${Math.ceil(this.#options.bootTimeoutMs / 1000)}\n` +
-        `sync_seconds=${GUEST_SYNC_MS / 1000}\n` +
+        `sync_seconds=${GUEST_SYNC_MS / 1000} docker_data=${dockerData === undefined ? "" : sharedPath(dockerData)}\n` +
         `can_suspend=${canSuspend ? 1 : ""} vmm_user=${TAP_USER} max_files=${MAX_WATCHED_FILES}\n` +
         `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
     );
-    state.create("main.json", specJson(guestSpec(spec)));
+    state.create("main.json", specJson(guestSpec(spec, { isPrivileged })));
     for (const name of ["main.start", "usage", "console", "kill"]) state.create(name);
     if (config === undefined) return;
     Deno.writeTextFileSync(`${state.dir}/${basename(VMM_PATHS.config)}`, JSON.stringify(config), {

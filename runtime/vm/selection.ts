@@ -16,6 +16,8 @@ export interface VmSelection {
   provider: VmProvider;
   /** Absolute path of the guest's kernel on the node; the node's default if absent. */
   kernel?: string;
+  /** Whether it must not be emulated, even on a node that allows that. The option is `accelerator=kvm`, which version 0.1.0 refuses. */
+  needsKvm?: boolean;
 }
 
 /** The virtual machine in which a container was last started. */
@@ -49,10 +51,10 @@ const VMM_MIB = 128;
 
 /** Parses the options of the runtime {@linkcode VM_RUNTIME}. Throws `invalid`. */
 export function parseVmSelection(options: Readonly<Record<string, string>>): VmSelection {
-  const { provider: name = VM_PROVIDERS[0], kernel, ...others } = options;
+  const { provider: name = VM_PROVIDERS[0], kernel, accelerator, ...others } = options;
   const [unknown] = Object.keys(others);
   if (unknown !== undefined) {
-    throw vmError("invalid", `unknown option "${unknown.slice(0, 64)}"; valid options: provider, kernel`);
+    throw vmError("invalid", `unknown option "${unknown.slice(0, 64)}"; valid options: provider, kernel, accelerator`);
   }
   const provider = VM_PROVIDERS.find((each) => each === name);
   if (provider === undefined) {
@@ -61,7 +63,36 @@ export function parseVmSelection(options: Readonly<Record<string, string>>): VmS
   if (kernel !== undefined && !kernel.startsWith("/")) {
     throw vmError("invalid", `kernel "${kernel.slice(0, 128)}" is not an absolute path on the node`);
   }
-  return { provider, ...kernel !== undefined && { kernel } };
+  if (accelerator !== undefined && accelerator !== "kvm") {
+    throw vmError("invalid", `accelerator "${accelerator.slice(0, 64)}" is not kvm; omit it to let the node choose`);
+  }
+  return { provider, ...kernel !== undefined && { kernel }, ...accelerator !== undefined && { needsKvm: true } };
+}
+
+/**
+ * Returns what executes a guest. `kvmProblem` says why the node has no KVM, and is undefined if it has. Throws `precondition` if the
+ * guest cannot be emulated instead.
+ */
+export function chooseAccelerator(
+  { provider, needsKvm }: VmSelection,
+  node: { kvmProblem: string | undefined; canEmulate: boolean; allowsEmulation: boolean },
+): Accelerator {
+  const { kvmProblem, canEmulate, allowsEmulation } = node;
+  if (kvmProblem === undefined) return "kvm";
+  if (needsKvm) {
+    throw vmError(
+      "precondition",
+      `the workload needs KVM (accelerator=kvm, as all privileged ones of tokens with a scope), but ${kvmProblem}; ` +
+        "enable virtualization for this machine",
+    );
+  }
+  if (canEmulate && allowsEmulation) return "emulation";
+  const other = canEmulate ? "start the agent" : "use the provider qemu on an agent";
+  throw vmError(
+    "precondition",
+    `${provider} needs KVM, but ${kvmProblem}; enable virtualization for this machine, ` +
+      `or ${other} with --vm-emulation, which is slow and not a security boundary`,
+  );
 }
 
 /** Throws `invalid` if a provider cannot run a container. `directories` are the mount points of its volumes and the node's folders. */

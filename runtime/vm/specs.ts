@@ -1,8 +1,9 @@
 import { dirname } from "node:path";
 import type { ProcessSpec } from "../io/process_spec.ts";
 import { type Architecture, defaultSeccomp } from "../oci/seccomp.ts";
-import { DEFAULT_DEVICES, type RuntimeSpec, type SpecMount, type SpecProcess } from "../oci/spec.ts";
+import { DEFAULT_DEVICES, MASKED_PATHS, READONLY_PATHS, type RuntimeSpec, type SpecMount, type SpecProcess } from "../oci/spec.ts";
 import { VMM_PATHS } from "./drivers.ts";
+import { withGuestPrivileges } from "./privileged.ts";
 import { vmMemory } from "./selection.ts";
 
 /** Path at which a container in a guest has the guest's own programs, with which files are copied. */
@@ -25,12 +26,12 @@ const UNLIMITED_CPUS = 2;
 const CLONE_FS = 0x200;
 
 /** Returns the OCI spec with which crun runs a container in the guest. The guest limits memory and processes; the node all else. */
-export function guestSpec(spec: RuntimeSpec): Record<string, unknown> {
+export function guestSpec(spec: RuntimeSpec, { isPrivileged = false } = {}): Record<string, unknown> {
   const { resources: { memory, pids }, seccomp, sysctl, maskedPaths, readonlyPaths } = spec.linux;
   const mounts = spec.mounts.map((mount, index) =>
     mount.type === "bind" ? { ...mount, source: sharedPath(index) } : mount
   );
-  return {
+  const guest = {
     ociVersion: spec.ociVersion,
     hostname: spec.hostname,
     process: guestProcess({ ...spec.process }),
@@ -50,6 +51,7 @@ export function guestSpec(spec: RuntimeSpec): Record<string, unknown> {
       readonlyPaths,
     },
   };
+  return isPrivileged ? withGuestPrivileges(guest) : guest;
 }
 
 /** Returns the spec of a process for the guest, which has none of the node's AppArmor profiles. */
@@ -74,7 +76,7 @@ export interface VmmOptions {
  */
 export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
   const { architecture, rootDir, devices, maxOpenFiles, canSuspend } = options;
-  const { resources } = spec.linux;
+  const { resources, cgroupsPath, namespaces } = spec.linux;
   const limit = vmMemory(resources.memory.limit).totalBytes;
   const seccomp = defaultSeccomp({ architecture, capabilities: CAPABILITIES, hasAppArmor: false });
   seccomp.syscalls.push({
@@ -114,7 +116,10 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
       ),
     ],
     linux: {
-      ...spec.linux,
+      cgroupsPath,
+      namespaces,
+      maskedPaths: [...MASKED_PATHS],
+      readonlyPaths: [...READONLY_PATHS],
       seccomp,
       sysctl: { "net.ipv4.ip_forward": "0" },
       resources: {
@@ -161,6 +166,6 @@ export function bindMount(source: string, destination: string, ...options: strin
 }
 
 /** Returns the path of the source of a container's mount, both in the VMM's container and in the guest. */
-function sharedPath(index: number): string {
+export function sharedPath(index: number): string {
   return `/share/mounts/${index}`;
 }

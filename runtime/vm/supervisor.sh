@@ -17,6 +17,7 @@
 set -u
 # Sets guest (its address), boot_seconds, sync_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
 # For suspend.sh, sets can_suspend (empty if not), vmm_user and max_files.
+# docker_data is the folder with Docker's disk, or empty.
 source /state/settings
 
 readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FREE_DISK_MIB=8192
@@ -173,7 +174,14 @@ expect() {
   [[ $event == "$1" ]] || fail "the virtual machine has ended" "$code"
 }
 
+# Two kernels that mount the file system in one volume would destroy it, and a guest's locks do not reach the node.
+lock_docker_data() {
+  [[ -z $docker_data ]] || { exec {lock}<"$docker_data" && flock -n "$lock"; } ||
+    fail "another virtual machine uses the volume at /var/lib/docker; give each a volume of its own"
+}
+
 supervise() {
+  lock_docker_data
   mkfifo -m 600 /run/events
   exec 4<>/run/events
   source /suspend.sh

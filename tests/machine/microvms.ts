@@ -9,7 +9,7 @@ const PORT = 8084;
 /** Returns the packages that `install --vm` needs in a machine's mirror. The pattern selects the machine's own kernel. */
 export function vmPackages(suite: string): string[] {
   const always =
-    "~i~n^linux-image qemu-system-x86 age busybox-static crun dropbear-bin e2fsprogs lz4 xz-utils zstd";
+    "~i~n^linux-image qemu-system-x86 age busybox-static crun dropbear-bin e2fsprogs kmod lz4 xz-utils zstd";
   return [...always.split(" "), ...suite === "bookworm" ? [] : ["virtiofsd"]];
 }
 

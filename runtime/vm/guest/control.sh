@@ -53,7 +53,7 @@ while read -r command first second third; do
       mkdir "$own"
       head -c "$second" >"$own/config.json"
       echo stored
-      if await_start "$own"; then echo started; else echo "failed $(tail -n 1 "$own/log")"; fi
+      if await_start "$own"; then echo started; else echo "failed $(cat "$own/log" "$own/reason" | tail -n 1)"; fi
       # Keeps mounted what is below the folders that init.sh keeps.
       [ "$first" != main ] || command exec 3<"/proc/$(cat "$own/pid")/ns/mnt"
       ;;

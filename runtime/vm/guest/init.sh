@@ -21,8 +21,10 @@ trap 'give_up "the guest cannot start; does its kernel have the modules for virt
 mount -t devtmpfs none /dev
 mkdir /dev/pts
 mount -a
-for module in /modules/common/* /modules/"$vm_bus"/* /modules/"$vm_root"/*; do
-  [ ! -e "$module" ] || insmod "$module"
+groups="common $vm_bus $vm_root"
+[ -z "${vm_modules-}" ] || [ "$vm_root" = disk ] || groups="$groups disk"
+for group in $groups; do
+  for module in /modules/"$group"/*; do [ ! -e "$module" ] || insmod "$module"; done
 done
 rm -rf /modules
 
@@ -62,6 +64,12 @@ else
   # The first access mounts each of these. They must stay mounted; see docs/decisions/microvms.md.
   for folder in /share/rootfs /share/mounts/*; do test -d "$folder/." || true; done
   limit_cached_files &
+fi
+
+[ -z "${vm_modules-}" ] || privileged
+if [ -n "${vm_docker_data-}" ] && [ -d "/share/mounts/$vm_docker_data" ]; then
+  docker-disk "/share/mounts/$vm_docker_data" ||
+    give_up "cannot mount disk.ext4 of the volume at /var/lib/docker; make room, repair that file with e2fsck, or use a new volume"
 fi
 
 # eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached. Without an address it stays down.

@@ -1,0 +1,52 @@
+#!/bin/sh -e
+# docker-disk FOLDER: covers a shared folder with an ext4 file system that is stored in it, because overlayfs cannot write to virtiofs.
+# The node never mounts that file. Backups and moves also read its holes, so it starts small and grows.
+readonly FOLDER=$1 FILE=disk.ext4 TOOLS=/lib/modules/.tools FREE_MIB=4096 MIN_GROWTH_MIB=64
+
+tool() {
+  name=$1
+  shift
+  LD_LIBRARY_PATH=$TOOLS "$TOOLS/$name" "$@"
+}
+
+free_mib() { echo $(($(stat -f -c '%a * %S' "$1") >> 20)); }
+
+# size_mib FILE WANTED: prints WANTED, or less if the folder lacks the room. ext4 survives running out of space, but no failed write.
+size_mib() {
+  most=$((($(stat -c '%b * %B' "$1") >> 20) + $(free_mib .) * 9 / 10))
+  echo $(($2 < most ? $2 : most))
+}
+
+create() {
+  (umask 077 && : >$FILE.new)
+  truncate -s "$(size_mib $FILE.new $((2 * FREE_MIB)))M" $FILE.new
+  tool mke2fs -q -F -t ext4 -T default -b 4096 -m 0 -O ^resize_inode,meta_bg -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 $FILE.new
+  mv $FILE.new $FILE
+  sync .
+}
+
+grow() {
+  [ "$(free_mib "$FOLDER")" -lt $FREE_MIB ] || return 0
+  old=$(($(stat -c %s $FILE) >> 20))
+  new=$(size_mib $FILE $((old + FREE_MIB)))
+  [ "$new" -ge $((old + MIN_GROWTH_MIB)) ] || return 0
+  truncate -s "${new}M" $FILE && losetup -c "$device" && tool resize2fs "$device"
+}
+
+# The working directory stays below the mount.
+cd "$FOLDER"
+if [ ! -e $FILE ]; then
+  rm -f $FILE.new
+  # Other files must not be hidden.
+  [ -z "$(ls -A)" ] || exit 0
+  create
+fi
+modprobe loop
+device=$(losetup -f)
+losetup "$device" $FILE
+# With `discard`, the node gets the space of deleted files back.
+mount -t ext4 -o discard,noinit_itable,errors=remount-ro "$device" "$FOLDER"
+while :; do
+  grow || true
+  sleep 2
+done >/dev/null 2>&1 &

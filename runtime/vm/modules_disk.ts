@@ -1,0 +1,46 @@
+import { basename, dirname } from "node:path";
+import { removeAll, syncDirectory, syncFile } from "../lib/files.ts";
+import { type FindProgram, modulesDir } from "./kernel.ts";
+import { librariesOf, outputOf } from "./programs.ts";
+
+/** What a kernel's package has in its folder of modules, besides links to sources and the indexes that depmod writes. */
+const PACKAGED = /^(kernel|updates|extra|modules\.(order|builtin|builtin\.modinfo))$/;
+
+/** Programs for guest/docker_disk.sh. They are not in the initramfs, which all guests unpack. */
+const TOOLS = ["mke2fs", "resize2fs"];
+
+/**
+ * Writes the disk that privileged guests mount at /lib/modules: an ext4 image with all modules of the kernel at the path `source`, and
+ * their indexes. Replaces the file atomically. Throws `precondition`.
+ */
+export async function writeModulesDisk(
+  path: string,
+  { source, release, find }: { source: string; release: string; find: FindProgram },
+): Promise<void> {
+  const [depmod, mke2fs, tools] = [find("depmod"), find("mkfs.ext4"), TOOLS.map(find)];
+  const draft = `${path}.draft`, root = `${draft}/lib/modules`, image = `${draft}/image`;
+  await removeAll(draft);
+  try {
+    for (const name of [release, ".tools"]) await Deno.mkdir(`${root}/${name}`, { recursive: true });
+    const dir = modulesDir(source, release);
+    for await (const { name } of dir === undefined ? [] : Deno.readDir(dir)) {
+      if (PACKAGED.test(name)) await outputOf(find("cp"), ["-r", `${dir}/${name}`, `${root}/${release}`]);
+    }
+    // The program is kmod, which acts by the name with which it is called.
+    await Deno.symlink(depmod, `${draft}/depmod`);
+    await outputOf(`${draft}/depmod`, ["-b", draft, release]);
+    for (const file of [...tools, ...await librariesOf(tools, find)]) {
+      await Deno.copyFile(file, `${root}/.tools/${basename(file)}`);
+    }
+    await outputOf(find("chmod"), ["-R", "a+rX", root]);
+    const usedMiB = parseInt(await outputOf(find("du"), ["-sm", "--apparent-size", root]));
+    const format = ["-q", "-t", "ext4", "-b", "4096", "-i", "16384", "-O", "^has_journal"];
+    await outputOf(mke2fs, [...format, "-d", root, image, `${2 * usedMiB + 64}M`]);
+    await Deno.chmod(image, 0o444);
+    await syncFile(image);
+    await Deno.rename(image, path);
+    await syncDirectory(dirname(path));
+  } finally {
+    await removeAll(draft);
+  }
+}

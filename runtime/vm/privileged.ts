@@ -1,0 +1,59 @@
+import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
+import { isDirectoryMount } from "../volumes/container_mounts.ts";
+
+/** Folder with the data of Docker's engine. In a privileged guest, a volume there holds a file system; see guest/docker_disk.sh. */
+const DOCKER_DATA = "/var/lib/docker";
+
+/** Kernel parameters that belong to a namespace, and that crun therefore sets. */
+const NAMESPACED_SYSCTL = /^(net\.|fs\.mqueue\.|kernel\.(msg(max|mnb|mni)|sem|shm(all|max|mni|_rmid_forced))$)/;
+
+/** Sets the parameter $0 to $1. control.sh reports the file `reason`, because crun does not say why a hook has failed. */
+const SET_SYSCTL =
+  '/bin/sysctl -qw "$0=$1" 2>/dev/null || { echo "the kernel of the guest refuses the sysctl $0=$1" >/run/main/reason; exit 1; }';
+
+/** The parts of a guest's OCI spec that privileges change. */
+interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {
+  process: Partial<Pick<RuntimeSpec["process"], "capabilities">>;
+  linux: Pick<RuntimeSpec["linux"], "sysctl">;
+}
+
+/**
+ * Returns a guest's spec whose container also has the devices, modules, cgroups and parameters of the guest's kernel. Its capabilities
+ * and profiles are those that the request has implied. See docs/decisions/privileged-guests.md.
+ */
+export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
+  const { bounding = [], effective = [], permitted = [] } = spec.process.capabilities ?? {};
+  const sysctls = Object.entries(spec.linux.sysctl);
+  const hooks = sysctls.filter(([name]) => !NAMESPACED_SYSCTL.test(name))
+    .map((entry) => ({ path: "/bin/sh", args: ["sh", "-c", SET_SYSCTL, ...entry] }));
+  return {
+    ...spec,
+    // As in Docker, other users than root get none of them.
+    process: { ...spec.process, capabilities: { bounding, effective, permitted } },
+    mounts: [...spec.mounts.map(privilegedMount), bind("/lib/modules", "ro")],
+    linux: {
+      ...spec.linux,
+      sysctl: Object.fromEntries(sysctls.filter(([name]) => NAMESPACED_SYSCTL.test(name))),
+    },
+    hooks: { createRuntime: hooks },
+  };
+}
+
+/** Returns the index of the mount for Docker's data; undefined if there is no such writable volume or folder. */
+export function dockerDataIndex({ mounts }: Pick<RuntimeSpec, "mounts">): number | undefined {
+  const index = mounts.findIndex((mount) =>
+    mount.destination === DOCKER_DATA && isDirectoryMount(mount) && !mount.options.includes("ro")
+  );
+  return index < 0 ? undefined : index;
+}
+
+function privilegedMount(mount: SpecMount): SpecMount {
+  // The guest's devtmpfs also shows the devices that appear later.
+  if (mount.destination === "/dev") return bind("/dev");
+  if (mount.type !== "sysfs" && mount.type !== "cgroup") return mount;
+  return { ...mount, options: mount.options.map((option) => option === "ro" ? "rw" : option) };
+}
+
+function bind(path: string, ...options: string[]): SpecMount {
+  return { type: "bind", source: path, destination: path, options: ["bind", ...options] };
+}
