@@ -20,6 +20,7 @@ import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
 import { DEFAULT_SHM_BYTES, isUlimit } from "../../runtime/oci/spec.ts";
 import { hasHostUsers } from "./host_privileges.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
+import { hasPrivilegedGuest, isVm } from "./vm.ts";
 import { MAX_MEMORY_MIB } from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
 import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
@@ -131,6 +132,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
 
     runtime: parseRuntime(request.runtime),
     security: parseSecurity(withImplied(request)),
+    ...hasPrivilegedGuest(request) && { hasPrivilegedGuest: true },
     hasHostUsers: parseUserns(request),
     networkMode: parseNetworkMode(request),
     hostNamespaces: parseHostNamespaces(request),
@@ -235,10 +237,11 @@ function parseLogLimits(
 /** Returns a request with the options that `privileged` implies in Docker. */
 function withImplied(request: VmSpawnRequest): VmSpawnRequest {
   if (!request.privileged) return request;
-  const profiles = { seccomp: request.seccomp || "unconfined", apparmor: request.apparmor || "unconfined" };
   return {
     ...request,
-    ...profiles,
+    seccomp: request.seccomp || "unconfined",
+    // A guest has no AppArmor; the profile confines its VMM.
+    apparmor: request.apparmor || (isVm(request) ? "" : "unconfined"),
     capAdd: ["ALL"],
     capDrop: [],
     newPrivileges: true,
@@ -361,7 +364,8 @@ function parseDevices({ devices, runtime }: VmSpawnRequest): DeviceRequest[] {
     throw invalid(
       "devices",
       devices[0],
-      `runtime ${runtime?.name} has a kernel of its own, without the node's devices`,
+      `runtime ${runtime?.name} has a kernel of its own, without the node's devices` +
+        (isVm({ runtime }) ? "; a privileged one has devices of its own, such as /dev/fuse" : ""),
     );
   }
   return devices.map((text) => {

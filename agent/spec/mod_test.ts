@@ -565,6 +565,18 @@ Deno.test("whatever controls a node needs its consent, and runs without a user n
   }
 });
 
+Deno.test("privileged in a VM applies to its guest, and asks nothing of the node", () => {
+  const fields = { privileged: true, runtime: { name: "vm" }, sysctls: { "vm.max_map_count": "262144" } };
+  const { hasPrivilegedGuest, hasHostUsers, security, sysctls } = parse(fields);
+  assert.deepEqual([hasPrivilegedGuest, hasHostUsers, sysctls], [true, false, fields.sysctls]);
+  assert.deepEqual([security.isPrivileged, security.appArmor], [undefined, undefined]);
+  assert.deepEqual(hostPrivileges(request(fields)), []);
+  assert.throws(() => parse({ ...fields, privileged: false }), /affects the whole machine/);
+  assert.throws(() => parse({ ...fields, sysctls: { "../a": "1" } }), /sysctls/);
+  const runtime = { name: "vm", options: { accelerator: "emulation" } };
+  assert.throws(() => parse({ runtime }), /accelerator "emulation" is not kvm/);
+});
+
 Deno.test("ten services without settings and their successors fit in 1.5 GiB", () => {
   assert(20 * parse({ exceedsDefaults: true }).memoryBytes <= 1.5 * 2 ** 30);
 });

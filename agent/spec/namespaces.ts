@@ -4,9 +4,10 @@ import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { HOST_NAMESPACES, type HostNamespace, type NetworkMode } from "../../runtime/container_options.ts";
 import { isPrivateAddress } from "../../runtime/network/private_address.ts";
 import { invalid } from "./invalid.ts";
-import { isVm } from "./vm.ts";
+import { hasPrivilegedGuest, isVm } from "./vm.ts";
 
 const JOINED = /^(container|service):([A-Za-z0-9][A-Za-z0-9_.-]{0,62})$/;
+const SYSCTL = /^[a-z]+(\.[\w-]+)+$/;
 const NETWORK_SYSCTL = /^net(\.[\w-]+)+$/;
 const IPC_SYSCTL = /^(fs\.mqueue\.\w+|kernel\.(msgmax|msgmnb|msgmni|sem|shm(all|max|mni|_rmid_forced)))$/;
 
@@ -93,8 +94,10 @@ export function parseHostNamespaces({ hostNamespaces, hostname, runtime }: VmSpa
   });
 }
 
-/** Reports whether a kernel parameter belongs to a namespace that the workload does not share with its node. */
-export function isOwnSysctl(name: string, { networkMode, hostNamespaces }: VmSpawnRequest): boolean {
+/** Reports whether a kernel parameter belongs to a namespace that the workload does not share with its node, or to its own kernel. */
+export function isOwnSysctl(name: string, request: VmSpawnRequest): boolean {
+  const { networkMode, hostNamespaces } = request;
+  if (hasPrivilegedGuest(request)) return SYSCTL.test(name);
   return (NETWORK_SYSCTL.test(name) && networkMode !== "host") ||
     (IPC_SYSCTL.test(name) && !hostNamespaces.includes("ipc"));
 }

@@ -8,6 +8,16 @@ export function isVm({ runtime }: { runtime?: { name: string } }): boolean {
   return runtime?.name === VM_RUNTIME;
 }
 
+/** Reports whether a request asks for a virtual machine in which it is privileged. */
+export function hasPrivilegedGuest(request: { runtime?: { name: string }; privileged?: boolean }): boolean {
+  return isVm(request) && request.privileged === true;
+}
+
+/** Reports whether a request asks for a virtual machine that must not be emulated. */
+export function needsKvm({ runtime }: Partial<Pick<ContainerSpec, "runtime">>): boolean {
+  return isVm({ runtime }) && runtime!.options.accelerator !== undefined;
+}
+
 /** Returns the provider that a request for a virtual machine selects. */
 export function providerOf({ runtime }: Partial<Pick<ContainerSpec, "runtime">>): string {
   return runtime?.options.provider ?? VM_PROVIDERS[0];

@@ -95,7 +95,8 @@ export class RuntimeCatalog {
     if (selection.name === CRUN_RUNTIME) return await this.#crun(selection);
     if (selection.name === VM_RUNTIME) {
       const vm = await this.#options.vmHost.resolve(parseVmSelection(selection.options), {
- isPrivileged: options.hasPrivilegedGuest });
+        isPrivileged: options.hasPrivilegedGuest,
+      });
       return { ...await this.resolve({ name: DEFAULT_RUNTIME, options: {} }), vm };
     }
     const plan = planRuntime(selection);

@@ -22,7 +22,13 @@ import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { mergeEnv } from "../oci/spec.ts";
-import { type Accelerator, parseVmSelection, VM_RUNTIME, vmError } from "../vm/selection.ts";
+import {
+  type Accelerator,
+  chooseAccelerator,
+  parseVmSelection,
+  VM_RUNTIME,
+  vmError,
+} from "../vm/selection.ts";
 import { MemoryMeasures } from "./memory_measures.ts";
 
 export interface MemoryEngineOptions {
@@ -106,11 +112,13 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
 
   #vm({ name, options }: ContainerSpec["runtime"]): Pick<ContainerInfo, "vm"> {
     if (name !== VM_RUNTIME) return {};
-    const { provider } = parseVmSelection(options);
+    const selection = parseVmSelection(options), { provider } = selection;
     if (this.accelerator === undefined || provider !== "qemu") {
       throw vmError("precondition", `${provider} is missing; run "hypercore install --vm"`);
     }
-    return { vm: { provider, accelerator: this.accelerator, kernel: "6.1.0" } };
+    const kvmProblem = this.accelerator === "kvm" ? undefined : "the CPU has no hardware virtualization";
+    const accelerator = chooseAccelerator(selection, { kvmProblem, canEmulate: true, allowsEmulation: true });
+    return { vm: { provider, accelerator, kernel: "6.1.0" } };
   }
 
   create(spec: ContainerSpec, options: CreateOptions = {}): Promise<ContainerInfo> {

@@ -329,7 +329,8 @@ export class VirtualMachines {
     state.create(
       "settings",
       `guest=${CONTROL_TAP.guestAddress} boot_seconds=${Math.ceil(this.#options.bootTimeoutMs / 1000)}\n` +
-        `sync_seconds=${GUEST_SYNC_MS / 1000} docker_data=${dockerData === undefined ? "" : sharedPath(dockerData)}\n` +
+        `sync_seconds=${GUEST_SYNC_MS / 1000}\n` +
+        `docker_data=${dockerData === undefined ? "" : sharedPath(dockerData)}\n` +
         `can_suspend=${canSuspend ? 1 : ""} vmm_user=${TAP_USER} max_files=${MAX_WATCHED_FILES}\n` +
         `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
     );

@@ -1,11 +1,13 @@
-import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
+import type { ProcessSpec } from "../io/process_spec.ts";
+import type { RuntimeSpec, SpecMount, SpecProcess } from "../oci/spec.ts";
 import { isDirectoryMount } from "../volumes/container_mounts.ts";
 
 /** Folder with the data of Docker's engine. In a privileged guest, a volume there holds a file system; see guest/docker_disk.sh. */
 const DOCKER_DATA = "/var/lib/docker";
 
 /** Kernel parameters that belong to a namespace, and that crun therefore sets. */
-const NAMESPACED_SYSCTL = /^(net\.|fs\.mqueue\.|kernel\.(msg(max|mnb|mni)|sem|shm(all|max|mni|_rmid_forced))$)/;
+const NAMESPACED_SYSCTL =
+  /^(net\.|fs\.mqueue\.|kernel\.(msg(max|mnb|mni)|sem|shm(all|max|mni|_rmid_forced))$)/;
 
 /** Sets the parameter $0 to $1. control.sh reports the file `reason`, because crun does not say why a hook has failed. */
 const SET_SYSCTL =
@@ -13,7 +15,7 @@ const SET_SYSCTL =
 
 /** The parts of a guest's OCI spec that privileges change. */
 interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {
-  process: Partial<Pick<RuntimeSpec["process"], "capabilities">>;
+  process: ProcessSpec;
   linux: Pick<RuntimeSpec["linux"], "sysctl">;
 }
 
@@ -22,7 +24,7 @@ interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {
  * and profiles are those that the request has implied. See docs/decisions/privileged-guests.md.
  */
 export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
-  const { bounding = [], effective = [], permitted = [] } = spec.process.capabilities ?? {};
+  const { bounding, effective, permitted } = (spec.process as ProcessSpec & SpecProcess).capabilities;
   const sysctls = Object.entries(spec.linux.sysctl);
   const hooks = sysctls.filter(([name]) => !NAMESPACED_SYSCTL.test(name))
     .map((entry) => ({ path: "/bin/sh", args: ["sh", "-c", SET_SYSCTL, ...entry] }));

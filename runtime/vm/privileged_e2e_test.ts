@@ -64,7 +64,10 @@ Deno.test("a privileged guest is root in its own kernel, and nowhere else", asyn
     const fill = `cd /var/lib/docker; fallocate -l ${Math.floor(before / 4) * 3} big`;
     await using _ = { [Symbol.asyncDispose]: async () => void await run("rm /var/lib/docker/big") };
     assert.equal(await run(fill), "");
-    await until("it has grown", async () => await run(`cd /var/lib/docker; ${grown} && echo yes`) === "yes\n");
+    await until(
+      "it has grown",
+      async () => await run(`cd /var/lib/docker; ${grown} && echo yes`) === "yes\n",
+    );
   });
 
   await t.step("it leaves no setuid file or device on the node, and changes nothing read-only", async () => {

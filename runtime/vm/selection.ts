@@ -54,7 +54,10 @@ export function parseVmSelection(options: Readonly<Record<string, string>>): VmS
   const { provider: name = VM_PROVIDERS[0], kernel, accelerator, ...others } = options;
   const [unknown] = Object.keys(others);
   if (unknown !== undefined) {
-    throw vmError("invalid", `unknown option "${unknown.slice(0, 64)}"; valid options: provider, kernel, accelerator`);
+    throw vmError(
+      "invalid",
+      `unknown option "${unknown.slice(0, 64)}"; valid options: provider, kernel, accelerator`,
+    );
   }
   const provider = VM_PROVIDERS.find((each) => each === name);
   if (provider === undefined) {
@@ -64,9 +67,16 @@ export function parseVmSelection(options: Readonly<Record<string, string>>): VmS
     throw vmError("invalid", `kernel "${kernel.slice(0, 128)}" is not an absolute path on the node`);
   }
   if (accelerator !== undefined && accelerator !== "kvm") {
-    throw vmError("invalid", `accelerator "${accelerator.slice(0, 64)}" is not kvm; omit it to let the node choose`);
+    throw vmError(
+      "invalid",
+      `accelerator "${accelerator.slice(0, 64)}" is not kvm; omit it to let the node choose`,
+    );
   }
-  return { provider, ...kernel !== undefined && { kernel }, ...accelerator !== undefined && { needsKvm: true } };
+  return {
+    provider,
+    ...kernel !== undefined && { kernel },
+    ...accelerator !== undefined && { needsKvm: true },
+  };
 }
 
 /**

@@ -1,7 +1,14 @@
 import { dirname } from "node:path";
 import type { ProcessSpec } from "../io/process_spec.ts";
 import { type Architecture, defaultSeccomp } from "../oci/seccomp.ts";
-import { DEFAULT_DEVICES, MASKED_PATHS, READONLY_PATHS, type RuntimeSpec, type SpecMount, type SpecProcess } from "../oci/spec.ts";
+import {
+  DEFAULT_DEVICES,
+  MASKED_PATHS,
+  READONLY_PATHS,
+  type RuntimeSpec,
+  type SpecMount,
+  type SpecProcess,
+} from "../oci/spec.ts";
 import { VMM_PATHS } from "./drivers.ts";
 import { withGuestPrivileges } from "./privileged.ts";
 import { vmMemory } from "./selection.ts";

@@ -9,7 +9,7 @@ import { buildSpec, type RuntimeSpec } from "../oci/spec.ts";
 import { DRIVERS, type Machine, TUN } from "./drivers.ts";
 import { kvmProblem, tscKHz, VmHost } from "./host.ts";
 import { MAX_KERNEL_BYTES } from "./kernel.ts";
-import { DEFAULT_VM_SETTINGS, vmMemory } from "./selection.ts";
+import { chooseAccelerator, DEFAULT_VM_SETTINGS, parseVmSelection, vmMemory } from "./selection.ts";
 import { guestSpec, virtualCpus, vmmSpec } from "./specs.ts";
 import { MAX_REPORT_BYTES, VmState } from "./state.ts";
 
@@ -112,6 +112,27 @@ Deno.test("a container's privileges and settings reach its guest, and not its VM
   ]);
   const { source } = guest.mounts.find(({ destination }) => destination === "/etc/hosts")!;
   assert.equal(vmm.mounts.find(({ destination }) => destination === source)?.source, "/files/hosts");
+});
+
+Deno.test("a privileged guest's VMM gets nothing but a read-only disk", () => {
+  const options = { architecture: "x86_64", rootDir: "/root", devices: [TUN], maxOpenFiles: 4096 } as const;
+  const security = { capabilities: ["CAP_SYS_ADMIN"], hasUnconfinedPaths: true, isPrivileged: true };
+  const spec = specOf({ security, sysctls: { "kernel.panic": "1" } });
+  spec.linux.devices = [{ path: "/dev/sda", type: "b", major: 8, minor: 0, fileMode: 0o600, uid: 0, gid: 0 }];
+  assert.deepEqual(vmmSpec(spec, options), vmmSpec(specOf({}), options));
+  for (const [provider, driver] of Object.entries(DRIVERS)) {
+    const launch = (isPrivileged: boolean) => JSON.stringify(driver.launch({ ...MACHINE, isPrivileged }));
+    assert.doesNotMatch(launch(false), /modules/, provider);
+    assert.match(launch(true), /\/modules[^ }]*(readonly=on|"is_read_only":true)/, provider);
+  }
+});
+
+Deno.test("a guest that needs KVM is not emulated, even where that is allowed", () => {
+  const node = { kvmProblem: "it is missing", canEmulate: true, allowsEmulation: true };
+  const strict = parseVmSelection({ accelerator: "kvm" });
+  assert.equal(chooseAccelerator(parseVmSelection({}), node), "emulation");
+  assert.throws(() => chooseAccelerator(strict, node), /needs KVM .*, but it is missing; enable/);
+  assert.equal(chooseAccelerator(strict, { ...node, kvmProblem: undefined }), "kvm");
 });
 
 Deno.test("a guest has enough CPUs for its limit, and no more than the node", () => {

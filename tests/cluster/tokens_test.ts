@@ -10,6 +10,7 @@ import { HTTP_ACCESS } from "../../agent/api/http/mod.ts";
 import { accessTable } from "../../agent/api/interceptors.ts";
 import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
@@ -97,6 +98,7 @@ function words(text: string): string[] {
 }
 
 interface Clients extends Disposable {
+  admin: Client<typeof ClusterAdminService>;
   apps: Client<typeof AppService>;
   cluster: Client<typeof ClusterService>;
   workloads: Client<typeof WorkloadService>;
@@ -119,6 +121,7 @@ function clientsOf(node: TestNode, token: string): Clients {
     }],
   });
   return {
+    admin: createClient(ClusterAdminService, transport),
     apps: createClient(AppService, transport),
     cluster: createClient(ClusterService, transport),
     workloads: createClient(WorkloadService, transport),
@@ -303,6 +306,40 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     await assert.rejects(rollback(1n), { code: 7, message: /Cannot use user namespace "host"/ });
     // It keeps the image and the network, which the token could not have chosen.
     await rollback(2n);
+    await messages(ci.apps.remove({ application }));
+  });
+
+  await t.step("a scope gets a privileged microVM only with KVM, wherever it starts", async () => {
+    using ci = clientsOf(n1, shop);
+    const fields = { imageRef: "web:1", memory: 64, privileged: true, runtime: { name: "vm" } };
+    const spawn = (more = {}) => ci.cluster.spawn({ ...fields, name: "shop-vm", ...more });
+    n1.engine.accelerator = n2.engine.accelerator = "emulation";
+    await assert.rejects(spawn(), /the workload needs KVM/);
+    await assert.rejects(spawn({ runtime: { name: "vm", options: { accelerator: "" } } }), /is not kvm/);
+    for (const name of ["runc", "runsc"]) {
+      await assert.rejects(spawn({ runtime: { name } }), {
+        code: 7,
+        message: /"privileged".* use a microVM/,
+      });
+    }
+    n2.engine.accelerator = "kvm";
+    const { id, node } = await spawn();
+    assert.equal(node, "n2");
+    // Like a failover, a move places the stored request, and an administrator's token does not change that.
+    assert.match(
+      await messages(local.admin.move({ id, minUptimeMs: 0 })).then(Deno.inspect, String),
+      /needs KVM/,
+    );
+    await ci.cluster.stop({ id });
+
+    const application = "shop-docker";
+    const deploy = ({ apps }: Clients, template: object) =>
+      messages(apps.deploy({ application: { name: application, services: [{ name: "web", template }] } }));
+    await deploy(local, fields);
+    await deploy(ci, fields);
+    const vms = async ({ engine }: TestNode) => (await engine.list()).filter(({ vm }) => vm).length;
+    await until("it runs only with KVM", async () => await vms(n1) === 0 && await vms(n2) === 1);
+    await assert.rejects(messages(ci.apps.rollback({ application, revision: 1n })), /must require KVM/);
     await messages(ci.apps.remove({ application }));
   });
 

@@ -46,10 +46,7 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     "8080:8080",
     "--publish",
     "9080:8080",
-    "--cap-add",
-    "SYS_ADMIN",
-    "--cap-add",
-    "MKNOD",
+    "--privileged",
   );
   const serves = () =>
     until("it serves", async () => {
@@ -117,7 +114,7 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     );
   });
 
-  await t.step("a guest that babbles on its control link and console harms only itself", async () => {
+  await t.step("a privileged guest that floods its control link and console harms only itself", async () => {
     await agent.ok("exec", id, "/dev/.hypercore/sh", "-ec", BABBLE);
     const { code, err } = await agent.cli(["exec", id, "true"]);
     assert.ok(code !== 0 && err.includes("babble") && !err.includes("\x1b") && err.length < 500, err);

@@ -4,8 +4,9 @@
  * @module
  */
 import assert from "node:assert/strict";
+import { dockerImage } from "../support/docker_image.ts";
 import { vmFlags } from "../support/guest_kernel.ts";
-import { busyboxImage } from "../support/images.ts";
+import { busyboxImage, dockerArchiveTar } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { postgresImage } from "../support/postgres.ts";
 import type { LiveAgent } from "./live_agent.ts";
@@ -31,6 +32,19 @@ services:
     depends_on: { web: { condition: service_healthy } }
 secrets:
   word: { file: ./word }
+`;
+
+const DOCKER = "test/docker:1";
+const DOCKER_COMPOSE = `name: ci
+services:
+  docker:
+    image: ${DOCKER}
+    runtime: vm
+    privileged: true
+    sysctls: { vm.max_map_count: 262144 }
+    stop_grace_period: 60s
+  client:
+    image: ${WEB}
 `;
 
 function vmmPid(agent: LiveAgent, id: string): number {
@@ -86,6 +100,33 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
     const script = "busybox wget -qO /dev/null http://web:8080/ && cat /sys/fs/cgroup/memory.max";
     assert.equal(await n1.ok("exec", "pair/client", "sh", "-c", script), `${512 << 20}\n`);
     await n1.ok("remove", "pair");
+  });
+
+  await t.step("Docker runs a container with a bridge network in a privileged one", async () => {
+    await n1.load(await dockerImage(), DOCKER);
+    await Deno.writeTextFile(`${n1.dir}/docker.yaml`, DOCKER_COMPOSE);
+    await n1.ok("deploy", "--yes", "--file", `${n1.dir}/docker.yaml`);
+    const docker = (...args: string[]) => n1.ok("exec", "ci/docker", "docker", ...args);
+    const isUp = async () => (await n1.cli(["exec", "ci/docker", "docker", "version"])).code === 0;
+    await cluster.until("Docker responds", isUp);
+    assert.equal(await docker("info", "--format", "{{.Driver}} {{.CgroupVersion}}"), "overlay2 2\n");
+    await Deno.writeFile(`${n1.dir}/image.tar`, dockerArchiveTar([{ image: busyboxImage(), names: [WEB] }]));
+    await n1.ok("cp", `${n1.dir}/image.tar`, "ci/docker:/image.tar");
+    await docker("load", "--input", "/image.tar");
+    await docker("run", "--detach", "--name", "inner", "--memory", "32m", "--publish", "80:8080", WEB);
+    const get = (url: string) => ["busybox", "wget", "-qO-", url];
+    assert.match(
+      await n1.ok("exec", "ci/client", ...get("http://docker/")),
+      /^Hello/,
+      "its port is published",
+    );
+    assert.match(await docker("exec", "inner", ...get("http://client:8080/")), /^Hello/, "it reaches out");
+
+    const { id, node } = JSON.parse(await n1.ok("inspect", "--json", "ci/docker"));
+    await n1.ok("move", id, "--to", node === "n1" ? "n2" : "n1");
+    await cluster.until("Docker responds on the other node", isUp);
+    assert.equal(await docker("ps", "--all", "--format", "{{.Names}}"), "inner\n");
+    await n1.ok("remove", "--volumes", "ci");
   });
 
   await t.step("a request wakes a sleeping one, and its proofs name the hypervisor", async () => {

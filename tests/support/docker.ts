@@ -184,7 +184,7 @@ export async function formSwarm([manager, ...workers]: readonly TestDocker[]): P
 }
 
 /** Returns the directory with Docker's programs, which only the first call on a machine downloads. */
-async function downloadDocker(): Promise<string> {
+export async function downloadDocker(): Promise<string> {
   const script = new URL("../../tools/docker.sh", import.meta.url).pathname;
   const { success, stdout, stderr } = await new Deno.Command(script).output();
   if (!success) throw new Error(`Cannot download Docker: ${new TextDecoder().decode(stderr)}`);

@@ -7,7 +7,7 @@ import type { AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { CLIENT, clientName, scopeOf } from "../../rpc/principal.ts";
-import { limitRequest, Scope } from "../../rpc/scope.ts";
+import { denied, limitRequest, Scope } from "../../rpc/scope.ts";
 import { parseImage } from "../../spec/mod.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppBackups } from "./app_backups.ts";
@@ -181,5 +181,13 @@ function limitRollback(
       isNested: true,
       present: kept,
     });
+    // A rollback restores the template as it was, without the option that the rules have added.
+    if (request.runtime !== template!.runtime) {
+      throw denied(
+        "roll back service",
+        name,
+        "a privileged microVM must require KVM; deploy its file instead",
+      );
+    }
   }
 }

@@ -4,7 +4,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { PolicyFile } from "../../trust/policy/convert.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../../rpc/scope.ts";
-import { isVm } from "../../spec/vm.ts";
+import { hasPrivilegedGuest, isVm } from "../../spec/vm.ts";
 import { type Privileges, weakerContainment } from "../../spec/weaker_containment.ts";
 
 /** Rules for the fields of a spawn request and of the messages in it, for tokens with a scope. */
@@ -32,8 +32,11 @@ export const SPAWN_FIELDS: FieldRules = [
     devices({ devices }) {
       if (devices.length > 0) throw denied("use device", devices[0], "no devices can be used");
     },
-    ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
-    ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
+    ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "dns"),
+    ...contained("networkMode", "hostNamespaces", "unconfinedPaths"),
+    // A rollback checks only the fields that it changes, so each of these checks both.
+    privileged: limitPrivileged,
+    runtime: limitPrivileged,
     ...all("nested", "health mounts publish job backup files"),
     ...all("free", "volumeCopies volumeMinCopies"),
     // Set by nodes, and after builds. A digest counts only within its repository.
@@ -102,11 +105,11 @@ export const SPAWN_FIELDS: FieldRules = [
   rules(api.UlimitSchema, all("free", "name soft hard")),
   rules(api.RuntimeSelectionSchema, {
     name: "free",
-    // Other options than the provider select files of the node, such as a kernel.
+    // Other options select files of the node, such as a kernel.
     options(runtime) {
       const keys = Object.keys(runtime.options);
       if (!isVm({ runtime }) && keys.length > 0) throw denied("set field", "options", "it must be empty");
-      const key = keys.find((each) => each !== "provider");
+      const key = keys.find((each) => each !== "provider" && each !== "accelerator");
       if (key !== undefined) throw denied("use runtime option", key, "only the provider can be chosen");
     },
   }),
@@ -114,15 +117,30 @@ export const SPAWN_FIELDS: FieldRules = [
 
 /** Returns rules that refuse values which weaken the containment of a workload, from which it could then reach others. */
 function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
-  return Object.fromEntries(fields.map((field) => [field, (request: Privileges) => {
-    const option = weakerContainment({ [field]: request[field] });
-    if (option === undefined) return;
-    throw new RuntimeError(
-      "denied",
-      `Cannot use ${option}: with this token workloads cannot weaken their isolation; ` +
-        "use a token without a scope",
-    );
-  }]));
+  return Object.fromEntries(
+    fields.map((field) => [field, (request: Privileges) => requireContained({ [field]: request[field] })]),
+  );
+}
+
+/**
+ * Refuses `privileged` except in a virtual machine, which it binds to KVM by replacing `runtime`: emulation is no security boundary. The
+ * option stays in the stored request, so every node checks it at every start.
+ */
+function limitPrivileged(request: api.VmSpawnRequest): void {
+  const { privileged, runtime } = request;
+  if (!hasPrivilegedGuest(request)) return requireContained({ privileged, runtime });
+  if (runtime!.options.accelerator !== undefined) return;
+  request.runtime = { ...runtime!, options: { ...runtime!.options, accelerator: "kvm" } };
+}
+
+function requireContained(fields: Partial<Privileges>): void {
+  const option = weakerContainment(fields);
+  if (option === undefined) return;
+  throw new RuntimeError(
+    "denied",
+    `Cannot use ${option}: with this token workloads cannot weaken their isolation; ` +
+      `use ${fields.privileged ? "a microVM (--runtime vm), or " : ""}a token without a scope`,
+  );
 }
 
 /**

@@ -12,14 +12,19 @@ import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads
 import type { Judgement } from "../../trust/policy/evaluate.ts";
 import { reservedMilliCpus } from "../../spec/cpu_limit.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
-import { isVm } from "../../spec/vm.ts";
+import { hasPrivilegedGuest, isVm, needsKvm } from "../../spec/vm.ts";
 import {
   brokenConstraint,
   type Constraint,
   type NodeAttributes,
   parseConstraints,
 } from "../../cluster/state/constraints.ts";
-import { ignoresMinCopies, ignoresRoutes, TAG } from "../../cluster/state/core/tags.ts";
+import {
+  ignoresMinCopies,
+  ignoresRoutes,
+  lacksPrivilegedGuests,
+  TAG,
+} from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -321,6 +326,9 @@ export class OfferRanking {
     }
     if (request.routing !== undefined && ignoresRoutes(candidate.tags)) {
       return "it must be upgraded for routes";
+    }
+    if ((hasPrivilegedGuest(request) || needsKvm(request)) && lacksPrivilegedGuests(candidate.tags)) {
+      return "it must be upgraded for privileged microVMs and the option accelerator";
     }
     const broken = brokenConstraint(constraints, candidate);
     if (broken === TAG.ttl) return "it must be upgraded for a time to live";

@@ -279,7 +279,7 @@ function addSecurityOptions(command: Command) {
   return command
     .addOption(collected("--cap-add <capability>", "adds a capability, e.g. NET_ADMIN", (name) => name))
     .addOption(collected("--cap-drop <capability>", "removes a capability, or ALL", (name) => name))
-    .option("--privileged", "give it all capabilities and devices of its node, without confinement")
+    .option("--privileged", "give it all capabilities and devices of its node, or of its microVM")
     .addOption(namespaceOption("--pid <mode>", "processes"))
     .addOption(namespaceOption("--ipc <mode>", "shared memory"))
     .addOption(namespaceOption("--uts <mode>", "host name"))

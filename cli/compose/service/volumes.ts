@@ -27,7 +27,8 @@ import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 /** Sockets of container engines. Through one, a service would control its node. */
 const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
 const INSTEAD_OF_SOCKET = "remove the mount or the service: labels of Traefik and Caddy become routes, " +
-  "`deploy --pull` updates images, and `dashboard`, `logs` and `stats` show the containers";
+  "`deploy --pull` updates images, `dashboard`, `logs` and `stats` show the containers, " +
+  "and a CI runner can use a Docker engine in a service with `runtime: vm` and `privileged: true`";
 /** Paths in /dev that are no devices. */
 const NO_DEVICE = /^\/dev\/(shm|log|disk|hugepages|mqueue)(\/|$)/;
 

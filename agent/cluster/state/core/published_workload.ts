@@ -7,7 +7,7 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isPinned } from "../../../spec/folders.ts";
 import { withoutRoutes } from "../../../spec/routing.ts";
-import { isVm, providerOf } from "../../../spec/vm.ts";
+import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
 import { workloadDigest } from "./state_digest.ts";
 
@@ -100,8 +100,12 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     sleepAfterMs,
     backup,
     stopGraceMs,
-    ...(isVm(source) &&
-      { runtime: { name: source.runtime!.name, options: { provider: providerOf(source) } } }),
+    ...isVm(source) && {
+      runtime: {
+        name: source.runtime!.name,
+        options: { provider: providerOf(source), ...needsKvm(source) && { accelerator: "kvm" } },
+      },
+    },
     // Included, so that every node can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,

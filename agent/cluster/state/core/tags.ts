@@ -29,6 +29,8 @@ export const TAG = {
   quotas: "hc.q",
   /** "1" if the agent removes workloads after their time to live. */
   ttl: TTL_TAG,
+  /** "1" if the agent runs privileged guests. In version 0.1.0 they get only all capabilities. */
+  privilegedGuests: "hc.pg",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -89,6 +91,11 @@ export function ignoresMinCopies(tags: Readonly<Record<string, string>> = {}): b
 /** Reports whether a member with these tags runs an agent that does not know the `routing` of services. */
 export function ignoresRoutes(tags: Readonly<Record<string, string>> = {}): boolean {
   return !isForeign({ tags }) && tags[TAG.routes] === undefined;
+}
+
+/** Reports whether a member with these tags runs an agent that knows neither privileged guests nor the option `accelerator`. */
+export function lacksPrivilegedGuests(tags: Readonly<Record<string, string>> = {}): boolean {
+  return !isForeign({ tags }) && tags[TAG.privilegedGuests] === undefined;
 }
 
 /** Reports whether a member with these tags runs an agent that knows only the first subnet of each node. */

@@ -2,7 +2,7 @@ import { isServing } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
-import { isVm, providerOf } from "../../../spec/vm.ts";
+import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import { namedNode, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
@@ -408,6 +408,9 @@ export function nodeCheck(
         `it cannot run virtual machines with ${providerOf(request)}`,
         `see "hypercore install --vm" on ${node.name}`,
       );
+    }
+    if (needsKvm(request) && !node.capabilities?.includes("kvm")) {
+      return refuse("it has no KVM", `enable virtualization for ${node.name}`);
     }
     const refused = policy?.(node.id);
     if (refused !== undefined) return refuse(refused, "add a node that the policy allows");

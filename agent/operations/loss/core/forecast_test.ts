@@ -6,6 +6,7 @@ import { NOW_MS, Scene } from "./testing.ts";
 
 const OTHERS = ["n2", "n3"];
 const VM = { runtime: { name: "vm" } };
+const KVM = { runtime: { name: "vm", options: { accelerator: "kvm" } } };
 const READER = { mounts: [{ type: "bind", source: "/media", readOnly: true }] };
 const WITH_QEMU = { capabilities: ["runtime:vm/qemu"] };
 const AUTOMATIC = { backup: { everySeconds: 900, restoreAfterSeconds: 600 } };
@@ -48,6 +49,7 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     ],
     [/^waits: .* cannot run virtual machines with qemu/, (s) => web(s, VM)],
     [/^returns/, (s) => [web(s, VM), s.set(["n3"], WITH_QEMU)]],
+    [/^waits: .* it has no KVM/, (s) => [web(s, KVM), s.set(OTHERS, WITH_QEMU)]],
     [/^waits/, (s) => [web(s, { ...VM, memory: 1000 }), s.set(OTHERS, WITH_QEMU)]],
     [
       /^waits: .* does not allow \/media/,
