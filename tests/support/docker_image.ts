@@ -14,6 +14,9 @@ echo $$ >engine/cgroup.procs
 echo +cpu +cpuset +io +memory +pids >cgroup.subtree_control
 cd /
 busybox mount -t tmpfs tmpfs /run
+# dockerd would give its own containerd 15 s, which is too little under emulation.
+containerd &
+until [ -S /run/containerd/containerd.sock ]; do busybox sleep 1; done
 exec dockerd
 `;
 
