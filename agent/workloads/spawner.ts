@@ -319,7 +319,8 @@ export function networkRulesFor(
   { isInternal, isInternetOnly }: WorkloadSpec,
   ofPolicies: Admission["networkRules"],
 ): Admission["networkRules"] {
-  if (isInternetOnly) return { ...ofPolicies, isInternetOnly };
+  // After a rollback, version 0.1.0 knows only `isInternal`, and closes everything.
+  if (isInternetOnly) return { ...ofPolicies, isInternetOnly, isInternal: true };
   return isInternal ? { ...ofPolicies, isInternal } : ofPolicies;
 }
 

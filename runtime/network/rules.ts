@@ -27,7 +27,7 @@ export interface NetworkRules {
   ingressPorts?: readonly PortRange[];
   /** Whether the container may connect only to the members of its private networks, and to the node's name server. */
   isInternal?: boolean;
-  /** Whether it may connect only to public addresses that belong to no node or workload, and to the node's name server. */
+  /** Whether it may connect only to public addresses that belong to no node or workload, and to the node's name server. Overrides `isInternal`. */
   isInternetOnly?: boolean;
 }
 

@@ -452,8 +452,7 @@ export function containerChains(address: string, rules: NetworkRules | undefined
   };
   if (rules?.egress !== undefined || rules?.isInternal || rules?.isInternetOnly) {
     add("egress", [
-      ...rules.isInternal ? ["jump internal"] : [],
-      ...rules.isInternetOnly ? ["jump internet_only"] : [],
+      ...rules.isInternetOnly ? ["jump internet_only"] : rules.isInternal ? ["jump internal"] : [],
       ...rules.egress === undefined ? ["accept"] : egressTexts(rules.egress, rules.egressIpv6 ?? []),
     ]);
   }

@@ -338,8 +338,11 @@ export class LocalNode {
       url: manager.url(workload),
       node: nodeName,
       expiresAtMs: workload.record.request.expiresAtMs,
-      // `spawnWarnings` are about moves, and a job does not move.
-      warnings: [...workload.spec.job ? [] : spawnWarnings(workload), ...manager.copyWarnings(workload)],
+      // `spawnWarnings` are about the data that a move leaves behind. A job does not move, and a time to live leaves none.
+      warnings: [
+        ...workload.spec.job || workload.record.request.ttlSeconds > 0 ? [] : spawnWarnings(workload),
+        ...manager.copyWarnings(workload),
+      ],
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });
   }

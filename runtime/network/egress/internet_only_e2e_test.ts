@@ -66,7 +66,7 @@ Deno.test("an internet-only container reaches no private address, node or worklo
   const networks = site.networks();
   await networks.ensureHost();
   const ordinary = await networks.attach(site.id("a"));
-  const box = await networks.attach(site.id("box"), { rules: { isInternetOnly: true } });
+  const box = await networks.attach(site.id("box"), { rules: { isInternetOnly: true, isInternal: true } });
   await Promise.all([
     serve(outside.netnsPath, 80, 53),
     serve(host.netnsPath, 53, PROXY, ALLOWED),
