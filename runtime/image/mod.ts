@@ -265,7 +265,7 @@ export class ImageStore implements AsyncDisposable {
     const { members } = this.#context;
     await Promise.all(missing.map(async (digest) => {
       const found = await members?.find(digest, [digest], { isStarting: false, signal });
-      if (found?.has(digest)) present.add(digest);
+      if (await found?.has(digest)) present.add(digest);
     }));
     return [...present];
   }

@@ -139,7 +139,7 @@ class Save {
       return yield* blob.data();
     }
     const found = await members?.find(this.image.digest, [digest], { isStarting: false, signal });
-    if (found?.has(digest)) yield* found.read(digest, { offset: 0, endBytes: size, signal });
+    if (found && await found.has(digest)) yield* found.read(digest, { offset: 0, endBytes: size, signal });
   }
 
   #missing(digest: string): RuntimeError {

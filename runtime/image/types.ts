@@ -82,8 +82,8 @@ export interface ImageMembers {
 export interface MemberBlobs {
   /** Whether a node has failed to answer or to send so far. It may only be busy. */
   readonly isIncomplete: boolean;
-  /** Reports whether any other node has the complete blob. */
-  has(digest: string): boolean;
+  /** Reports whether any other node has the complete blob. Throws only if the signal aborts. */
+  has(digest: string): Promise<boolean>;
   /**
    * Streams a blob from `offset` on, at most up to `endBytes`. Ends early if no node can send the rest. The data is not verified.
    * Throws only if the signal aborts.

@@ -147,9 +147,18 @@ class TestCluster implements AsyncDisposable {
           routes: (router) => router.service(BlobService, blobService({ blobs, fetchers, network })),
         }),
       );
-      const core = { arbiters: () => ids, list: () => [] };
+      const core = { arbiters: () => ids, lifeOf: () => "live" as const, list: () => [] };
+      const imageRecords = { list: () => [] };
       bench.store.joinMembers(
-        new MemberImages({ nodeId, core, network, fetchers, maxSilenceMs: PATIENCE_MS, log: silentLog }),
+        new MemberImages({
+          nodeId,
+          core,
+          imageRecords,
+          network,
+          fetchers,
+          maxSilenceMs: PATIENCE_MS,
+          log: silentLog,
+        }),
       );
       return { bench, peer, busyCalls: 0 };
     }));

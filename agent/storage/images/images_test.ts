@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import type { HandlerContext } from "@connectrpc/connect";
+import type { ConnectRouter, HandlerContext } from "@connectrpc/connect";
 import {
   BlobService,
   type FindBlobsRequest,
@@ -82,7 +82,8 @@ Deno.test("a node that sends nothing is given up for the next source", async () 
   await using own = await startPeer({ nodeId: "own", directory });
   const images = new MemberImages({
     nodeId: "own",
-    core: { arbiters: () => ["silent", "other", "own", "absent"], list: () => [] },
+    core: { arbiters: () => ["silent", "other", "own", "absent"], lifeOf: () => "live", list: () => [] },
+    imageRecords: { list: () => [] },
     network: { streams: own.streams, client: own.peers.client.bind(own.peers) },
     fetchers: new Fetchers(),
     maxSilenceMs: 500,
@@ -93,4 +94,45 @@ Deno.test("a node that sends nothing is given up for the next source", async () 
   for await (const chunk of found.read(DIGEST, { offset: 0, endBytes: 3 })) received.push(...chunk);
   assert.deepEqual(received, [1, 2, 3]);
   assert(calls.includes("silent"), `${calls}`);
+});
+
+Deno.test("in a large cluster a few nodes are asked for an image, and further ones only if those lack it", async () => {
+  await using stack = new AsyncDisposableStack();
+  const directory = new Map(), ranked = ["r1", "r2", "r3", "r4", "r5"];
+  let holder = "loader", asked: string[] = [];
+  for (const nodeId of [...ranked, "loader"]) {
+    const find = () => {
+      asked.push(nodeId);
+      return { digests: nodeId === holder ? [DIGEST] : [] };
+    };
+    const read = async function* () {
+      yield { data: new TextEncoder().encode(nodeId) };
+    };
+    const routes = (router: ConnectRouter) => router.service(BlobService, { find, read });
+    stack.use(await startPeer({ nodeId, directory, routes }));
+  }
+  const own = stack.use(await startPeer({ nodeId: "own", directory }));
+  const loaded = { name: "app", digest: DIGEST, nodeId: "loader", nodeName: "loader", isSuspended: false };
+  const images = new MemberImages({
+    nodeId: "own",
+    core: { arbiters: () => ranked, lifeOf: () => "live", list: () => [] },
+    imageRecords: { list: () => [loaded] },
+    network: { streams: own.streams, client: own.peers.client.bind(own.peers) },
+    fetchers: new Fetchers(),
+    log: silentLog,
+  });
+  const find = () => images.find(DIGEST, [DIGEST], { isStarting: true });
+  const download = async () => {
+    asked = [];
+    const chunks = await Array.fromAsync((await find()).read(DIGEST, { offset: 0, endBytes: holder.length }));
+    return { from: new TextDecoder().decode(chunks[0]), asked: asked.toSorted() };
+  };
+
+  // The node that has loaded the image is not among the highest-ranked ones.
+  assert.deepEqual(await download(), { from: "loader", asked: ["loader", "r1", "r2", "r3"] });
+  holder = "r5";
+  assert.deepEqual(await download(), { from: "r5", asked: ["loader", ...ranked] });
+  assert.equal(await (await find()).has(DIGEST), true);
+  holder = "nobody";
+  assert.equal(await (await find()).has(DIGEST), false);
 });

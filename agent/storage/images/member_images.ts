@@ -11,18 +11,22 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { Fetchers } from "./blob_service.ts";
+import type { ImageRecords } from "./image_records.ts";
 
 /**
  * Maximum number of members to query for an image, in each of two groups: the members that rank highest by rendezvous hashing, and
  * the members that run the image.
  */
 const MAX_ASKED = 32;
+/** Number of each group that are queried at once. If all were, a deploy to many nodes would connect each of them to each other. */
+const FIRST_ASKED = 3;
 /** Stall timeout of a download from another node, milliseconds. The download then resumes from the next source. */
 const MAX_SILENCE_MS = 6_000;
 
 export interface MemberImagesOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "arbiters" | "list">;
+  core: Pick<ClusterCore, "arbiters" | "lifeOf" | "list">;
+  imageRecords: Pick<ImageRecords, "list">;
   network: Pick<PeerNetwork, "client" | "streams">;
   fetchers: Fetchers;
   /** Stall timeout of a download from another node; {@linkcode MAX_SILENCE_MS} by default. */
@@ -39,40 +43,56 @@ export class MemberImages implements ImageMembers {
   }
 
   /**
-   * Finds members that have blobs of an image. Queries some members that run the image, and the members that rank highest for it by
-   * rendezvous hashing.
+   * Finds members that have blobs of an image. Queries those on which it was loaded, a few that run it, and the few that rank highest
+   * for it by rendezvous hashing. Further members are queried only once a blob is needed that these cannot provide.
    *
    * If several nodes start to download the image at the same time, the highest-ranked member that responds selects the node that
    * pulls from the registry.
    */
   async find(image: string, digests: readonly string[], options: FindOptions): Promise<MemberBlobs> {
-    const { core, nodeId, fetchers } = this.#options;
+    const { nodeId, fetchers } = this.#options;
     const { isStarting, signal } = options;
-    const ranked = core.arbiters(`image/${image}`, MAX_ASKED);
-    const asked = new Set([...ranked, ...runningOn(core, image).slice(0, MAX_ASKED)]);
     const holders = new Map<string, string[]>();
     const failed = new Set<string>();
-    const answers = await Promise.all(Array.from(asked, async (id) => {
-      if (id === nodeId) {
-        return isStarting ? fetchers.start(image, nodeId) : fetchers.sources(image, nodeId);
-      }
+    const ask = async (id: string) => {
+      if (id === nodeId) return isStarting ? fetchers.start(image, nodeId) : fetchers.sources(image, nodeId);
       const answer = await this.#ask(id, { image, digests: [...digests], starting: isStarting }, signal);
       if (answer === undefined) failed.add(id);
       for (const digest of answer?.digests ?? []) holders.set(digest, [...holders.get(digest) ?? [], id]);
       return answer?.nodes;
-    }));
-    const earlier = answers.find((nodes) => nodes !== undefined) ?? [];
+    };
+    const { first, further } = this.#candidates(image);
+    const earlier = (await Promise.all(first.map(ask))).find((nodes) => nodes !== undefined) ?? [];
+    let furtherAnswers: Promise<unknown> | undefined;
+    const askFurther = () => furtherAnswers ??= Promise.all(further.map(ask));
+    async function* sources(digest: string): AsyncIterable<string> {
+      const likely = new Set([...earlier, ...shuffled(holders.get(digest) ?? [])]);
+      likely.delete(nodeId);
+      yield* likely;
+      await askFurther();
+      yield* shuffled(holders.get(digest) ?? []).filter((id) => !likely.has(id));
+    }
     return {
       get isIncomplete() {
         return failed.size > 0;
       },
-      has: (digest) => holders.has(digest),
-      read: (digest, range) => {
-        const nodes = new Set([...earlier, ...shuffled(holders.get(digest) ?? [])]);
-        nodes.delete(nodeId);
-        return this.#read([...nodes], { digest, failed }, range);
+      async has(digest) {
+        if (!holders.has(digest)) await askFurther();
+        return holders.has(digest);
       },
+      read: (digest, range) => this.#read(sources(digest), { digest, failed }, range),
     };
+  }
+
+  /** Returns the ids of the members to query for an image. `first` begins with the highest-ranked ones, in their order. */
+  #candidates(image: string): { first: string[]; further: string[] } {
+    const { core, imageRecords } = this.#options;
+    const ranked = core.arbiters(`image/${image}`, MAX_ASKED);
+    const running = shuffled([...new Set(runningOn(core, image))]).slice(0, MAX_ASKED);
+    const loaders = imageRecords.list().filter(({ digest }) => digest === image).map(({ nodeId }) => nodeId)
+      .filter((id) => core.lifeOf(id) === "live").slice(0, FIRST_ASKED);
+    const first = new Set([...ranked.slice(0, FIRST_ASKED), ...running.slice(0, FIRST_ASKED), ...loaders]);
+    return { first: [...first], further: [...new Set([...ranked, ...running]).difference(first)] };
   }
 
   async #ask(
@@ -92,12 +112,12 @@ export class MemberImages implements ImageMembers {
 
   /** Reads a blob from one node after the other. Adds those to `failed` that fail for another reason than lacking it. */
   async *#read(
-    nodes: readonly string[],
+    nodes: AsyncIterable<string>,
     { digest, failed }: { digest: string; failed: Set<string> },
     { offset, endBytes, repository, signal }: ReadOptions,
   ): AsyncIterable<Uint8Array> {
     let position = offset;
-    for (const node of nodes) {
+    for await (const node of nodes) {
       try {
         for await (const chunk of this.#readFrom(node, { digest, offset: position, repository, signal })) {
           const wanted = chunk.subarray(0, endBytes - position);

@@ -79,7 +79,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
   if (images.blobs !== undefined) {
     const fetchers = new Fetchers();
     peerApis.push(peerApi(BlobService, { methods: blobService({ blobs: images.blobs, fetchers, network }) }));
-    images.joinMembers?.(new MemberImages({ nodeId, core, network, fetchers, log }));
+    images.joinMembers?.(new MemberImages({ nodeId, core, imageRecords, network, fetchers, log }));
     const spares = new SpareImages({
       nodeId,
       core,
