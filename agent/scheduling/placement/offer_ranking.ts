@@ -53,6 +53,8 @@ export interface OfferRankingOptions {
   siblings?: () => ReadonlyMap<string, number>;
   /** Number of workloads that nodes have at least, by node id; see `KnownCounts.least`. */
   least?: ReadonlyMap<string, number>;
+  /** Ids of the nodes whose offer is known without a query. They are selected before equal ones. */
+  answered?: { has(nodeId: string): boolean };
   random: Random;
 }
 
@@ -339,12 +341,12 @@ export class OfferRanking {
 
   /** Selects the best nodes according to gossip, and some at random. */
   #preselect(left: readonly PlacementCandidate[]): PlacementCandidate[] {
-    const { random } = this.#options;
+    const { random, answered } = this.#options;
     const siblings = this.#options.siblings?.();
     const ranked = left.map((candidate) => ({
       candidate,
       promise: this.#promise(candidate) + WEIGHT.sibling * (siblings?.get(candidate.id) ?? 0) +
-        random.float() * 0.01,
+        (answered?.has(candidate.id) ? 1 : random.float()) * 0.01,
     }))
       .sort((a, b) => b.promise - a.promise).map(({ candidate }) => candidate);
     const chosen = ranked.slice(0, MAX_ASKED - ASKED_BY_CHANCE);

@@ -12,6 +12,7 @@ import type { JudgedRequest } from "./cluster_policies.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
 import { askForOffers } from "./offers.ts";
+import { SharedOffers } from "./shared_offers.ts";
 import type { Spread } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import { type KnownCounts, MORE_WORKLOADS } from "./workload_counts.ts";
@@ -63,6 +64,7 @@ export class Round {
   /** Conditions for the start on the node that {@linkcode next} has returned last. */
   conditions: Pick<LocalStart, "siblings" | "maxWorkloads"> = {};
   readonly #spread: Spread | undefined;
+  readonly #shared: SharedOffers;
   readonly #counts: KnownCounts | undefined;
   /** Number of retries for a silent node with fewer workloads. Replicas and data are worth all, unless they leave another node. */
   readonly #timesForBalance: number;
@@ -100,6 +102,7 @@ export class Round {
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;
+    this.#shared = options.spread?.shared ?? new SharedOffers();
     this.#counts = options.counts;
     const isLasting = request.replica !== undefined || hasData(request);
     const isUrgent = options.exclude !== undefined || options.lostNodeId !== undefined;
@@ -114,7 +117,8 @@ export class Round {
     try {
       const { random } = context;
       const ranking = { candidates, policy, previousNodeId, siblings: options.spread?.counts, random };
-      this.#ranking = new OfferRanking({ ...ranking, least: options.counts?.least, request: this.#question });
+      const known = { least: options.counts?.least, answered: this.#shared.offers };
+      this.#ranking = new OfferRanking({ ...ranking, ...known, request: this.#question });
     } catch (error) {
       throw new RuntimeError("invalid", reasonOf(error), { cause: error });
     }
@@ -182,7 +186,7 @@ export class Round {
   /** Returns the next node to try. Throws if there is none left. */
   async next(): Promise<string> {
     for (;;) {
-      if (this.#spread !== undefined && this.offers.size > 0) await this.#spread.turn;
+      if (this.#spread?.isFollower || this.offers.size > 0) await this.#spread?.turn;
       const emptier = this.#timesAgain < this.#timesForBalance
         ? this.#ranking.silentWithFewerWorkloads()
         : [];
@@ -210,8 +214,22 @@ export class Round {
         this.#spread?.choose(asked[0]);
         return asked[0];
       }
-      await this.#ask(new Set(asked), OFFER_WAIT_MS);
+      await this.#askFirst(asked);
     }
+  }
+
+  /** Takes the offers that nodes have made to an equal replica, and asks the others unless these offers are enough. */
+  async #askFirst(asked: readonly string[]): Promise<void> {
+    const { offers } = this.#shared;
+    const known = asked.filter((id) => offers.has(id));
+    for (const id of known) this.#offered(id, offers.get(id));
+    if (known.length > 0 && this.#ranking.isGoodEnough) return;
+    await this.#ask(new Set(asked.filter((id) => !offers.has(id) && !this.#isGivenUp(id))), OFFER_WAIT_MS);
+  }
+
+  /** Reports whether a node has ignored all retries, for this workload or an equal replica. */
+  #isGivenUp(nodeId: string): boolean {
+    return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;
   }
 
   #choose(nodeId: string): void {
@@ -225,10 +243,11 @@ export class Round {
   }
 
   #mayAskAgain(silent: readonly string[]): boolean {
-    return silent.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length;
+    return silent.some((id) => !this.#isGivenUp(id)) && this.#timesAgain < ASK_AGAIN_MS.length;
   }
 
   #askAgain(silent: readonly string[]): Promise<void> {
+    for (const id of silent) this.#shared.retried(id);
     return this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
   }
 
@@ -267,6 +286,7 @@ export class Round {
 
   #offered(nodeId: string, offer: Offer | undefined): void {
     this.offers.set(nodeId, offer);
+    this.#shared.offers.set(nodeId, offer);
     this.#ranking.offered(nodeId, offer);
   }
 }

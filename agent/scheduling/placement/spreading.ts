@@ -4,6 +4,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { hasData } from "../../spec/folders.ts";
 import { areNumbered, otherMembers, statefulSets } from "../../storage/volumes/stateful_sets.ts";
+import { SharedOffers } from "./shared_offers.ts";
 
 /**
  * Condition of a replica's start: the node refuses with `conflict` if it has more siblings than the placer has counted there. This
@@ -30,6 +31,10 @@ export interface Spread extends Disposable {
    * too, and these remain when the service is scaled down.
    */
   readonly turn: Promise<void>;
+  /** Offers that it shares with the equal siblings that are being placed. Replicas with data are not equal. */
+  readonly shared: SharedOffers;
+  /** Whether an earlier sibling collects these offers, so that this one should not ask before its {@linkcode turn}. */
+  readonly isFollower: boolean;
   /**
    * Returns the number of siblings that run or are being started on each node, by node id. The rest of the replica's stateful set
    * adds less than 1, so it decides only between nodes with equally many siblings.
@@ -41,25 +46,41 @@ export interface Spread extends Disposable {
   exceeded(nodeId: string, limit: SiblingLimit): boolean;
 }
 
+/** A placement in progress. */
+interface Placing {
+  nodeId?: string;
+  /** Resolves once it has a node, or has failed. */
+  chosen: Promise<void>;
+  /** Equal for replicas that get the same offers; undefined for one with data. */
+  kind: string | undefined;
+  shared: SharedOffers;
+}
+
 /** Tracks the replicas that this node is placing, so that concurrent placements of a service choose different nodes. */
 export class Spreading {
   readonly #options: SpreadingOptions;
-  /** Placements in progress, by workload id. `chosen` resolves once a placement has a node, or has failed. */
-  readonly #placing = new Map<string, { nodeId?: string; chosen: Promise<void> }>();
+  /** Placements in progress, by workload id. */
+  readonly #placing = new Map<string, Placing>();
 
   constructor(options: SpreadingOptions) {
     this.#options = options;
   }
 
   /** Begins the placement of a workload. Returns undefined unless it is one of several replicas of a service or stateful set. */
-  begin({ replica }: VmSpawnRequest, id: string): Spread | undefined {
+  begin(request: VmSpawnRequest, id: string): Spread | undefined {
+    const { replica } = request;
     if (replica === undefined) return undefined;
     const { application } = replica;
     const { ids, rest } = this.#siblings(application, id);
     if (ids.length === 0) return undefined;
     const earlier = [...ids, ...rest].map((other) => this.#placing.get(other)?.chosen);
     const chosen = Promise.withResolvers<void>();
-    const own = { nodeId: undefined as string | undefined, chosen: chosen.promise };
+    const kind = hasData(request) ? undefined : `${application}/${replica.service}/${replica.revision}`;
+    // The offers of a sibling that has chosen its node may be minutes old.
+    const leader = this.#placing.values().find((other) =>
+      kind !== undefined && other.kind === kind && other.nodeId === undefined
+    );
+    const own: Placing = { chosen: chosen.promise, kind, shared: leader?.shared ?? new SharedOffers() };
     this.#placing.set(id, own);
     /** Numbers of siblings that nodes have at least, according to their refusals. */
     const least = new Map<string, number>();
@@ -70,6 +91,8 @@ export class Spreading {
     };
     return {
       turn: Promise.all(earlier).then(() => {}),
+      shared: own.shared,
+      isFollower: leader !== undefined,
       counts: () => {
         const counted = counts();
         for (const [nodeId, count] of this.#count(application, rest)) {
