@@ -6,7 +6,7 @@ import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Tunnel } from "./contract.ts";
 
 /** Requests are sent in rounds, so that a lost packet decides nothing. Polls are counted, so that a stall of this process does not either. */
-const ROUNDS = 5, POLLS_PER_ROUND = 10, POLL_MS = 30;
+const ROUNDS = 5, POLLS_PER_ROUND = 3, POLL_MS = 100;
 /** Maximum number of packets that one poll reads. */
 const MAX_READS = 256;
 
