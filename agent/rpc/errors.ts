@@ -33,8 +33,9 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
   if (error instanceof DOMException && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);
   }
-  // The caller has gone away while it was still sending.
-  if ((error as { code?: unknown } | undefined)?.code === "ERR_STREAM_PREMATURE_CLOSE") {
+  // The caller has gone away while it was still sending, or before the end of a streamed response.
+  const { code } = (error ?? {}) as { code?: unknown };
+  if (code === "ERR_STREAM_PREMATURE_CLOSE" || code === "ERR_HTTP2_INVALID_STREAM") {
     return new ConnectError("Cannot go on: the connection was closed", Code.Unavailable);
   }
   if (isDiskFull(error)) return toConnectError(diskFull("store the change"), log);
