@@ -76,7 +76,10 @@ export class RecordSync implements Disposable {
   constructor(options: RecordSyncOptions) {
     this.#options = options;
     this.#plan = new SyncPlan(options.random);
-    options.store.onWritten = (record) => options.send(recordMessage(record, options.store.keys));
+    options.store.onWritten = (record) => {
+      this.#remember();
+      options.send(recordMessage(record, options.store.keys));
+    };
     // Members that have refused the dropped revisions still have the earlier ones, which this node did not want until now.
     options.store.onDropped = () => {
       this.#plan.repeat(options.steadyMs());
@@ -109,6 +112,7 @@ export class RecordSync implements Disposable {
   heard(nodeId: string, digest: bigint): void {
     const { store, nodes, steadyMs, nowMs } = this.#options;
     if (digest === 0n) return;
+    this.#remember();
     if (digest === store.table.digest) {
       this.#plan.agrees(nodeId);
       // Some of the others can be new or outdated like this node. If all members agree, their records are current.
@@ -183,12 +187,21 @@ export class RecordSync implements Disposable {
     if (expiryMs !== this.#expiredMs) {
       this.#expiredMs = expiryMs;
       await store.expire();
+      this.#plan.forget();
     }
     await Promise.all(this.#plan.due(nowMs, store.table.digest).map((nodeId) => this.#pull(nodeId)));
   }
 
   [Symbol.dispose](): void {
     clearTimeout(this.#timer);
+  }
+
+  /** Remembers the current digest. A node that is new or outdated must compare its records even with a member that has fewer. */
+  #remember(): void {
+    const { store: { table }, nowMs } = this.#options;
+    if (this.#hasCompared && freshnessOf(table.syncedAtMs, nowMs()) === "current") {
+      this.#plan.had(table.digest);
+    } else this.#plan.forget();
   }
 
   #arm(): void {
@@ -257,6 +270,7 @@ export class RecordSync implements Disposable {
 
   async #take(records: readonly Record[], options?: { isVouched: boolean }): Promise<void> {
     const { taken, refused } = await this.#options.store.merge(records, options);
+    this.#remember();
     this.counters.taken += taken;
     this.counters.refused += refused;
   }

@@ -49,6 +49,8 @@ export const BUCKETS = 256;
 export const PARTS = 32;
 /** Maximum number of tracked members whose records differ from this node's. The oldest entry is evicted. */
 export const MAX_DIFFERING = 4_096;
+/** Maximum number of its earlier digests that a node remembers. The oldest is evicted. */
+export const MAX_FORMER_DIGESTS = 1_024;
 /** Maximum number of concurrent transfers of records from other members. */
 export const MAX_PULLS = 4;
 /** Time after which a running transfer counts as slow, in milliseconds. Another transfer may then run concurrently. */

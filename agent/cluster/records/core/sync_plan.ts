@@ -2,6 +2,7 @@ import type { Random } from "../../../../gossip/random.ts";
 import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import {
   MAX_DIFFERING,
+  MAX_FORMER_DIGESTS,
   MAX_PULLS,
   PULL_ATTEMPTS,
   PULL_RETRY_MS,
@@ -31,6 +32,8 @@ export class SyncPlan {
   readonly #differing = new Map<string, Differing>();
   /** Start times of the running transfers, by node id. */
   readonly #running = new Map<string, number>();
+  /** Digests that this node's records have had, the oldest first. */
+  readonly #former = new Set<bigint>();
 
   constructor(random: Random) {
     this.#random = random;
@@ -62,8 +65,24 @@ export class SyncPlan {
     this.#differing.delete(oldest);
   }
 
+  /**
+   * Remembers a digest of this node's records. A member that announces it later only lacks records, and fetches these itself. Otherwise
+   * all members would connect to one that lags behind, and slow it down further.
+   */
+  had(digest: bigint): void {
+    if (this.#former.add(digest).size > MAX_FORMER_DIGESTS) {
+      this.#former.delete(this.#former.keys().next().value!);
+    }
+  }
+
+  /** Forgets the digests of {@linkcode had}. Call it when this node loses records without getting newer ones. */
+  forget(): void {
+    this.#former.clear();
+  }
+
   /** Schedules a transfer from each member whose records differ, also if they have been fetched before. */
   repeat(nowMs: number): void {
+    this.forget();
     for (const [nodeId, { digest }] of this.#differing) {
       this.#differing.set(nodeId, { digest, isPending: true, dueMs: nowMs, failures: 0 });
     }
@@ -76,7 +95,7 @@ export class SyncPlan {
 
   /**
    * Returns the members from which records are to be fetched now, and marks these transfers as running. `own` is the digest of this
-   * node's records; members with the same digest are skipped.
+   * node's records; members with the same digest or a former one are skipped.
    */
   due(nowMs: number, own: bigint): string[] {
     const due: string[] = [];
@@ -84,7 +103,7 @@ export class SyncPlan {
       if (!this.#hasRoom(nowMs)) break;
       if (!member.isPending || member.dueMs > nowMs || this.#running.has(nodeId)) continue;
       // The missing records have already arrived from another member.
-      if (member.digest === own) this.#differing.delete(nodeId);
+      if (member.digest === own || this.#former.has(member.digest)) this.#differing.delete(nodeId);
       else {
         member.isPending = false;
         this.#running.set(nodeId, nowMs);

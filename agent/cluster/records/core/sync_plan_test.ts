@@ -1,6 +1,13 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../../gossip/random.ts";
-import { MAX_DIFFERING, MAX_PULLS, PULL_ATTEMPTS, PULL_SPREAD_MAX_MS, SLOW_PULL_MS } from "./limits.ts";
+import {
+  MAX_DIFFERING,
+  MAX_FORMER_DIGESTS,
+  MAX_PULLS,
+  PULL_ATTEMPTS,
+  PULL_SPREAD_MAX_MS,
+  SLOW_PULL_MS,
+} from "./limits.ts";
 import { SyncPlan } from "./sync_plan.ts";
 
 const alone = { nowMs: 0, nodes: 0 };
@@ -70,4 +77,22 @@ Deno.test("rule 8: the number of remembered differing members is limited", () =>
   for (let i = 0; i <= MAX_DIFFERING; i++) plan.differs(`n${i}`, 7n, alone);
   assert.equal(plan.size, MAX_DIFFERING);
   assert.deepEqual(plan.due(0, 1n), ["n1"]);
+});
+
+Deno.test("nothing is fetched from a member that lags behind, unless this node has lost records since", () => {
+  const plan = new SyncPlan(seededRandom(1));
+  plan.had(7n);
+  plan.differs("a", 7n, alone);
+  assert.deepEqual(plan.due(0, 9n), []);
+  plan.forget();
+  plan.differs("a", 7n, alone);
+  assert.deepEqual(plan.due(0, 9n), ["a"]);
+});
+
+Deno.test("rule 8: the number of remembered former digests is limited", () => {
+  const plan = new SyncPlan(seededRandom(1));
+  for (let i = 0; i <= MAX_FORMER_DIGESTS; i++) plan.had(BigInt(100 + i));
+  plan.differs("recent", 101n, alone);
+  plan.differs("oldest", 100n, alone);
+  assert.deepEqual(plan.due(0, 1n), ["oldest"]);
 });
