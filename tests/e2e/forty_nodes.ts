@@ -14,6 +14,11 @@ import { isWhole, step } from "./live_cluster.ts";
 
 const SIZE = setting("NODES", 40), IDLE_SECONDS = setting("IDLE_SECONDS", 600);
 assert.ok(SIZE >= 7, "NODES must be at least 7, so that a majority survives");
+/**
+ * The replicas start while the cluster has only as many nodes. Each start is work for every node, and forty nodes on two cores have too
+ * little CPU time left for many of them.
+ */
+const REPLICAS = Math.ceil(SIZE / 2);
 /** Time in which a needless start or end of a container would show, milliseconds. */
 const AFTERMATH_MS = 30_000;
 /** A line of an agent's log that gives a node up, with that node's name. */
@@ -21,11 +26,11 @@ const GIVEN_UP = /Node \\?"(\w+)\\?" (?:failed|sends no heartbeats)/g;
 
 Deno.test("a cluster of many agents idles quietly, and survives the death of a third", async (test) => {
   await using cluster = new Hypercore(await TestLan.create(SIZE));
-  const all = Array.from({ length: SIZE }, (_, i) => i), dead: number[] = [];
-  const alive = () => all.filter((i) => !dead.includes(i));
+  const all = () => cluster.agents.map((_, i) => i), dead: number[] = [];
+  const alive = () => all().filter((i) => !dead.includes(i));
   /** Returns the main process of each container that runs on these nodes. */
   const containers = (nodes: readonly number[]) => nodes.flatMap((i) => cluster.meters[i].containers());
-  const serving = () => all.filter((i) => containers([i]).length > 0);
+  const serving = () => all().filter((i) => containers([i]).length > 0);
   const logs = () => cluster.agents.map(({ logFile }) => Deno.readTextFileSync(logFile));
 
   /** Runs `work`. Fails if meanwhile a node that lives is given up, or one of its containers ends. */
@@ -34,24 +39,26 @@ Deno.test("a cluster of many agents idles quietly, and survives the death of a t
     await work();
     const living = alive().map((i) => cluster.agents[i].name);
     const accusations = logs().flatMap((log, i) =>
-      [...log.slice(before.logs[i].length).matchAll(GIVEN_UP)]
+      [...log.slice(before.logs[i]?.length).matchAll(GIVEN_UP)]
         .filter(([, name]) => living.includes(name)).map(([line]) => `${cluster.agents[i].name}: ${line}`)
     );
     assert.deepEqual(accusations, []);
-    const running = containers(all);
+    const running = containers(all());
     assert.deepEqual(before.containers.filter((pid) => !running.includes(pid)), [], "containers ended");
-    assert.equal(running.length, SIZE);
+    assert.equal(running.length, REPLICAS);
   }
 
-  async function cutPower(victims: readonly number[]): Promise<void> {
+  /** Cuts the power of so many machines, each of which has a replica. */
+  async function cutPower(count: number): Promise<void> {
+    const victims = serving().slice(-count);
+    assert.equal(victims.length, count);
     const lost = containers(victims).length;
-    assert.ok(lost > 0);
     dead.push(...victims);
     await undisturbed(async () => {
       await cluster.lan.unplug(victims);
       for (const i of victims) cluster.meters[i].killAll();
       const { seconds } = await usedDuring([], async () => {
-        await until("all replicas run", () => containers(alive()).length >= SIZE, PATIENCE_MS, {
+        await until("all replicas run", () => containers(alive()).length >= REPLICAS, PATIENCE_MS, {
           isUrgent: true,
         });
       });
@@ -60,26 +67,26 @@ Deno.test("a cluster of many agents idles quietly, and survives the death of a t
     });
   }
 
-  await step(test, `${SIZE} agents form a cluster`, () => cluster.growTo(SIZE));
-
-  await step(test, "a service gets as many replicas as there are nodes", async () => {
-    await cluster.up("wide", { web: { ...SERVICE, deploy: { ...SERVICE.deploy, replicas: SIZE } } });
-    assert.equal(containers(all).length, SIZE);
+  await step(test, `${REPLICAS} agents get a service with as many replicas`, async () => {
+    await cluster.growTo(REPLICAS);
+    await cluster.up("wide", { web: { ...SERVICE, deploy: { ...SERVICE.deploy, replicas: REPLICAS } } });
     // A node that the busy machine keeps from making its offer in time gets none.
     console.log(`${serving().length} nodes have a replica`);
   });
+
+  await step(test, `the cluster grows to ${SIZE} agents`, () => undisturbed(() => cluster.growTo(SIZE)));
 
   await step(test, `no node is given up in ${IDLE_SECONDS} s`, () =>
     undisturbed(async () => {
       console.log("each node:", await idleFigures(cluster.meters, IDLE_SECONDS));
     }));
 
-  await step(test, "the replica of a dead machine is replaced", () => cutPower(serving().slice(-1)));
+  await step(test, "the replica of a dead machine is replaced", () => cutPower(1));
 
   await step(
     test,
     "so are those of a third of the machines, which die at once",
-    () => cutPower(alive().filter((_, place) => place % 3 === 1)),
+    () => cutPower(Math.floor(SIZE / 3)),
   );
 
   await step(test, "the machines return, and displace no container", () =>
