@@ -100,10 +100,10 @@ Deno.test("in a large cluster a few nodes are asked for an image, and further on
   await using stack = new AsyncDisposableStack();
   const directory = new Map(), ranked = ["r1", "r2", "r3", "r4", "r5"];
   let holder = "loader", asked: string[] = [];
-  for (const nodeId of [...ranked, "loader"]) {
+  for (const nodeId of [...ranked, "loader", "dead"]) {
     const find = () => {
       asked.push(nodeId);
-      return { digests: nodeId === holder ? [DIGEST] : [] };
+      return { digests: nodeId === holder ? [DIGEST] : [], nodes: ["dead"] };
     };
     const read = async function* () {
       yield { data: new TextEncoder().encode(nodeId) };
@@ -115,7 +115,7 @@ Deno.test("in a large cluster a few nodes are asked for an image, and further on
   const loaded = { name: "app", digest: DIGEST, nodeId: "loader", nodeName: "loader", isSuspended: false };
   const images = new MemberImages({
     nodeId: "own",
-    core: { arbiters: () => ranked, lifeOf: () => "live", list: () => [] },
+    core: { arbiters: () => ranked, lifeOf: (id) => id === "dead" ? "failed" : "live", list: () => [] },
     imageRecords: { list: () => [loaded] },
     network: { streams: own.streams, client: own.peers.client.bind(own.peers) },
     fetchers: new Fetchers(),
@@ -128,7 +128,7 @@ Deno.test("in a large cluster a few nodes are asked for an image, and further on
     return { from: new TextDecoder().decode(chunks[0]), asked: asked.toSorted() };
   };
 
-  // The node that has loaded the image is not among the highest-ranked ones.
+  // The node that has loaded the image is not among the highest-ranked ones, and an earlier downloader has died.
   assert.deepEqual(await download(), { from: "loader", asked: ["loader", "r1", "r2", "r3"] });
   holder = "r5";
   assert.deepEqual(await download(), { from: "r5", asked: ["loader", ...ranked] });

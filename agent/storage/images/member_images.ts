@@ -118,6 +118,8 @@ export class MemberImages implements ImageMembers {
   ): AsyncIterable<Uint8Array> {
     let position = offset;
     for await (const node of nodes) {
+      // A distribution tree keeps dead nodes, and a replica that fails over would wait for each of them.
+      if (this.#options.core.lifeOf(node) !== "live") continue;
       try {
         for await (const chunk of this.#readFrom(node, { digest, offset: position, repository, signal })) {
           const wanted = chunk.subarray(0, endBytes - position);
