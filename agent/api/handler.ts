@@ -34,6 +34,7 @@ import {
 } from "./interceptors.ts";
 import type { OpenCall } from "./open_calls.ts";
 import { tokenScope } from "./scope.ts";
+import { wrongProtocol } from "./wrong_protocol.ts";
 
 /**
  * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables of
@@ -159,6 +160,12 @@ async function answer(
       message: `Cannot answer ${request.method}: API methods are called by POST`,
     });
   }
+  const wrong = wrongProtocol(handler.method, {
+    isSupported: handler.supportedContentType(headers["content-type"] ?? null),
+    httpVersion: request.httpVersionMajor,
+    instead: options.table.get(call!)!.instead,
+  });
+  if (wrong !== undefined) return refuse({ code: Code.InvalidArgument, ...wrong });
   const held = holdCall(auth, options.guard, principal);
   const ended = held && endWith(held, response);
   const { body, refusal: unread } = await readBody(request);
@@ -250,26 +257,18 @@ function isPlainJson({ headers }: Request): boolean {
 }
 
 /**
- * Parses the body of a plain JSON call (see {@linkcode isPlainJson}). For other supported content types, returns no body, because
- * the Connect library parses it. Refuses unsupported content types.
+ * Parses the body of a plain JSON call (see {@linkcode isPlainJson}). For other content types, returns no body, because
+ * the Connect library parses it.
  */
 async function readBody(request: Request): Promise<{ body?: unknown; refusal?: Refusal }> {
-  if (isPlainJson(request)) {
-    try {
-      return { body: await readJson(request) };
-    } catch (error) {
-      const { message } = error as Error;
-      if (error instanceof TooLarge) {
-        return { refusal: { code: Code.ResourceExhausted, status: 413, message } };
-      }
-      const refusal = { code: Code.InvalidArgument, message: `Cannot read the request body: ${message}` };
-      return { refusal };
-    }
+  if (!isPlainJson(request)) return {};
+  try {
+    return { body: await readJson(request) };
+  } catch (error) {
+    const { message } = error as Error;
+    if (error instanceof TooLarge) return { refusal: { code: Code.ResourceExhausted, status: 413, message } };
+    return { refusal: { code: Code.InvalidArgument, message: `Cannot read the request body: ${message}` } };
   }
-  if (/^application\/(grpc|proto|json|connect)/.test(request.headers["content-type"] ?? "")) return {};
-  const message =
-    "Cannot read the request body: send content-type application/json (or proto, grpc, grpc-web, connect)";
-  return { refusal: { code: Code.InvalidArgument, status: 415, message } };
 }
 
 async function readJson(request: Request): Promise<unknown> {

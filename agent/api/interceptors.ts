@@ -58,21 +58,26 @@ export function guardHostPrivileges(table: AccessTable, view: Pick<ClusterView, 
       for (const message of allMessages(whole, request.method.input)) {
         if (isMessage(message, VmSpawnRequestSchema)) checkHostRole(message, client);
         if (!entersWorkload || !("id" in message)) continue;
-        const { id, hasHostPrivileges } = view.find(String(message.id)).workload;
-        if (hasHostPrivileges) {
-          throw denied(
-            "enter workload",
-            id,
-            "workloads with host privileges cannot be entered; use a token with the role admin",
-          );
-        }
-        // A name could belong to another workload by the time of the call.
-        message.id = id;
+        message.id = unprivilegedWorkload(view, String(message.id));
       }
     };
     if (!request.stream) check(request.message);
     return next(request.stream ? { ...request, message: seeEach(request.message, check) } : request);
   };
+}
+
+/**
+ * Returns the id of a workload that a client without the role `admin` may enter. The call must use that, because a name could belong to
+ * another workload by then. Throws `denied` or `not-found`.
+ */
+export function unprivilegedWorkload(view: Pick<ClusterView, "find">, idOrName: string): string {
+  const { id, hasHostPrivileges } = view.find(idOrName).workload;
+  if (!hasHostPrivileges) return id;
+  throw denied(
+    "enter workload",
+    id,
+    "workloads with host privileges cannot be entered; use a token with the role admin",
+  );
 }
 
 /** Returns an interceptor that refuses new data while the node's disk is full, and makes room for the calls that free space. */

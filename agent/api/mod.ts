@@ -122,6 +122,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   stack.use(await lockToken(config.dataDir));
   const app = httpApp({
     api: scheduling.forwarding.calls,
+    files: scheduling.forwarding.singleFiles,
     view,
     guard,
     logins,

@@ -25,6 +25,8 @@ export interface Recorded {
   fields: readonly string[];
   /** Records the call at its first response instead of at its end. Set for long-running calls, such as sessions. */
   isSession?: true;
+  /** Set for a unary call that lasts as long as its client likes. Like a stream, it gets an entry with the result `started` meanwhile. */
+  isSlow?: true;
 }
 
 /** Rules for the calls of an API method whose responses have the type `Response`. */
@@ -42,6 +44,8 @@ export interface MethodRule<Response = Message> extends AccessRule {
   freesSpace?: true;
   /** Set if the call reaches into the workload in its field `id`. If that has host privileges, it needs the role `admin`. */
   entersWorkload?: true;
+  /** For a streaming method: the call to which a client is sent that uses plain JSON, such as `GET /logs?id=NAME`. */
+  instead?: string;
 }
 
 /** Rule of a call that changes nothing and that every token without a scope may make. */

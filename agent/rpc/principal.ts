@@ -69,7 +69,11 @@ export function forwarded(context: Pick<HandlerContext, "values" | "signal">): C
  * the token in a data directory and for a node's own calls, which may take all slots.
  */
 export function slotHolder(context: Pick<HandlerContext, "values" | "requestHeader">): string | undefined {
-  const name = clientName(context) ?? clientOfCall(context.requestHeader);
+  return holderOf(clientName(context) ?? clientOfCall(context.requestHeader));
+}
+
+/** Like {@linkcode slotHolder}, for the name of a client. */
+export function holderOf(name: string | undefined): string | undefined {
   return name === LOCAL.name || name === ANYONE.name ? undefined : name;
 }
 

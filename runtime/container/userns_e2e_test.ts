@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { pack } from "tar-stream";
+import { checkSingleFiles } from "../testing/single_file_contract.ts";
 import { snapshotKey } from "./context.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 
@@ -86,9 +87,22 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
     const data = await archiveOf(content);
     await files.write(id, path, { archive: ReadableStream.from([data]) });
   };
+  const get = async (id: string, path: string) =>
+    String(Buffer.concat(await Array.fromAsync(files.get(id, path), ({ data }) => data)));
+  const put = (id: string, path: string, sizeBytes = 1) =>
+    files.put(id, path, { sizeBytes, data: ReadableStream.from([new Uint8Array(sizeBytes)]) });
   for (const hasHostUsers of [false, true]) {
     const id = bench.id();
     await bench.engine.create(bench.spec(id, { hasHostUsers }));
+    await checkSingleFiles({
+      files,
+      id,
+      shell: (script) => shell(bench, id, script),
+      owner: "0:0",
+      readOnly: "/sys",
+    });
+    await assert.rejects(put(id, "/dev/shm/big", 65 << 20), { code: "exhausted", message: /No space left/ });
+    assert.equal(await shell(bench, id, "busybox ls -A /dev/shm"), "");
     await write(id, "/tmp", { "new/a": "hello\n" });
     assert.equal(
       await shell(bench, id, "cat /tmp/new/a; busybox stat -c %u:%g:%a /tmp/new/a"),
@@ -111,6 +125,16 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
     }
     for (const path of ["/tmp/out/file", "/tmp/magic/etc/passwd"]) await assert.rejects(read(id, path));
     await assert.rejects(write(id, "/tmp", { "out/new": "" }), /Cannot write to/);
+    await shell(bench, id, `busybox ln -s ${secrets}/file /tmp/file; busybox ln -s loop /tmp/loop`);
+    assert.match(await get(id, "/tmp/up/etc/passwd"), /web:x:33/);
+    for (const path of ["/tmp/file", "/tmp/out/file"]) {
+      await assert.rejects(get(id, path), { code: "not-found" });
+    }
+    await assert.rejects(put(id, "/tmp/out/new"), { code: "not-found" });
+    for (const path of ["/tmp/loop", "/tmp/root", "/tmp", "/dev/zero"]) {
+      await assert.rejects(get(id, path), { code: "precondition" }, path);
+      await assert.rejects(put(id, path), { code: "precondition" }, path);
+    }
 
     const steps = ["mkdir d", "touch d/file", "rm -r d", "ln -s $0 d", "rm -r d"];
     const swap = `while :; do ${steps.map((step) => `busybox ${step}`).join("; ")}; done`;
@@ -122,6 +146,7 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
       const results = await Promise.allSettled([
         read(id, "/tmp/race"),
         read(id, "/tmp/race/d/file"),
+        ...i % 4 === 0 ? [get(id, "/tmp/race/d/file"), put(id, "/tmp/race/d/put")] : [],
         write(id, "/tmp/race", { "d/new": "", [`d/${i}`]: "" }),
       ]);
       for (const result of results) assert.ok(!JSON.stringify(result).includes("of the host"));
@@ -139,6 +164,7 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
       await assert.rejects(read(id, path), { code: "not-found" });
     }
     await assert.rejects(write(id, "/tmp", { late: "" }), /it is not running/);
+    assert.equal(await get(id, "/tmp/new/a"), "hello\n");
   }
 });
 

@@ -20,6 +20,42 @@ export interface FileAccess {
     path: string,
     options: { archive: AsyncIterable<Uint8Array>; signal?: AbortSignal },
   ): Promise<void>;
+  /**
+   * Yields a regular file in at least one part, following symbolic links. Throws `invalid` for a path with `..`, `not-found`, and
+   * `precondition` for another kind of file or more than {@linkcode MAX_FILE_BYTES}.
+   */
+  get(id: string, path: string, options?: { signal?: AbortSignal }): AsyncIterable<FilePart>;
+  /**
+   * Creates or replaces a regular file in an existing directory, atomically and durably. A new file belongs to the container's user and
+   * has the mode 644; a replaced one keeps its owner and permissions. Throws `invalid` for a path with `..`, `not-found`, `exhausted` if
+   * the file does not fit, and `precondition` for a symbolic link, another kind of file, or a read-only file system.
+   */
+  put(id: string, path: string, upload: FileUpload): Promise<void>;
+}
+
+/** Maximum size of a file that is read or written as a single one, bytes. */
+export const MAX_FILE_BYTES = 1 << 30;
+
+/** A part of a file's content. */
+export interface FilePart {
+  /** Size of the whole file. */
+  sizeBytes: number;
+  data: Uint8Array<ArrayBuffer>;
+}
+
+/** The new content of a file. It is discarded if `data` fails or ends before `sizeBytes`. */
+export interface FileUpload {
+  sizeBytes: number;
+  data: AsyncIterable<Uint8Array>;
+  signal?: AbortSignal;
+}
+
+/** A shell script, with the arguments from $1 on. Its `input` must not throw. `signal` kills it. */
+export interface Script {
+  script: string;
+  args: readonly string[];
+  input: AsyncIterable<Uint8Array>;
+  signal: AbortSignal;
 }
 
 /** The root directory of a container. Its methods throw a `PathError` for a path that they cannot resolve. */
@@ -41,6 +77,8 @@ export interface ContainerRoot extends Disposable {
       signal?: AbortSignal;
     },
   ): Promise<void>;
+  /** Runs a script in a directory, with the privileges of tar and programs that are not the image's. Returns its error output. */
+  run(directory: string, script: Script): Promise<{ code: number; errors: string }>;
 }
 
 /** Maximum length of the stored error output of tar, bytes. */

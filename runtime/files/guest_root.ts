@@ -59,6 +59,19 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
       };
       await Promise.all([drain(), feed(session, archive)]);
     },
+    async run(directory, { script, args, input, signal }) {
+      await using session = await shell([`cd -P "$0" || exit ${MISSING}; ${script}`, directory, ...args], {
+        stdin: true,
+        signal,
+      });
+      // A script may end without reading its input. Other failures also end the script.
+      feed(session, input).catch(() => {});
+      const output = untilEnd(session, directory);
+      for (;;) {
+        const next = await output.next();
+        if (next.done) return next.value;
+      }
+    },
     [Symbol.dispose]() {},
   };
 }
@@ -68,6 +81,14 @@ async function* outputOf(
   session: ProcessSession,
   directory: string,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  checkTar(TAR, yield* untilEnd(session, directory));
+}
+
+/** Yields the standard output of a script that works in a directory, and returns its exit code and error output. */
+async function* untilEnd(
+  session: ProcessSession,
+  directory: string,
+): AsyncGenerator<Uint8Array<ArrayBuffer>, { code: number; errors: string }> {
   let errors = "";
   for await (const { stream, data } of session.output) {
     if (stream === "stdout") yield data as Uint8Array<ArrayBuffer>;
@@ -75,7 +96,7 @@ async function* outputOf(
   }
   const code = await session.exitCode;
   if (code === MISSING) throw new PathError(directory, ENOENT);
-  checkTar(TAR, { code, errors: errors.replace(/[^\n -~]/g, "") });
+  return { code, errors: errors.replace(/[^\n -~]/g, "") };
 }
 
 async function feed(session: ProcessSession, archive: AsyncIterable<Uint8Array>): Promise<void> {

@@ -6,6 +6,8 @@ import { syncFileSystem } from "../lib/files.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
 import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
 
+const TAR = "/bin/tar";
+
 /**
  * Opens the root directory of a container on the node's kernel; `pid` is that of its first process. Prevents path traversal even if the
  * container changes its files meanwhile: the kernel resolves each path within that root, and a sandboxed `tar` works in the resulting
@@ -45,17 +47,34 @@ export function hostRoot(
     async *pack(path, { args, name, signal }) {
       using directory = open(`${path}/.`);
       if (name !== "." && await directory.stat(name) === undefined) throw new PathError(name, 2);
-      await using tar = new ConfinedTar(args, { userNamespace, directory: directory.path, signal });
+      await using tar = new ConfinedProgram([TAR, ...args], {
+        userNamespace,
+        directory: directory.path,
+        signal,
+      });
       yield* tar.output;
-      await tar.finish();
+      checkTar(TAR, await tar.ended());
     },
     async unpack(path, { args, archive, umask, signal }) {
       using directory = open(`${path}/.`);
-      await using tar = new ConfinedTar(args, { userNamespace, directory: directory.path, umask, signal });
+      await using tar = new ConfinedProgram([TAR, ...args], {
+        userNamespace,
+        directory: directory.path,
+        umask,
+        signal,
+      });
       await tar.feed(archive);
-      await tar.finish();
+      checkTar(TAR, await tar.ended());
       // Not file by file, because the container can change the tree meanwhile.
       await syncFileSystem(directory.path, signal);
+    },
+    async run(path, { script, args, input, signal }) {
+      using directory = open(`${path}/.`);
+      const command = ["/bin/sh", "-c", `PATH=/bin; ${script}`, "sh", ...args];
+      await using shell = new ConfinedProgram(command, { userNamespace, directory: directory.path, signal });
+      // A script may end without reading its input. Other failures also end the script.
+      shell.feed(input).catch(() => {});
+      return await shell.ended();
     },
     [Symbol.dispose]: () => opened[Symbol.dispose](),
   };
@@ -74,24 +93,24 @@ const CONFINE =
  */
 const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid";
 
-/** Execution environment of {@linkcode ConfinedTar}. */
-interface TarPlace {
+/** Execution environment of {@linkcode ConfinedProgram}. */
+interface Place {
   /** Working directory. */
   directory: string;
-  /** Path of the user namespace in which tar runs. By default, it runs in the namespace of this process. */
+  /** Path of the user namespace in which the program runs. By default, it runs in the namespace of this process. */
   userNamespace?: string;
-  /** The umask of tar, in octal; 022 by default. */
+  /** The umask, in octal; 022 by default. */
   umask?: string;
   signal?: AbortSignal;
 }
 
-/** GNU tar in a sandbox: it can access only the files of one container, with at most the privileges of the container's root. */
-class ConfinedTar implements AsyncDisposable {
+/** A program of the node in a sandbox: it can access only the files of one container, with at most the privileges of the container's root. */
+class ConfinedProgram implements AsyncDisposable {
   readonly #child: Deno.ChildProcess;
   readonly #scope: AbortScope;
   readonly #errors: Promise<string>;
 
-  constructor(args: readonly string[], { directory, userNamespace, umask = "022", signal }: TarPlace) {
+  constructor(command: readonly string[], { directory, userNamespace, umask = "022", signal }: Place) {
     this.#scope = new AbortScope([signal]);
     // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
     const namespace = userNamespace === undefined ? "--mount=/proc/self/ns/mnt" : `--user=${userNamespace}`;
@@ -99,7 +118,7 @@ class ConfinedTar implements AsyncDisposable {
       args: [
         ...["--mount", "--", "sh", "-c", CONFINE, umask],
         ...[namespace, `--wd=${directory}`, "--"],
-        ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, "/bin/tar", ...args],
+        ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, ...command],
       ],
       env: { ...helperEnvironment(), LC_ALL: "C" },
       clearEnv: true,
@@ -116,24 +135,24 @@ class ConfinedTar implements AsyncDisposable {
     return this.#child.stdout;
   }
 
-  /** Writes an archive to tar's standard input, with backpressure. */
-  async feed(archive: AsyncIterable<Uint8Array>): Promise<void> {
+  /** Writes the standard input, with backpressure. */
+  async feed(input: AsyncIterable<Uint8Array>): Promise<void> {
     const writer = this.#child.stdin.getWriter();
     try {
-      for await (const data of archive) await writer.write(data);
+      for await (const data of input) await writer.write(data);
       await writer.close();
     } catch (error) {
       await writer.abort().catch(() => {}); // the pipe may be closed
-      // tar has ended without reading all of its input; `finish` throws the reason.
+      // The program has ended without reading all of its input; `ended` returns the reason.
       if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
     }
   }
 
-  /** Waits until tar has ended. Throws its reason if it has failed. */
-  async finish(): Promise<void> {
+  /** Waits until the program has ended, and returns its error output. Throws if it was canceled. */
+  async ended(): Promise<{ code: number; errors: string }> {
     const [{ code }, errors] = await Promise.all([this.#child.status, this.#errors]);
     this.#scope.signal.throwIfAborted();
-    checkTar("/bin/tar", { code, errors });
+    return { code, errors };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -150,7 +169,7 @@ class ConfinedTar implements AsyncDisposable {
   readonly #kill = () => killChild(this.#child);
 }
 
-/** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedTar} needs. */
+/** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedProgram} needs. */
 export async function requireTar(): Promise<void> {
   for (const name of ["tar", "setpriv"]) {
     await Deno.stat(`/usr/bin/${name}`).catch((error) => {

@@ -8,13 +8,15 @@ import { type EngineContext, findContainer, findTask, isAlive } from "../contain
 import { decodeJson, decodeRecord, type EngineRecord } from "../container/record.ts";
 import { findSnapshot } from "../container/snapshot.ts";
 import { originalSpec } from "../container/task_namespace.ts";
+import type { ProcessSpec } from "../io/process_spec.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
 import { openEndedRoot } from "./ended_root.ts";
-import type { ContainerRoot, FileAccess } from "./file_access.ts";
+import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./file_access.ts";
 import { ForeignTrees, PathError } from "./foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
 import { openHostRoot } from "./host_root.ts";
+import { checkFilePath, getFile, putFile } from "./single_file.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;
@@ -26,6 +28,8 @@ type Context = Pick<EngineContext, "client" | "folders" | "io" | "vms" | "snapsh
 interface Root extends ContainerRoot {
   /** Whether the container can write to a directory of the node. */
   writesToNode: boolean;
+  /** The user of the container's process, as `UID:GID`. */
+  owner: string;
 }
 
 /** Copies files from and to containers, with GNU tar on the node (`host_root.ts`, `ended_root.ts`) or in their guests (`guest_root.ts`). */
@@ -89,6 +93,26 @@ export class ContainerFiles implements FileAccess, Disposable {
     }
   }
 
+  async *get(id: string, path: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<FilePart> {
+    checkFilePath(path);
+    using root = await this.#enter(id, path, { mayHaveEnded: true });
+    try {
+      yield* getFile(root, { path, signal });
+    } catch (error) {
+      throw failure("read", id, { path, error, signal });
+    }
+  }
+
+  async put(id: string, path: string, upload: FileUpload): Promise<void> {
+    checkFilePath(path);
+    using root = await this.#enter(id, path);
+    try {
+      await putFile(root, { ...upload, path, owner: root.owner });
+    } catch (error) {
+      throw failure("write to", id, { path, error, signal: upload.signal });
+    }
+  }
+
   [Symbol.dispose](): void {
     this.#trees[Symbol.dispose]();
   }
@@ -119,7 +143,7 @@ export class ContainerFiles implements FileAccess, Disposable {
     const root = record.vm
       ? guestRoot(id, this.#context)
       : await openHostRoot(id, { pid: task.pid, trees: this.#trees });
-    return { ...root, writesToNode };
+    return { ...root, writesToNode, owner: ownerOf(spec) };
   }
 
   /** Opens the files of a container that has ended. Throws `precondition`. */
@@ -142,12 +166,17 @@ export class ContainerFiles implements FileAccess, Disposable {
           ...folders.split(mount),
         })),
       };
-      return { ...await openEndedRoot(parts, this.#trees), writesToNode: false };
+      return { ...await openEndedRoot(parts, this.#trees), writesToNode: false, owner: ownerOf(spec) };
     } catch (error) {
       const message = `Cannot copy files of container "${id}": ${reasonOf(error)}`;
       throw new RuntimeError("precondition", message, { cause: error });
     }
   }
+}
+
+function ownerOf(spec: { process?: ProcessSpec }): string {
+  const { uid = 0, gid = 0 } = spec.process?.user ?? {};
+  return `${uid}:${gid}`;
 }
 
 /**

@@ -22,6 +22,9 @@ const SIGKILL = 9;
 /** Prefix of the exec ids of health checks. */
 export const CHECK_PREFIX = "check-";
 
+/** Prefix of the exec ids of other processes that end with their group, also if the next agent ends them. */
+export const GROUP_PREFIX = "group-";
+
 /** Name of the file beside the FIFOs of a health check's shell that has its {@linkcode shellKey}. Written once the shell runs. */
 const SHELL_FILE = "shell";
 

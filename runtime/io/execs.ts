@@ -7,6 +7,7 @@ import {
   type ExecContext,
   type ExecRelay,
   type ExecSession,
+  GROUP_PREFIX,
   resumeShell,
   shellKey,
   startExec,
@@ -59,7 +60,8 @@ export class Execs implements AsyncDisposable {
     if (!healthCheck && this.count >= maxExecs) {
       throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${maxExecs} exec'd processes run already`);
     }
-    const execId = `${healthCheck ? CHECK_PREFIX : "exec-"}${crypto.randomUUID()}`;
+    const prefix = healthCheck ? CHECK_PREFIX : options.endsGroup ? GROUP_PREFIX : "exec-";
+    const execId = `${prefix}${crypto.randomUUID()}`;
     const context = {
       ...this.#options,
       directory: `${root}/${id}/${execId}`,

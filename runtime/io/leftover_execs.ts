@@ -4,7 +4,7 @@ import { AbortScope, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
-import { CHECK_PREFIX, killGroup, removeDirectory, shellKeyIn } from "./exec.ts";
+import { CHECK_PREFIX, GROUP_PREFIX, killGroup, removeDirectory, shellKeyIn } from "./exec.ts";
 import { namesIn } from "./io_error.ts";
 import { TaskProcess } from "./task_process.ts";
 
@@ -103,7 +103,8 @@ async function endProcess(
   if (state === undefined) return;
   // A process that was never started reports no exit.
   if (state.status !== Status.CREATED && state.status !== Status.STOPPED) {
-    if (process.execId.startsWith(CHECK_PREFIX)) await killGroup(process, { pid: state.pid, log });
+    const endsGroup = [CHECK_PREFIX, GROUP_PREFIX].some((prefix) => process.execId.startsWith(prefix));
+    if (endsGroup) await killGroup(process, { pid: state.pid, log });
     await process.kill(SIGKILL);
     using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
     await process.wait(scope.signal);

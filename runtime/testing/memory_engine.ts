@@ -15,7 +15,7 @@ import {
   type ProcessSession,
   type RestartOptions,
 } from "../engine.ts";
-import type { FileAccess } from "../files/file_access.ts";
+import type { FileAccess, FilePart, FileUpload } from "../files/file_access.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
@@ -559,6 +559,14 @@ export class MemoryFiles implements FileAccess {
     let text = "";
     for await (const data of archive) text += new TextDecoder().decode(data);
     this.archives.set(`${id}${path}`, text);
+  }
+
+  async *get(id: string, path: string): AsyncGenerator<FilePart> {
+    for await (const data of this.read(id, path)) yield { sizeBytes: data.length, data };
+  }
+
+  put(id: string, path: string, { data }: FileUpload): Promise<void> {
+    return this.write(id, path, { archive: data });
   }
 }
 

@@ -6,6 +6,7 @@ import { guestKernel } from "../../tests/support/guest_kernel.ts";
 import { until } from "../../tests/support/until.ts";
 import type { ContainerEngine, ExecOptions, ProcessSession } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
+import { checkSingleFiles } from "../testing/single_file_contract.ts";
 import { MAX_VM_EXECS } from "./mod.ts";
 import { vmBench } from "./testing.ts";
 
@@ -167,6 +168,11 @@ Deno.test("a container in a virtual machine works like one on the node", async (
       engine.files.write(id, "/ro", { archive: engine.files.read(id, "/rw/d") }),
       /Read-only/,
     );
+  });
+
+  await t.step("single files are read and replaced", async () => {
+    const shell = async (script: string) => (await run(script)).stdout;
+    await checkSingleFiles({ files: engine.files, id, shell, owner: "0:0", readOnly: "/ro" });
   });
 
   await t.step("a user can create files by a supplementary group, and not without it", async () => {

@@ -33,6 +33,7 @@ const OF_NODES = [
   "RegisterService",
   "RepositoryService",
   "RunVoteService",
+  "SingleFileService",
   "SuccessorService",
   "TransferService",
   "LossPeerService",

@@ -51,7 +51,7 @@ const READ = words(`
 `);
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
 const OPERATE = words(`
-  /logs /spawn /stop
+  /files /logs /spawn /stop
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
@@ -69,7 +69,7 @@ const OPERATE = words(`
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
   VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
-  WorkloadService/Extend WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
+  WorkloadService/ExecSync WorkloadService/Extend WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 
@@ -228,6 +228,15 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     );
     const path = `http://127.0.0.1:${n2.running.httpAddress.port}`;
     const headers = { authorization: `Bearer ${shop}` };
+    const file = (id: string, init?: RequestInit) =>
+      fetch(`${path}/files?id=${id}&path=/a`, { ...init, headers });
+    assert.equal((await file("shop-web", { method: "PUT", body: "bytes" })).status, 204);
+    assert.equal(await (await file("shop-web")).text(), "bytes");
+    for (let i = 0; i <= MAX_OPEN_CALLS; i++) {
+      const response = await file("shop-web", { method: i % 2 ? "HEAD" : "GET" });
+      await response.body?.cancel();
+      assert.equal(response.status, 200, "finished downloads hold nothing");
+    }
     const text = await (await fetch(`${path}/list`, { headers })).text();
     assert(text.includes(web.id) && !text.includes(blog.id));
     for (const id of ["blog", blog.id, blog.id.slice(0, 11)]) {
@@ -240,6 +249,11 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       await assert.rejects(ci.stats.read({ ids: ["shop-web", id] }), missing);
       await assert.rejects(messages(ci.workloads.streamLogs({ id })), missing);
       await assert.rejects(messages(ci.workloads.exec(execOf(id))), missing);
+      await assert.rejects(ci.workloads.execSync({ id, args: ["true"] }), missing);
+      for (const init of [{}, { method: "PUT", body: "" }]) {
+        const refusal = await file(id, init);
+        assert.match(`${refusal.status} ${await refusal.text()}`, /^404 .*Cannot find workload/);
+      }
       const response = await fetch(`${path}/stop?id=${id}`, { headers });
       assert.match(await response.text(), /Cannot find workload/);
     }

@@ -79,7 +79,7 @@ function recordCalls(
     };
     const named = (message: unknown) => {
       object = objectOf(message, recorded);
-      if (!request.stream || isDone) return;
+      if (!(request.stream || recorded.isSlow) || isDone) return;
       timer = setTimeout(() => write({ ...source, call, object, result: STARTED }), MAX_UNRECORDED_MS);
     };
     if (!request.stream) named(request.message);

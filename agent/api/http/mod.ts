@@ -21,16 +21,20 @@ import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCalls } from "../../scheduling/forwarding/cluster_calls.ts";
+import type { SingleFiles } from "../../scheduling/forwarding/single_files.ts";
 import { SPAWN_FIELDS } from "../../scheduling/forwarding/spawn_scope.ts";
 import type { AccessRule } from "../../rpc/access.ts";
-import type { Audit } from "../../rpc/audit_entry.ts";
-import type { Principal } from "../../rpc/principal.ts";
+import { type Audit, STARTED } from "../../rpc/audit_entry.ts";
+import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { limitRequest, type Scope } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
-import { recordRefusal } from "../audit/record_calls.ts";
+import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
+import { unprivilegedWorkload } from "../interceptors.ts";
 import { tokenScope } from "../scope.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
+import { download, upload, withStatus } from "./files.ts";
+import { HttpError } from "./http_error.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
 
 /** Maximum size of a request body, bytes. */
@@ -38,6 +42,7 @@ export const MAX_BODY_BYTES = 1 << 20;
 
 export interface HttpAppOptions {
   api: Pick<ClusterCalls, "spawn" | "stop" | "list" | "logs">;
+  files: Pick<SingleFiles, "get" | "put">;
   view: Pick<ClusterView, "find">;
   guard: GuardPolicy;
   /** Browser sessions and login codes; absent if no token is required. */
@@ -76,6 +81,8 @@ interface Env {
     signal: AbortSignal;
     /** Aborts if the client loses its access; absent if it cannot. */
     ended?: AbortSignal;
+    /** Keeps the request among the client's open calls until its handler returns, unless that moves it. */
+    held: DisposableStack;
     /** Token with which a browser logs in. */
     token?: string;
     /** Id or name of the object of the request, such as a workload, for the audit log. */
@@ -93,6 +100,12 @@ interface Route extends Operation {
 const ID: QueryParameter = {
   name: "id",
   description: "Id or name",
+  required: true,
+  schema: { type: "string" },
+};
+const PATH: QueryParameter = {
+  name: "path",
+  description: "Absolute path in the workload",
   required: true,
   schema: { type: "string" },
 };
@@ -156,6 +169,14 @@ const ROUTES: Readonly<Record<string, Route>> = {
       const id = workloadOf(c);
       return answer(c, await api.logs(id, { tail, signal: c.var.signal }));
     },
+  },
+  "/files": {
+    summary: "Read or replace one file of a workload",
+    methods: ["GET", "PUT"],
+    access: { role: "operate", scope: "request", recorded: { fields: ["id", "path"], isSlow: true } },
+    query: [ID, PATH],
+    response: "file",
+    handle: transferFile,
   },
   "/healthz": {
     summary: "Check that the agent runs",
@@ -231,13 +252,17 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
       const error = `Cannot answer ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
       return c.json({ error }, 405, { allow: allowed.join(", ") });
     }
-    using call = holdCall(auth, guard, principal);
+    using held = new DisposableStack();
+    const call = held.use(holdCall(auth, guard, principal));
+    c.set("held", held);
     c.set("ended", call?.ended);
     c.set("signal", call === undefined ? c.env.signal : AbortSignal.any([c.env.signal, call.ended]));
-    await next();
-    if (rule?.recorded === undefined || principal === undefined) return;
-    const result = c.res.ok ? "ok" : String(c.res.status);
-    audit.record({ who: principal.name, from: host, call: path, object: c.get("object"), result });
+    if (rule?.recorded === undefined || principal === undefined) return await next();
+    const record = (result: string) =>
+      audit.record({ who: principal.name, from: host, call: path, object: c.get("object"), result });
+    const timer = rule.recorded.isSlow && setTimeout(record, MAX_UNRECORDED_MS, STARTED);
+    await next().finally(() => clearTimeout(timer));
+    record(c.res.ok ? "ok" : String(c.res.status));
   });
   for (const [path, { methods, handle }] of Object.entries(ROUTES)) {
     app.on([...methods], path, (c) => handle(c, options));
@@ -248,9 +273,20 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
   return app;
 }
 
-class HttpError extends Error {
-  constructor(readonly status: 400 | 401 | 413 | 415, message: string) {
-    super(message);
+/** Answers GET and PUT of a file, with the checks that the API port makes for `cp`. */
+async function transferFile(c: AppContext, { files, view }: HttpAppOptions): Promise<Response> {
+  const { client, signal, held } = c.var, path = c.req.query(PATH.name) ?? "";
+  const isPut = c.req.method === "PUT";
+  const describe = (id = "") => c.set("object", `${isPut ? "put" : "get"} ${id} ${path}`);
+  try {
+    describe(c.req.query(ID.name));
+    const id = hasRole(client!, "admin") ? workloadOf(c) : unprivilegedWorkload(view, workloadOf(c));
+    describe(id);
+    const call = { id, path, signal, by: client!.name };
+    if (isPut) return await upload(files, { call, request: c.req.raw });
+    return await download(files, { call, isHead: c.req.method === "HEAD", open: held.move() });
+  } catch (error) {
+    throw c.var.ended?.aborted ? new HttpError(401, ACCESS_LOST) : withStatus(error);
   }
 }
 

@@ -21,6 +21,7 @@ Deno.test("an oversized body is refused, a truncated one is the client's error",
   const app = httpApp({
     api: {} as never,
     guard: { hosts: new Set() },
+    files: {} as never,
     audit: NO_AUDIT,
     view: {} as never,
     log: silentLog,
@@ -63,6 +64,7 @@ Deno.test("only authorized calls protect a connection from eviction", async () =
       const app = httpApp({
         api: { logs: async () => (await wait(), { $typeName: "l", logs: "text" }) } as never,
         guard: { hosts: new Set(), principalOf: token === undefined ? undefined : localToken(token) },
+        files: {} as never,
         audit: NO_AUDIT,
         view: {} as never,
         log: silentLog,
@@ -110,6 +112,7 @@ async function get(path: string, list = create(NodesStateResponseSchema)) {
   const app = httpApp({
     api: { list: () => list } as never,
     guard: { hosts: new Set() },
+    files: {} as never,
     audit: NO_AUDIT,
     view: {} as never,
     log: silentLog,

@@ -7,14 +7,17 @@ export const NUMBER_FIELDS: readonly string[] = ["generation", "created_at_ms", 
 /** What clients can know about a path of the HTTP API. */
 export interface Operation {
   summary: string;
-  /** Methods that the path accepts, all with the same effect. */
+  /** Methods that the path accepts, all with the same effect unless the response is a file. */
   methods: readonly string[];
   access: AccessRule;
   query?: readonly QueryParameter[];
   /** Message in the JSON body of the request. */
   request?: DescMessage;
-  /** A message or a "string" in the field `response` of a JSON object, or the media type of any other body. */
-  response: DescMessage | "string" | "text/plain" | "application/json";
+  /**
+   * A message or a "string" in the field `response` of a JSON object, or the media type of any other body. GET returns a "file" as
+   * bytes, and PUT replaces it.
+   */
+  response: DescMessage | "string" | "file" | "text/plain" | "application/json";
 }
 
 /** A parameter in the query string. */
@@ -65,7 +68,9 @@ export function openApiDocument(
 }
 
 function httpPath({ summary, methods, access, query = [], request, response }: Operation, schemas: Schemas) {
-  const content = response === "text/plain" || response === "application/json"
+  const content = response === "file"
+    ? { "application/octet-stream": {} }
+    : response === "text/plain" || response === "application/json"
     ? { [response]: {} }
     : json(object({ response: response === "string" ? STRING : schemas.of(response) }));
   const operation = {
@@ -75,7 +80,14 @@ function httpPath({ summary, methods, access, query = [], request, response }: O
     requestBody: request && { required: true, content: json(schemas.of(request)) },
     responses: responses(content, object({ error: STRING })),
   };
-  return Object.fromEntries(methods.map((method) => [method.toLowerCase(), operation]));
+  if (response !== "file") {
+    return Object.fromEntries(methods.map((method) => [method.toLowerCase(), operation]));
+  }
+  const stored = { "204": { description: "Stored" }, default: operation.responses.default };
+  return {
+    get: operation,
+    put: { ...operation, requestBody: { required: true, content }, responses: stored },
+  };
 }
 
 function connectPath({ input, output }: { input: DescMessage; output: DescMessage }, schemas: Schemas) {

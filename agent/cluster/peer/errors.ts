@@ -1,7 +1,7 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { asError, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/messages.ts";
 
@@ -52,6 +52,16 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
   return new RuntimeError(CODES[failure.code] ?? "failed", message, { cause: error });
 }
 
+/** Returns a function that rewords the error of a node that lacks a method, and returns others unchanged. `action` follows "Cannot". */
+export function explainOutdated(action: string): (error: unknown) => Error {
+  return (error) => {
+    const failure = asError(error);
+    if (ConnectError.from(failure.cause).code !== Code.Unimplemented) return failure;
+    const reason = "its node runs an earlier version; upgrade that node";
+    return new RuntimeError("precondition", `Cannot ${action}: ${reason}`, { cause: error });
+  };
+}
+
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */
 export function connectionReason(error: unknown): string {
   if (error instanceof HandshakeError) return error.message;
@@ -86,11 +96,14 @@ const ACTIONS: Readonly<Record<string, string>> = {
   "JointService.TakePart": "back up or restore volumes",
   "MirrorService.Set": "change the volume",
   "RepositoryService.Mirror": "store a copy of the backups",
+  "SingleFileService.Get": "read the file",
+  "SingleFileService.Put": "write the file",
   "TransferService.Accept": "complete the move",
   "TransferService.Describe": "list the volumes to move",
   "TransferService.Give": "complete the move",
   "TransferService.Hold": "stop the workload for its move",
   "TransferService.Renew": "keep the workload stopped for its move",
+  "WorkloadService.ExecSync": "run the command",
 };
 
 const REASONS: Readonly<Record<string, string>> = {

@@ -3,6 +3,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import {
   FileChunkSchema,
   FileService,
+  type PutFileRequest,
   StatFileResponseSchema,
   type WriteFilesRequest,
   WriteFilesRequestSchema,
@@ -24,11 +25,17 @@ type Files = ServiceImpl<typeof FileService>;
 
 export interface LocalFilesOptions {
   engine: Pick<ContainerEngine, "files">;
+  /** The node's file transfers, from {@linkcode fileCopies}. */
+  copies?: Slots;
+}
+
+/** Returns the slots for the file transfers of a node. */
+export function fileCopies(): Slots {
+  return new Slots("file transfers", MAX_FILE_COPIES);
 }
 
 /** Returns the file service for calls from other nodes. It covers only this node's workloads. */
-export function localFiles({ engine: { files } }: LocalFilesOptions): Files {
-  const copies = new Slots("file transfers", MAX_FILE_COPIES);
+export function localFiles({ engine: { files }, copies = fileCopies() }: LocalFilesOptions): Files {
   return {
     async stat({ id, path }) {
       return create(StatFileResponseSchema, { type: await files.typeOf(id, path) });
@@ -42,7 +49,7 @@ export function localFiles({ engine: { files } }: LocalFilesOptions): Files {
       using _slot = copies.take(slotHolder(context));
       const { signal } = context;
       const { start: { id, path }, rest } = await begin(requests);
-      await files.write(id, path, { archive: archiveOf(rest), signal });
+      await files.write(id, path, { archive: dataOf(rest), signal });
       return create(WriteFilesResponseSchema);
     },
   };
@@ -97,7 +104,10 @@ async function begin(
   return { start: first.value.request.value, rest };
 }
 
-async function* archiveOf(rest: AsyncIterator<WriteFilesRequest>): AsyncGenerator<Uint8Array> {
+/** Yields the data of an upload's remaining messages. */
+export async function* dataOf(
+  rest: AsyncIterator<WriteFilesRequest | PutFileRequest>,
+): AsyncGenerator<Uint8Array> {
   for (let next = await rest.next(); !next.done; next = await rest.next()) {
     if (next.value.request.case === "data") yield next.value.request.value;
   }

@@ -88,6 +88,21 @@ Deno.test("responses to clients on this machine are not compressed", async () =>
   assert.equal(response.headers.get("content-encoding"), null);
 });
 
+Deno.test("a call in the wrong protocol is answered with the reason", async () => {
+  await using api = await start();
+  const cases = [
+    ["Exec", "json", /^415 .*it is a stream, which needs a gRPC or Connect client over HTTP\/2/],
+    ["Exec", "connect+json", /^505 .*it is a stream/],
+    ["WatchEvents", "json", /^415 .*it is a stream.*no call with plain JSON/],
+    ["ExecSync", "connect+json", /^415 .*send content-type application\/json/],
+  ] as const;
+  for (const [method, type, answer] of cases) {
+    const request = { method: "POST", headers: { "content-type": `application/${type}` }, body: "{}" };
+    const response = await fetch(`${api.baseUrl}/hypercore.v1.WorkloadService/${method}`, request);
+    assert.match(`${response.status} ${(await response.json()).message}`, answer);
+  }
+});
+
 /** Starts the services on fakes. */
 async function start() {
   const { manager, engine } = await startManager();

@@ -14,6 +14,7 @@ import {
 import {
   FileService,
   ReadFilesRequestSchema,
+  SingleFileService,
   StatFileRequestSchema,
   WriteFilesRequestSchema,
   WriteFilesStartSchema,
@@ -26,6 +27,7 @@ import {
   ExecRequestSchema,
   ExecStartSchema,
   ExtendRequestSchema,
+  ExecSyncRequestSchema,
   ForwardPortRequestSchema,
   ForwardPortStartSchema,
   InspectRequestSchema,
@@ -55,9 +57,10 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { awakeFiles } from "./awake_files.ts";
 import { ClusterCalls, LocalCalls } from "./cluster_calls.ts";
-import { clusterFiles, localFiles } from "./file_service.ts";
+import { clusterFiles, fileCopies, localFiles } from "./file_service.ts";
 import { LogSearch } from "./log_search.ts";
 import { type QueryAnswerer, QueryAnswers } from "./query_answers.ts";
+import { SingleFiles } from "./single_files.ts";
 import { SPAWN_FIELDS } from "./spawn_scope.ts";
 import { clusterStats, localStats } from "./stats_service.ts";
 import { terminalService } from "./terminal_service.ts";
@@ -70,9 +73,15 @@ const INSPECT: AccessRule = { role: "read", scope: "request" };
 const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
 const ENTER = { role: "operate", scope: "request", entersWorkload: true } as const;
 const SESSION: Recorded = { fields: ["id"], isSession: true };
+const COMMAND: Recorded = { fields: ["id"], isSlow: true };
 const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
 const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
+
+/** What clients with plain HTTP use instead of streams. */
+const BY_EXEC_SYNC = { instead: "POST /hypercore.v1.WorkloadService/ExecSync" };
+const BY_LOGS = { instead: "POST /cluster.services.api.ClusterService/Logs" };
+const FILE_PATH = "/files?id=NAME&path=PATH on the HTTP port";
 
 const SESSION_INPUT = { ...all("nested", "start resize"), ...all("free", "stdin stdinClosed signal detach") };
 const EXEC_FIELDS = [
@@ -105,6 +114,7 @@ export interface ForwardingOptions {
 /** Operations on the workloads of all nodes. */
 export interface Forwarding extends Feature {
   calls: ClusterCalls;
+  singleFiles: SingleFiles;
   logs: LogSearch;
   answers: QueryAnswers;
 }
@@ -163,10 +173,13 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     scheduleStates,
     states,
   });
-  const files = localFiles({ engine: { files: awakeFiles(engine.files, manager) } });
+  const copies = fileCopies();
+  const files = localFiles({ engine: { files: awakeFiles(engine.files, manager) }, copies });
+  const singleFiles = new SingleFiles({ engine, manager, copies, view, network });
   const stats = localStats({ nodeName, manager, engine });
   return {
     calls,
+    singleFiles,
     logs,
     answers,
     clientApis: [
@@ -195,10 +208,15 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
           extend: { fields: ["id"] },
           forwardPort: CONNECTION,
           exec: SESSION,
+          execSync: COMMAND,
           attach: SESSION,
         },
       }),
       peerApi(FileService, { methods: files, recorded: { read: FILE_READ, write: FILE_WRITE } }),
+      peerApi(SingleFileService, {
+        methods: singleFiles.service(),
+        recorded: { get: FILE_READ, put: FILE_WRITE },
+      }),
       peerApi(StatsService, { methods: stats }),
     ],
   };
@@ -234,16 +252,17 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
   return clientApi(WorkloadService, {
     methods,
     access: {
-      spawn: { ...SPAWN, isOverridable: true },
+      spawn: { ...SPAWN, isOverridable: true, instead: "POST /cluster.services.api.ClusterService/Spawn" },
       inspect: INSPECT,
       restart: CHANGE,
       suspend: CHANGE,
       resume: CHANGE,
       extend: CHANGE,
       forwardPort: { ...ENTER, recorded: CONNECTION },
-      streamLogs: READ_CONTENT,
-      exec: { ...ENTER, recorded: SESSION },
-      attach: { ...ENTER, recorded: SESSION },
+      streamLogs: { ...READ_CONTENT, ...BY_LOGS },
+      exec: { ...ENTER, ...BY_EXEC_SYNC, recorded: SESSION },
+      execSync: { ...ENTER, recorded: COMMAND },
+      attach: { ...ENTER, ...BY_LOGS, recorded: SESSION },
       watchEvents: INSPECT,
     },
     fields: [
@@ -261,6 +280,10 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       }),
       rules(WatchEventsRequestSchema, { id: ownWorkload }),
       ...EXEC_FIELDS,
+      rules(ExecSyncRequestSchema, {
+        id: ownWorkload,
+        ...all("free", "args env workingDirectory user stdin timeoutMs"),
+      }),
       rules(AttachRequestSchema, SESSION_INPUT),
       rules(AttachStartSchema, { id: ownWorkload, window: "nested", ...all("free", "stdin tail") }),
     ],
@@ -271,7 +294,7 @@ function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
   return clientApi(TerminalService, {
     methods,
     access: {
-      open: { ...ENTER, recorded: SESSION },
+      open: { ...ENTER, ...BY_EXEC_SYNC, recorded: SESSION },
       // The service accepts only the token that has opened the terminal.
       send: { role: "operate", scope: "any" },
     },
@@ -284,8 +307,8 @@ function fileApi(methods: ServiceImpl<typeof FileService>): ClientApi {
     methods,
     access: {
       stat: ENTER,
-      read: { ...ENTER, recorded: FILE_READ },
-      write: { ...ENTER, recorded: FILE_WRITE },
+      read: { ...ENTER, recorded: FILE_READ, instead: `GET ${FILE_PATH}` },
+      write: { ...ENTER, recorded: FILE_WRITE, instead: `PUT ${FILE_PATH}` },
     },
     fields: [
       rules(StatFileRequestSchema, { id: ownWorkload, path: "free" }),

@@ -2,13 +2,15 @@ import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@conn
 import {
   type AttachRequest,
   type ExecRequest,
+  type ExecStart,
+  type ExecSyncRequest,
   type ForwardPortRequest,
   type InspectRequest,
   type StreamLogsRequest,
   type WatchEventsRequest,
   WorkloadService,
 } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { ContainerEngine, ExecOptions } from "../../../runtime/engine.ts";
 import { afterPause } from "../../../runtime/io/after_pause.ts";
 import { MAX_EVENT_READERS } from "../../../runtime/lib/channel.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -16,6 +18,7 @@ import { Slots } from "../../../runtime/lib/locks.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import { explainOutdated } from "../../cluster/peer/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { redactSpec } from "../../spec/redaction.ts";
 import type { Placer } from "../placement/placer.ts";
@@ -28,6 +31,7 @@ import { pullProgress, workloadState } from "../../workloads/convert.ts";
 import { logOwner, type WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { LocalCalls } from "./cluster_calls.ts";
+import { collectOutput, commandTimeoutMs } from "./exec_sync.ts";
 import { clusterLogs, type LogSearch } from "./log_search.ts";
 import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
@@ -81,6 +85,7 @@ export class WorkloadApi {
       forwardPort: (requests, context) => this.#forwardPort(requests, context),
       streamLogs: (request, context) => this.#streamLogs(request, context),
       exec: (requests, context) => this.#exec(requests, context),
+      execSync: (request, context) => this.#execSync(request, context),
       attach: (requests, context) => this.#attach(requests, context),
       watchEvents: (request, context) => this.#watchEvents(request, context),
     };
@@ -139,15 +144,11 @@ export class WorkloadApi {
     const { engine, manager } = this.#options;
     const { first, rest } = await takeStart(requests);
     const start = (first as ExecRequest["request"] & { case: "start" }).value;
-    const args = parseArgs(start.args);
-    if (args.length === 0) throw new RuntimeError("invalid", 'Cannot accept args "": a command is needed');
+    const command = commandOf(start);
     const id = active("exec in", manager.get(start.id));
     using _awake = await manager.keepAwake(id);
     const options = {
-      args,
-      env: parseEnv(start.env),
-      workingDirectory: textField("working_directory", start.workingDirectory),
-      user: textField("user", start.user),
+      ...command,
       tty: start.tty,
       stdin: start.stdin,
       window: start.window && windowSize(start.window),
@@ -166,6 +167,18 @@ export class WorkloadApi {
       await output.return(0);
       await session[Symbol.asyncDispose]();
     }
+  }
+
+  async #execSync(request: ExecSyncRequest, context: HandlerContext) {
+    using _slot = this.#sessions.take(slotHolder(context));
+    const { signal } = context, { stdin } = request;
+    const { engine, manager } = this.#options;
+    const options = { ...commandOf(request), stdin: stdin !== "", endsGroup: true, signal };
+    const timeoutMs = commandTimeoutMs(request.timeoutMs);
+    const id = active("exec in", manager.get(request.id));
+    using _awake = await manager.keepAwake(id);
+    await using session = await afterPause(() => engine.exec(id, options), signal);
+    return await collectOutput(session, { stdin, timeoutMs, signal });
   }
 
   async *#attach(requests: AsyncIterable<AttachRequest>, context: HandlerContext) {
@@ -227,6 +240,18 @@ function active(verb: string, { id, record: { outcome }, phase, reason }: Worklo
   }
   if (outcome === undefined) return id;
   throw new RuntimeError("precondition", `Cannot ${verb} workload "${id}": it has ${outcome}, ${reason}`);
+}
+
+/** Validates the command of a request. Throws `invalid`. */
+function commandOf(request: ExecStart | ExecSyncRequest): ExecOptions {
+  const args = parseArgs(request.args);
+  if (args.length === 0) throw new RuntimeError("invalid", 'Cannot accept args "": a command is needed');
+  return {
+    args,
+    env: parseEnv(request.env),
+    workingDirectory: textField("working_directory", request.workingDirectory),
+    user: textField("user", request.user),
+  };
 }
 
 /** Parses a position in a log, which is a byte offset. Throws `invalid`. */
@@ -313,6 +338,13 @@ export function clusterWorkloads(
         view,
         local: local.exec,
         remote: (nodeId, sent) => remote(nodeId).exec(sent, forwarded(context)),
+      });
+    },
+    execSync(request, context) {
+      const { id, nodeId } = view.locate(request.id);
+      if (nodeId === undefined) return local.execSync({ ...request, id }, context);
+      return remote(nodeId).execSync({ ...request, id }, forwarded(context)).catch((error) => {
+        throw explainOutdated(`exec in workload "${id}"`)(error);
       });
     },
     async *attach(requests, context) {

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/files.proto.
  */
 export const file_hypercore_v1_files: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvZmlsZXMucHJvdG8SDGh5cGVyY29yZS52MSIrCg9TdGF0RmlsZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEcGF0aBgCIAEoCSIgChBTdGF0RmlsZVJlc3BvbnNlEgwKBHR5cGUYASABKAkiLAoQUmVhZEZpbGVzUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgRwYXRoGAIgASgJIhkKCUZpbGVDaHVuaxIMCgRkYXRhGAEgASgMIisKD1dyaXRlRmlsZXNTdGFydBIKCgJpZBgBIAEoCRIMCgRwYXRoGAIgASgJIl4KEVdyaXRlRmlsZXNSZXF1ZXN0Ei4KBXN0YXJ0GAEgASgLMh0uaHlwZXJjb3JlLnYxLldyaXRlRmlsZXNTdGFydEgAEg4KBGRhdGEYAiABKAxIAEIJCgdyZXF1ZXN0IhQKEldyaXRlRmlsZXNSZXNwb25zZTLlAQoLRmlsZVNlcnZpY2USRQoEU3RhdBIdLmh5cGVyY29yZS52MS5TdGF0RmlsZVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuU3RhdEZpbGVSZXNwb25zZRJBCgRSZWFkEh4uaHlwZXJjb3JlLnYxLlJlYWRGaWxlc1JlcXVlc3QaFy5oeXBlcmNvcmUudjEuRmlsZUNodW5rMAESTAoFV3JpdGUSHy5oeXBlcmNvcmUudjEuV3JpdGVGaWxlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuV3JpdGVGaWxlc1Jlc3BvbnNlKAFiBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvZmlsZXMucHJvdG8SDGh5cGVyY29yZS52MSIrCg9TdGF0RmlsZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEcGF0aBgCIAEoCSIgChBTdGF0RmlsZVJlc3BvbnNlEgwKBHR5cGUYASABKAkiLAoQUmVhZEZpbGVzUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgRwYXRoGAIgASgJIhkKCUZpbGVDaHVuaxIMCgRkYXRhGAEgASgMIisKD1dyaXRlRmlsZXNTdGFydBIKCgJpZBgBIAEoCRIMCgRwYXRoGAIgASgJIl4KEVdyaXRlRmlsZXNSZXF1ZXN0Ei4KBXN0YXJ0GAEgASgLMh0uaHlwZXJjb3JlLnYxLldyaXRlRmlsZXNTdGFydEgAEg4KBGRhdGEYAiABKAxIAEIJCgdyZXF1ZXN0IhQKEldyaXRlRmlsZXNSZXNwb25zZSItCg9HZXRGaWxlUmVzcG9uc2USDAoEc2l6ZRgBIAEoBBIMCgRkYXRhGAIgASgMIjYKDFB1dEZpbGVTdGFydBIKCgJpZBgBIAEoCRIMCgRwYXRoGAIgASgJEgwKBHNpemUYAyABKAQiWAoOUHV0RmlsZVJlcXVlc3QSKwoFc3RhcnQYASABKAsyGi5oeXBlcmNvcmUudjEuUHV0RmlsZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAQgkKB3JlcXVlc3Qy5QEKC0ZpbGVTZXJ2aWNlEkUKBFN0YXQSHS5oeXBlcmNvcmUudjEuU3RhdEZpbGVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlN0YXRGaWxlUmVzcG9uc2USQQoEUmVhZBIeLmh5cGVyY29yZS52MS5SZWFkRmlsZXNSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLkZpbGVDaHVuazABEkwKBVdyaXRlEh8uaHlwZXJjb3JlLnYxLldyaXRlRmlsZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLldyaXRlRmlsZXNSZXNwb25zZSgBMqQBChFTaW5nbGVGaWxlU2VydmljZRJGCgNHZXQSHi5oeXBlcmNvcmUudjEuUmVhZEZpbGVzUmVxdWVzdBodLmh5cGVyY29yZS52MS5HZXRGaWxlUmVzcG9uc2UwARJHCgNQdXQSHC5oeXBlcmNvcmUudjEuUHV0RmlsZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuV3JpdGVGaWxlc1Jlc3BvbnNlKAFiBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.StatFileRequest
@@ -163,6 +163,88 @@ export const WriteFilesResponseSchema: GenMessage<WriteFilesResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_files, 6);
 
 /**
+ * @generated from message hypercore.v1.GetFileResponse
+ */
+export type GetFileResponse = Message<"hypercore.v1.GetFileResponse"> & {
+  /**
+   * Size of the whole file, bytes.
+   *
+   * @generated from field: uint64 size = 1;
+   */
+  size: bigint;
+
+  /**
+   * @generated from field: bytes data = 2;
+   */
+  data: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.GetFileResponse.
+ * Use `create(GetFileResponseSchema)` to create a new message.
+ */
+export const GetFileResponseSchema: GenMessage<GetFileResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_files, 7);
+
+/**
+ * @generated from message hypercore.v1.PutFileStart
+ */
+export type PutFileStart = Message<"hypercore.v1.PutFileStart"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string path = 2;
+   */
+  path: string;
+
+  /**
+   * Size of the whole file, bytes.
+   *
+   * @generated from field: uint64 size = 3;
+   */
+  size: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.PutFileStart.
+ * Use `create(PutFileStartSchema)` to create a new message.
+ */
+export const PutFileStartSchema: GenMessage<PutFileStart> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_files, 8);
+
+/**
+ * @generated from message hypercore.v1.PutFileRequest
+ */
+export type PutFileRequest = Message<"hypercore.v1.PutFileRequest"> & {
+  /**
+   * @generated from oneof hypercore.v1.PutFileRequest.request
+   */
+  request: {
+    /**
+     * @generated from field: hypercore.v1.PutFileStart start = 1;
+     */
+    value: PutFileStart;
+    case: "start";
+  } | {
+    /**
+     * @generated from field: bytes data = 2;
+     */
+    value: Uint8Array;
+    case: "data";
+  } | { case: undefined; value?: undefined };
+};
+
+/**
+ * Describes the message hypercore.v1.PutFileRequest.
+ * Use `create(PutFileRequestSchema)` to create a new message.
+ */
+export const PutFileRequestSchema: GenMessage<PutFileRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_files, 9);
+
+/**
  * Files of running workloads. Paths are absolute paths in the workload; its symbolic links never lead out of it. Implemented
  * in agent/scheduling/forwarding/file_service.ts.
  *
@@ -200,4 +282,33 @@ export const FileService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_files, 0);
+
+/**
+ * One regular file, for GET and PUT of /files. Only between nodes. Implemented in agent/scheduling/forwarding/single_files.ts.
+ *
+ * @generated from service hypercore.v1.SingleFileService
+ */
+export const SingleFileService: GenService<{
+  /**
+   * Returns at least one message.
+   *
+   * @generated from rpc hypercore.v1.SingleFileService.Get
+   */
+  get: {
+    methodKind: "server_streaming";
+    input: typeof ReadFilesRequestSchema;
+    output: typeof GetFileResponseSchema;
+  },
+  /**
+   * Replaces the file once all of it has arrived. The first request carries start.
+   *
+   * @generated from rpc hypercore.v1.SingleFileService.Put
+   */
+  put: {
+    methodKind: "client_streaming";
+    input: typeof PutFileRequestSchema;
+    output: typeof WriteFilesResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_files, 1);
 

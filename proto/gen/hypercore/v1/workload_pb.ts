@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/workload.proto.
  */
 export const file_hypercore_v1_workload: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIwCg1FeHRlbmRSZXF1ZXN0EgoKAmlkGAEgASgJEhMKC3R0bF9zZWNvbmRzGAIgASgNIicKDkV4dGVuZFJlc3BvbnNlEhUKDWV4cGlyZXNfYXRfbXMYASABKAMiLAoQRm9yd2FyZFBvcnRTdGFydBIKCgJpZBgBIAEoCRIMCgRwb3J0GAIgASgNImAKEkZvcndhcmRQb3J0UmVxdWVzdBIvCgVzdGFydBgBIAEoCzIeLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAQgkKB3JlcXVlc3QiIwoTRm9yd2FyZFBvcnRSZXNwb25zZRIMCgRkYXRhGAEgASgMIrYBChFTdHJlYW1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEg0KBWFmdGVyGAQgASgJEhUKCHNpbmNlX21zGAUgASgDSAGIAQESFQoIdW50aWxfbXMYBiABKANIAogBARISCgp0aW1lc3RhbXBzGAcgASgIQgcKBV90YWlsQgsKCV9zaW5jZV9tc0ILCglfdW50aWxfbXMiUgoITG9nQ2h1bmsSDAoEZGF0YRgBIAEoDBIQCghwb3NpdGlvbhgCIAEoCRIXCgp3cml0dGVuX21zGAMgASgDSACIAQFCDQoLX3dyaXR0ZW5fbXMiKwoKV2luZG93U2l6ZRIPCgdjb2x1bW5zGAEgASgNEgwKBHJvd3MYAiABKA0ioQEKCUV4ZWNTdGFydBIKCgJpZBgBIAEoCRIMCgRhcmdzGAIgAygJEgsKA2VudhgDIAMoCRIZChF3b3JraW5nX2RpcmVjdG9yeRgEIAEoCRIMCgR1c2VyGAUgASgJEgsKA3R0eRgGIAEoCBINCgVzdGRpbhgHIAEoCBIoCgZ3aW5kb3cYCCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZSK7AQoLRXhlY1JlcXVlc3QSKAoFc3RhcnQYASABKAsyFy5oeXBlcmNvcmUudjEuRXhlY1N0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiZgoMRXhlY1Jlc3BvbnNlEhAKBnN0ZG91dBgBIAEoDEgAEhAKBnN0ZGVychgCIAEoDEgAEhMKCWV4aXRfY29kZRgDIAEoDUgAEhEKB3N0YXJ0ZWQYBCABKA1IAEIKCghyZXNwb25zZSIlChBFeGVjU3RhcnRGYWlsdXJlEhEKCWV4aXRfY29kZRgBIAEoDSJgCgtBdHRhY2hTdGFydBIKCgJpZBgBIAEoCRINCgVzdGRpbhgCIAEoCBIoCgZ3aW5kb3cYAyABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZRIMCgR0YWlsGAQgASgNIr8BCg1BdHRhY2hSZXF1ZXN0EioKBXN0YXJ0GAEgASgLMhkuaHlwZXJjb3JlLnYxLkF0dGFjaFN0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiagoOQXR0YWNoUmVzcG9uc2USEAoGb3V0cHV0GAEgASgMSAASEwoJZXhpdF9jb2RlGAIgASgNSAASDQoDdHR5GAMgASgISAASFgoMZXJyb3Jfb3V0cHV0GAQgASgMSABCCgoIcmVzcG9uc2UiIAoSV2F0Y2hFdmVudHNSZXF1ZXN0EgoKAmlkGAEgASgJIkgKDVdvcmtsb2FkRXZlbnQSDQoFYXRfbXMYASABKAMSCgoCaWQYAiABKAkSDAoEdHlwZRgDIAEoCRIOCgZkZXRhaWwYBCABKAkyuwYKD1dvcmtsb2FkU2VydmljZRJJCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdJbnNwZWN0EhwuaHlwZXJjb3JlLnYxLkluc3BlY3RSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkluc3BlY3RSZXNwb25zZRJGCgdSZXN0YXJ0EhwuaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJlc3RhcnRSZXNwb25zZRJGCgdTdXNwZW5kEhwuaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN1c3BlbmRSZXNwb25zZRJDCgZSZXN1bWUSGy5oeXBlcmNvcmUudjEuUmVzdW1lUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXN1bWVSZXNwb25zZRJDCgZFeHRlbmQSGy5oeXBlcmNvcmUudjEuRXh0ZW5kUmVxdWVzdBocLmh5cGVyY29yZS52MS5FeHRlbmRSZXNwb25zZRJHCgpTdHJlYW1Mb2dzEh8uaHlwZXJjb3JlLnYxLlN0cmVhbUxvZ3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvZ0NodW5rMAESQQoERXhlYxIZLmh5cGVyY29yZS52MS5FeGVjUmVxdWVzdBoaLmh5cGVyY29yZS52MS5FeGVjUmVzcG9uc2UoATABEkcKBkF0dGFjaBIbLmh5cGVyY29yZS52MS5BdHRhY2hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkF0dGFjaFJlc3BvbnNlKAEwARJWCgtGb3J3YXJkUG9ydBIgLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRm9yd2FyZFBvcnRSZXNwb25zZSgBMAESTgoLV2F0Y2hFdmVudHMSIC5oeXBlcmNvcmUudjEuV2F0Y2hFdmVudHNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldvcmtsb2FkRXZlbnQwAWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
+  fileDesc("ChtoeXBlcmNvcmUvdjEvd29ya2xvYWQucHJvdG8SDGh5cGVyY29yZS52MSKKAQoKU3Bhd25FdmVudBIqCgRwdWxsGAEgASgLMhouaHlwZXJjb3JlLnYxLlB1bGxQcm9ncmVzc0gAEg4KBHN0ZXAYAiABKAlIABI3CgZyZXN1bHQYAyABKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2VIAEIHCgVldmVudCIcCg5JbnNwZWN0UmVxdWVzdBIKCgJpZBgBIAEoCSKGAgoPSW5zcGVjdFJlc3BvbnNlEjUKCHdvcmtsb2FkGAEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRIoCgRub2RlGAIgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRIPCgdhZGRyZXNzGAMgASgJEgsKA3BpZBgEIAEoDRIUCgxpbWFnZV9kaWdlc3QYBSABKAkSDwoHcnVudGltZRgGIAEoCRIQCghsb2dfcGF0aBgHIAEoCRIRCglzcGVjX2pzb24YCCABKAkSKAoCdm0YCSABKAsyHC5oeXBlcmNvcmUudjEuVmlydHVhbE1hY2hpbmUiRwoOVmlydHVhbE1hY2hpbmUSEAoIcHJvdmlkZXIYASABKAkSEwoLYWNjZWxlcmF0b3IYAiABKAkSDgoGa2VybmVsGAMgASgJIkAKDlJlc3RhcnRSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGAIgASgNSACIAQFCCwoJX2dyYWNlX21zIhEKD1Jlc3RhcnRSZXNwb25zZSJACg5TdXNwZW5kUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxgCIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyIRCg9TdXNwZW5kUmVzcG9uc2UiGwoNUmVzdW1lUmVxdWVzdBIKCgJpZBgBIAEoCSIQCg5SZXN1bWVSZXNwb25zZSIwCg1FeHRlbmRSZXF1ZXN0EgoKAmlkGAEgASgJEhMKC3R0bF9zZWNvbmRzGAIgASgNIicKDkV4dGVuZFJlc3BvbnNlEhUKDWV4cGlyZXNfYXRfbXMYASABKAMiLAoQRm9yd2FyZFBvcnRTdGFydBIKCgJpZBgBIAEoCRIMCgRwb3J0GAIgASgNImAKEkZvcndhcmRQb3J0UmVxdWVzdBIvCgVzdGFydBgBIAEoCzIeLmh5cGVyY29yZS52MS5Gb3J3YXJkUG9ydFN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAQgkKB3JlcXVlc3QiIwoTRm9yd2FyZFBvcnRSZXNwb25zZRIMCgRkYXRhGAEgASgMIrYBChFTdHJlYW1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEg0KBWFmdGVyGAQgASgJEhUKCHNpbmNlX21zGAUgASgDSAGIAQESFQoIdW50aWxfbXMYBiABKANIAogBARISCgp0aW1lc3RhbXBzGAcgASgIQgcKBV90YWlsQgsKCV9zaW5jZV9tc0ILCglfdW50aWxfbXMiUgoITG9nQ2h1bmsSDAoEZGF0YRgBIAEoDBIQCghwb3NpdGlvbhgCIAEoCRIXCgp3cml0dGVuX21zGAMgASgDSACIAQFCDQoLX3dyaXR0ZW5fbXMiKwoKV2luZG93U2l6ZRIPCgdjb2x1bW5zGAEgASgNEgwKBHJvd3MYAiABKA0ioQEKCUV4ZWNTdGFydBIKCgJpZBgBIAEoCRIMCgRhcmdzGAIgAygJEgsKA2VudhgDIAMoCRIZChF3b3JraW5nX2RpcmVjdG9yeRgEIAEoCRIMCgR1c2VyGAUgASgJEgsKA3R0eRgGIAEoCBINCgVzdGRpbhgHIAEoCBIoCgZ3aW5kb3cYCCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZSK7AQoLRXhlY1JlcXVlc3QSKAoFc3RhcnQYASABKAsyFy5oeXBlcmNvcmUudjEuRXhlY1N0YXJ0SAASDwoFc3RkaW4YAiABKAxIABIWCgxzdGRpbl9jbG9zZWQYAyABKAhIABIqCgZyZXNpemUYBCABKAsyGC5oeXBlcmNvcmUudjEuV2luZG93U2l6ZUgAEhAKBnNpZ25hbBgFIAEoDUgAEhAKBmRldGFjaBgGIAEoCEgAQgkKB3JlcXVlc3QiZgoMRXhlY1Jlc3BvbnNlEhAKBnN0ZG91dBgBIAEoDEgAEhAKBnN0ZGVychgCIAEoDEgAEhMKCWV4aXRfY29kZRgDIAEoDUgAEhEKB3N0YXJ0ZWQYBCABKA1IAEIKCghyZXNwb25zZSKEAQoPRXhlY1N5bmNSZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGFyZ3MYAiADKAkSCwoDZW52GAMgAygJEhkKEXdvcmtpbmdfZGlyZWN0b3J5GAQgASgJEgwKBHVzZXIYBSABKAkSDQoFc3RkaW4YBiABKAkSEgoKdGltZW91dF9tcxgHIAEoDSKIAQoQRXhlY1N5bmNSZXNwb25zZRIOCgZzdGF0dXMYASABKAkSFgoJZXhpdF9jb2RlGAIgASgNSACIAQESEwoGc3Rkb3V0GAMgASgJSAGIAQESEwoGc3RkZXJyGAQgASgJSAKIAQFCDAoKX2V4aXRfY29kZUIJCgdfc3Rkb3V0QgkKB19zdGRlcnIiJQoQRXhlY1N0YXJ0RmFpbHVyZRIRCglleGl0X2NvZGUYASABKA0iYAoLQXR0YWNoU3RhcnQSCgoCaWQYASABKAkSDQoFc3RkaW4YAiABKAgSKAoGd2luZG93GAMgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemUSDAoEdGFpbBgEIAEoDSK/AQoNQXR0YWNoUmVxdWVzdBIqCgVzdGFydBgBIAEoCzIZLmh5cGVyY29yZS52MS5BdHRhY2hTdGFydEgAEg8KBXN0ZGluGAIgASgMSAASFgoMc3RkaW5fY2xvc2VkGAMgASgISAASKgoGcmVzaXplGAQgASgLMhguaHlwZXJjb3JlLnYxLldpbmRvd1NpemVIABIQCgZzaWduYWwYBSABKA1IABIQCgZkZXRhY2gYBiABKAhIAEIJCgdyZXF1ZXN0ImoKDkF0dGFjaFJlc3BvbnNlEhAKBm91dHB1dBgBIAEoDEgAEhMKCWV4aXRfY29kZRgCIAEoDUgAEg0KA3R0eRgDIAEoCEgAEhYKDGVycm9yX291dHB1dBgEIAEoDEgAQgoKCHJlc3BvbnNlIiAKEldhdGNoRXZlbnRzUmVxdWVzdBIKCgJpZBgBIAEoCSJICg1Xb3JrbG9hZEV2ZW50Eg0KBWF0X21zGAEgASgDEgoKAmlkGAIgASgJEgwKBHR5cGUYAyABKAkSDgoGZGV0YWlsGAQgASgJMoYHCg9Xb3JrbG9hZFNlcnZpY2USSQoFU3Bhd24SJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHSW5zcGVjdBIcLmh5cGVyY29yZS52MS5JbnNwZWN0UmVxdWVzdBodLmh5cGVyY29yZS52MS5JbnNwZWN0UmVzcG9uc2USRgoHUmVzdGFydBIcLmh5cGVyY29yZS52MS5SZXN0YXJ0UmVxdWVzdBodLmh5cGVyY29yZS52MS5SZXN0YXJ0UmVzcG9uc2USRgoHU3VzcGVuZBIcLmh5cGVyY29yZS52MS5TdXNwZW5kUmVxdWVzdBodLmh5cGVyY29yZS52MS5TdXNwZW5kUmVzcG9uc2USQwoGUmVzdW1lEhsuaHlwZXJjb3JlLnYxLlJlc3VtZVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuUmVzdW1lUmVzcG9uc2USQwoGRXh0ZW5kEhsuaHlwZXJjb3JlLnYxLkV4dGVuZFJlcXVlc3QaHC5oeXBlcmNvcmUudjEuRXh0ZW5kUmVzcG9uc2USRwoKU3RyZWFtTG9ncxIfLmh5cGVyY29yZS52MS5TdHJlYW1Mb2dzUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb2dDaHVuazABEkEKBEV4ZWMSGS5oeXBlcmNvcmUudjEuRXhlY1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuRXhlY1Jlc3BvbnNlKAEwARJJCghFeGVjU3luYxIdLmh5cGVyY29yZS52MS5FeGVjU3luY1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuRXhlY1N5bmNSZXNwb25zZRJHCgZBdHRhY2gSGy5oeXBlcmNvcmUudjEuQXR0YWNoUmVxdWVzdBocLmh5cGVyY29yZS52MS5BdHRhY2hSZXNwb25zZSgBMAESVgoLRm9yd2FyZFBvcnQSIC5oeXBlcmNvcmUudjEuRm9yd2FyZFBvcnRSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkZvcndhcmRQb3J0UmVzcG9uc2UoATABEk4KC1dhdGNoRXZlbnRzEiAuaHlwZXJjb3JlLnYxLldhdGNoRXZlbnRzUmVxdWVzdBobLmh5cGVyY29yZS52MS5Xb3JrbG9hZEV2ZW50MAFiBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_image]);
 
 /**
  * @generated from message hypercore.v1.SpawnEvent
@@ -651,6 +651,99 @@ export const ExecResponseSchema: GenMessage<ExecResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 20);
 
 /**
+ * @generated from message hypercore.v1.ExecSyncRequest
+ */
+export type ExecSyncRequest = Message<"hypercore.v1.ExecSyncRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: repeated string args = 2;
+   */
+  args: string[];
+
+  /**
+   * These three are as in ExecStart.
+   *
+   * @generated from field: repeated string env = 3;
+   */
+  env: string[];
+
+  /**
+   * @generated from field: string working_directory = 4;
+   */
+  workingDirectory: string;
+
+  /**
+   * @generated from field: string user = 5;
+   */
+  user: string;
+
+  /**
+   * The command's whole input.
+   *
+   * @generated from field: string stdin = 6;
+   */
+  stdin: string;
+
+  /**
+   * Counted from the start of the command; a minute by default, and at most an hour.
+   *
+   * @generated from field: uint32 timeout_ms = 7;
+   */
+  timeoutMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ExecSyncRequest.
+ * Use `create(ExecSyncRequestSchema)` to create a new message.
+ */
+export const ExecSyncRequestSchema: GenMessage<ExecSyncRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 21);
+
+/**
+ * All fields are always set, so that JSON has them even if they are zero or empty.
+ *
+ * @generated from message hypercore.v1.ExecSyncResponse
+ */
+export type ExecSyncResponse = Message<"hypercore.v1.ExecSyncResponse"> & {
+  /**
+   * "exited", or why the command was killed with its process group: "timeout", or "output-limit" for more than 1 MiB of both streams.
+   *
+   * @generated from field: string status = 1;
+   */
+  status: string;
+
+  /**
+   * 137 unless the status is "exited".
+   *
+   * @generated from field: optional uint32 exit_code = 2;
+   */
+  exitCode?: number | undefined;
+
+  /**
+   * The output until then. Bytes that are not UTF-8 become U+FFFD.
+   *
+   * @generated from field: optional string stdout = 3;
+   */
+  stdout?: string | undefined;
+
+  /**
+   * @generated from field: optional string stderr = 4;
+   */
+  stderr?: string | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ExecSyncResponse.
+ * Use `create(ExecSyncResponseSchema)` to create a new message.
+ */
+export const ExecSyncResponseSchema: GenMessage<ExecSyncResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_workload, 22);
+
+/**
  * Error detail of an Exec whose command could not be started.
  *
  * @generated from message hypercore.v1.ExecStartFailure
@@ -669,7 +762,7 @@ export type ExecStartFailure = Message<"hypercore.v1.ExecStartFailure"> & {
  * Use `create(ExecStartFailureSchema)` to create a new message.
  */
 export const ExecStartFailureSchema: GenMessage<ExecStartFailure> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 21);
+  messageDesc(file_hypercore_v1_workload, 23);
 
 /**
  * @generated from message hypercore.v1.AttachStart
@@ -703,7 +796,7 @@ export type AttachStart = Message<"hypercore.v1.AttachStart"> & {
  * Use `create(AttachStartSchema)` to create a new message.
  */
 export const AttachStartSchema: GenMessage<AttachStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 22);
+  messageDesc(file_hypercore_v1_workload, 24);
 
 /**
  * @generated from message hypercore.v1.AttachRequest
@@ -758,7 +851,7 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
  * Use `create(AttachRequestSchema)` to create a new message.
  */
 export const AttachRequestSchema: GenMessage<AttachRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 23);
+  messageDesc(file_hypercore_v1_workload, 25);
 
 /**
  * @generated from message hypercore.v1.AttachResponse
@@ -806,7 +899,7 @@ export type AttachResponse = Message<"hypercore.v1.AttachResponse"> & {
  * Use `create(AttachResponseSchema)` to create a new message.
  */
 export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 24);
+  messageDesc(file_hypercore_v1_workload, 26);
 
 /**
  * @generated from message hypercore.v1.WatchEventsRequest
@@ -825,7 +918,7 @@ export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
  * Use `create(WatchEventsRequestSchema)` to create a new message.
  */
 export const WatchEventsRequestSchema: GenMessage<WatchEventsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 25);
+  messageDesc(file_hypercore_v1_workload, 27);
 
 /**
  * @generated from message hypercore.v1.WorkloadEvent
@@ -863,7 +956,7 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
  * Use `create(WorkloadEventSchema)` to create a new message.
  */
 export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_workload, 26);
+  messageDesc(file_hypercore_v1_workload, 28);
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in
@@ -947,6 +1040,16 @@ export const WorkloadService: GenService<{
     methodKind: "bidi_streaming";
     input: typeof ExecRequestSchema;
     output: typeof ExecResponseSchema;
+  },
+  /**
+   * Runs a command to its end, and returns its output. If the client leaves, the command is killed with its process group.
+   *
+   * @generated from rpc hypercore.v1.WorkloadService.ExecSync
+   */
+  execSync: {
+    methodKind: "unary";
+    input: typeof ExecSyncRequestSchema;
+    output: typeof ExecSyncResponseSchema;
   },
   /**
    * The first request carries start; ends when the container exits or the client detaches.

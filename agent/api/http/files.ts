@@ -1,0 +1,96 @@
+/** `GET` and `PUT` of one file of a workload, with its bytes as the body. */
+
+import { MAX_FILE_BYTES } from "../../../runtime/files/file_access.ts";
+import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { mapError } from "../../../runtime/lib/streams.ts";
+import type { FileCall, SingleFiles } from "../../scheduling/forwarding/single_files.ts";
+import { HttpError } from "./http_error.ts";
+
+/** The content is a workload's, and this port also serves the dashboard. So no browser may show it as a page. */
+const DOWNLOAD_HEADERS = {
+  "content-type": "application/octet-stream",
+  "content-disposition": "attachment",
+  "x-content-type-options": "nosniff",
+  "cache-control": "no-store",
+};
+
+/**
+ * Answers with a file. A failure after its first part closes the connection before the announced length. `open` is disposed when the
+ * response has ended, or `call.signal` aborts.
+ */
+export async function download(
+  files: Pick<SingleFiles, "get">,
+  { call, isHead, open }: { call: FileCall; isHead: boolean; open?: Disposable },
+): Promise<Response> {
+  const over = new AbortController();
+  const parts = files.get({ ...call, signal: over.signal });
+  const end = async () => {
+    call.signal.removeEventListener("abort", end);
+    over.abort(call.signal.reason);
+    open?.[Symbol.dispose]();
+    // The client has its answer, or has left.
+    await parts.return(undefined).catch(() => {});
+  };
+  const next = () =>
+    parts.next().catch(async (error) => {
+      await end();
+      throw error;
+    });
+  call.signal.addEventListener("abort", end);
+  if (call.signal.aborted) over.abort(call.signal.reason);
+  const { sizeBytes, data } = (await next()).value!;
+  const headers = { ...DOWNLOAD_HEADERS, "content-length": String(sizeBytes) };
+  if (isHead) return await end().then(() => new Response(null, { headers }));
+  const body = new ReadableStream<Uint8Array>({
+    start: (controller) => controller.enqueue(data),
+    async pull(controller) {
+      call.signal.throwIfAborted();
+      const part = await next();
+      if (!part.done) return controller.enqueue(part.value.data);
+      await end();
+      controller.close();
+    },
+    cancel: end,
+  });
+  return new Response(body, { headers });
+}
+
+/** Stores the body of a request as a file. Refuses one of an unknown or excessive length before it reads anything. */
+export async function upload(
+  files: Pick<SingleFiles, "put">,
+  { call, request }: { call: FileCall; request: Request },
+): Promise<Response> {
+  const refusal = `Cannot write to "${call.path.slice(0, 256)}"`;
+  const length = request.headers.get("content-length");
+  if (length === null) throw new HttpError(411, `${refusal}: send Content-Length, as "curl -T FILE" does`);
+  const sizeBytes = Number(length);
+  if (sizeBytes > MAX_FILE_BYTES) {
+    throw new HttpError(413, `${refusal}: at most ${MAX_FILE_BYTES} bytes; use "hypercore cp"`);
+  }
+  const left = (cause: unknown) =>
+    new RuntimeError("canceled", `${refusal}: the client disconnected`, { cause });
+  await files.put({ ...call, sizeBytes, data: mapError(request.body ?? new Blob().stream(), left) });
+  return new Response(null, { status: 204 });
+}
+
+const STATUSES: Readonly<Record<RuntimeErrorCode, HttpError["status"]>> = {
+  invalid: 400,
+  canceled: 400,
+  denied: 403,
+  "not-found": 404,
+  "already-exists": 409,
+  conflict: 409,
+  precondition: 409,
+  unauthenticated: 409,
+  exhausted: 429,
+  failed: 500,
+  unavailable: 503,
+  timeout: 504,
+};
+
+/** Gives a `RuntimeError` the status of its kind, and returns other errors unchanged. The paths of the Go original answer 400 to all. */
+export function withStatus(error: unknown): unknown {
+  if (!(error instanceof RuntimeError)) return error;
+  const isFull = error.code === "exhausted" && isDiskFull(error);
+  return new HttpError(isFull ? 507 : STATUSES[error.code], error.message, { cause: error });
+}

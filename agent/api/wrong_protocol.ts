@@ -1,0 +1,32 @@
+import type { DescMethod } from "@bufbuild/protobuf";
+import { callName } from "../rpc/access.ts";
+
+/**
+ * Returns why a method cannot be called with a request's content type and major version of HTTP, and what to call instead; undefined if it
+ * can. The Connect library answers such requests with a status and no body. `instead` is that of the method's `MethodRule`.
+ */
+export function wrongProtocol(
+  method: DescMethod,
+  { httpVersion, isSupported, instead }: {
+    httpVersion: number;
+    /** Whether the library accepts the content type for this method. */
+    isSupported: boolean;
+    instead?: string;
+  },
+): { status: 415 | 505; message: string } | undefined {
+  const isStream = method.methodKind !== "unary", needsHttp2 = method.methodKind === "bidi_streaming";
+  if (isSupported && (httpVersion > 1 || !needsHttp2)) return undefined;
+  if (!isStream) {
+    const message =
+      "Cannot read the request body: send content-type application/json (or proto, grpc, grpc-web)";
+    return { status: 415, message };
+  }
+  const client = `a gRPC or Connect client${needsHttp2 ? " over HTTP/2" : ""}`;
+  const remedy = instead === undefined
+    ? "no call with plain JSON does the same"
+    : `with plain HTTP, use ${instead}`;
+  return {
+    status: isSupported ? 505 : 415,
+    message: `Cannot answer "${callName(method)}": it is a stream, which needs ${client}; ${remedy}`,
+  };
+}

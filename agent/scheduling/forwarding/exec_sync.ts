@@ -1,0 +1,78 @@
+import { Buffer } from "node:buffer";
+import type { ProcessSession } from "../../../runtime/engine.ts";
+import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+
+/**
+ * Maximum size of a command's standard output and standard error together, bytes. Invalid UTF-8 can triple it, and stock gRPC clients
+ * accept messages of up to 4 MiB.
+ */
+export const MAX_OUTPUT_BYTES = 1 << 20;
+/** Timeout of a command whose request has none, milliseconds. */
+export const DEFAULT_COMMAND_MS = 60_000;
+/** Maximum timeout of a command, milliseconds. */
+export const MAX_COMMAND_MS = 3_600_000;
+
+/** Exit code of a process that SIGKILL has ended. */
+const KILLED = 137;
+/** Size of a write to a command's input, bytes. */
+const INPUT_PIECE_BYTES = 65_536;
+
+/** See `ExecSyncResponse` in workload.proto. */
+export interface CommandResult {
+  status: "exited" | "timeout" | "output-limit";
+  exitCode: number;
+  stdout: string;
+  stderr: string;
+}
+
+/** Returns the timeout for a request's `timeout_ms`, milliseconds. Throws `invalid`. */
+export function commandTimeoutMs(requestedMs: number): number {
+  if (requestedMs <= MAX_COMMAND_MS) return requestedMs || DEFAULT_COMMAND_MS;
+  const remedy = "start a longer command in the background";
+  throw new RuntimeError(
+    "invalid",
+    `Cannot accept timeout_ms "${requestedMs}": at most ${MAX_COMMAND_MS}; ${remedy}`,
+  );
+}
+
+/**
+ * Gives a process its input, and collects its output until it ends, its time is over, or it exceeds {@linkcode MAX_OUTPUT_BYTES}.
+ * Throws the reason of `signal`. The caller then disposes of the session, which kills the process.
+ */
+export async function collectOutput(
+  session: ProcessSession,
+  { stdin, timeoutMs, signal }: { stdin: string; timeoutMs: number; signal: AbortSignal },
+): Promise<CommandResult> {
+  using scope = new AbortScope([signal], { timeoutMs });
+  const chunks = { stdout: [] as Uint8Array[], stderr: [] as Uint8Array[] };
+  const result = (status: CommandResult["status"], exitCode = KILLED) => {
+    const [stdout, stderr] = [chunks.stdout, chunks.stderr].map((each) => Buffer.concat(each).toString());
+    return { status, exitCode, stdout, stderr };
+  };
+  const read = async () => {
+    let left = MAX_OUTPUT_BYTES;
+    for await (const { stream, data } of session.output) {
+      // A copy, because a chunk of one byte can keep a large buffer alive.
+      chunks[stream].push(Buffer.from(data.subarray(0, left)));
+      if ((left -= data.length) < 0) return result("output-limit");
+    }
+    return result("exited", await session.exitCode);
+  };
+  // A process may end without reading its input. Other failures also end its output.
+  if (stdin !== "") feed(session, Buffer.from(stdin)).catch(() => {});
+  try {
+    return await untilAborted(read(), scope.signal);
+  } catch (error) {
+    signal.throwIfAborted();
+    if (scope.signal.aborted) return result("timeout");
+    throw error;
+  }
+}
+
+async function feed(session: ProcessSession, input: Uint8Array): Promise<void> {
+  for (let at = 0; at < input.length; at += INPUT_PIECE_BYTES) {
+    await session.write(input.subarray(at, at + INPUT_PIECE_BYTES));
+  }
+  await session.closeStdin();
+}

@@ -1,0 +1,112 @@
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { PutFileRequestSchema, SingleFileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { FilePart, FileUpload } from "../../../runtime/files/file_access.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Slots } from "../../../runtime/lib/locks.ts";
+import { mapError } from "../../../runtime/lib/streams.ts";
+import { explainOutdated } from "../../cluster/peer/errors.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { clientOfCall, holderOf, type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { dataOf } from "./file_service.ts";
+
+/** A file of a workload, and who wants it. */
+export interface FileCall extends OnBehalf {
+  /** Id or name of the workload. */
+  id: string;
+  path: string;
+  signal: AbortSignal;
+}
+
+export interface SingleFilesOptions {
+  engine: Pick<ContainerEngine, "files">;
+  manager: Pick<WorkloadManager, "keepAwake">;
+  /** The node's file transfers. */
+  copies: Slots;
+  view: Pick<ClusterView, "locate">;
+  network: Pick<PeerNetwork, "client">;
+}
+
+/** Reads and replaces single files of the workloads of all nodes, which wakes them. The methods throw like those of `FileAccess`. */
+export class SingleFiles {
+  readonly #options: SingleFilesOptions;
+
+  constructor(options: SingleFilesOptions) {
+    this.#options = options;
+  }
+
+  /** Yields at least one part. */
+  async *get(call: FileCall): AsyncGenerator<FilePart> {
+    const { view, network } = this.#options, { path, signal, by } = call;
+    const { id, nodeId } = view.locate(call.id);
+    if (nodeId === undefined) return yield* this.#getHere({ ...call, id });
+    const parts = network.client(SingleFileService, nodeId).get({ id, path }, {
+      signal,
+      headers: onBehalfOf(by),
+    });
+    for await (
+      const { size, data } of mapError(parts, explainOutdated(`read "${path}" of workload "${id}"`))
+    ) {
+      yield { sizeBytes: Number(size), data: data as Uint8Array<ArrayBuffer> };
+    }
+  }
+
+  async put(call: FileCall & FileUpload): Promise<void> {
+    const { view, network } = this.#options, { path, signal, by } = call;
+    const { id, nodeId } = view.locate(call.id);
+    if (nodeId === undefined) return await this.#putHere({ ...call, id });
+    async function* requests() {
+      const value = { id, path, size: BigInt(call.sizeBytes) };
+      yield create(PutFileRequestSchema, { request: { case: "start", value } });
+      for await (const value of call.data) {
+        yield create(PutFileRequestSchema, { request: { case: "data", value } });
+      }
+    }
+    try {
+      await network.client(SingleFileService, nodeId).put(requests(), { signal, headers: onBehalfOf(by) });
+    } catch (error) {
+      throw explainOutdated(`write to "${path}" of workload "${id}"`)(error);
+    }
+  }
+
+  /** Returns the service for calls from other nodes. It covers only this node's workloads. */
+  service(): ServiceImpl<typeof SingleFileService> {
+    const getHere = (call: FileCall) => this.#getHere(call);
+    return {
+      async *get({ id, path }, { signal, requestHeader }) {
+        for await (
+          const { sizeBytes, data } of getHere({ id, path, signal, by: clientOfCall(requestHeader) })
+        ) {
+          yield { size: BigInt(sizeBytes), data };
+        }
+      },
+      put: async (requests, { signal, requestHeader }) => {
+        const rest = requests[Symbol.asyncIterator]();
+        const first = await rest.next();
+        if (first.done || first.value.request.case !== "start") {
+          throw new RuntimeError("invalid", "Cannot write a file: the first message must be a start message");
+        }
+        const { id, path, size } = first.value.request.value, by = clientOfCall(requestHeader);
+        await this.#putHere({ id, path, sizeBytes: Number(size), data: dataOf(rest), signal, by });
+        return {};
+      },
+    };
+  }
+
+  async *#getHere({ id, path, signal, by }: FileCall): AsyncGenerator<FilePart> {
+    const { engine, manager, copies } = this.#options;
+    using _slot = copies.take(holderOf(by));
+    using _awake = await manager.keepAwake(id);
+    yield* engine.files.get(id, path, { signal });
+  }
+
+  async #putHere({ id, path, by, ...upload }: FileCall & FileUpload): Promise<void> {
+    const { engine, manager, copies } = this.#options;
+    using _slot = copies.take(holderOf(by));
+    using _awake = await manager.keepAwake(id);
+    await engine.files.put(id, path, upload);
+  }
+}

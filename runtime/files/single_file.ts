@@ -1,0 +1,148 @@
+/** Reads and replaces one regular file of a container, as bytes instead of an archive. Needs no program of its image. */
+
+import { Readable } from "node:stream";
+import { pipeline } from "node:stream/promises";
+// @ts-types="@types/tar-stream"
+import { extract } from "tar-stream";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import { type ContainerRoot, type FilePart, type FileUpload, MAX_FILE_BYTES } from "./file_access.ts";
+
+/** Maximum number of symbolic links that a read follows at the end of a path. */
+const MAX_LINKS = 8;
+/** Time in which the script of a failed upload can remove its draft, milliseconds. Then it is killed. */
+const CLEAN_UP_MS = 30_000;
+
+/**
+ * Shell script that replaces the file $1 by its input, which must have $3 bytes. $2 is the name of the draft, and $4 the owner of a
+ * new file. It runs with GNU's programs and with BusyBox, and reports the reason of a failure as its last line.
+ */
+const REPLACE = `file=./$1 draft=./$2 size=$3 owner=$4 mode=644
+refuse() { echo "$1" >&2; exit 1; }
+[ ! -L "$file" ] || refuse "it is a symbolic link; name its target"
+if [ -e "$file" ]; then
+  [ -f "$file" ] || refuse "it is not a regular file"
+  old=$(stat -c '%u:%g %a' "$file") || exit
+  owner=\${old% *} mode=$(printf %o $((0\${old#* } & 0777)))
+fi
+umask 077; set -C
+cat >"$draft" && { [ "$(stat -c %s "$draft")" = "$size" ] || { echo "the upload is incomplete" >&2; false; }; } &&
+  chown -h "$owner" "$draft" && chmod "$mode" "$draft" && sync "$draft" && mv -fT "$draft" "$file" && exec sync .
+[ ! -e "$draft" ] || rm -f "$draft"
+exit 1`;
+
+/** Throws `invalid` unless a path is absolute, ends with the name of a file, and has no `..`. */
+export function checkFilePath(path: string): void {
+  const parts = path.split("/");
+  if (parts[0] === "" && !parts.includes("..") && !["", "."].includes(parts.at(-1)!)) return;
+  const reason = 'the absolute path of a file in the workload is needed, without ".."';
+  throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": ${reason}`);
+}
+
+/** See `FileAccess.get`. The errors have only the reason. */
+export async function* getFile(
+  root: ContainerRoot,
+  { path, signal }: { path: string; signal?: AbortSignal },
+): AsyncGenerator<FilePart> {
+  for (let links = 0; links <= MAX_LINKS; links++) {
+    const { parent, name } = split(path);
+    const args = ["--create", "--file=-", "--no-recursion", "--no-unquote", `--add-file=./${name}`];
+    const target = yield* onlyEntry(root.pack(parent, { args, name: name || ".", signal }));
+    if (target === undefined) return;
+    path = target.startsWith("/") ? target : `${parent}/${target}`;
+  }
+  throw new RuntimeError("precondition", `it leads through more than ${MAX_LINKS} symbolic links`);
+}
+
+/**
+ * Yields the content of an archive's first entry, or returns its target if that is a symbolic link. The last part follows only after
+ * the archive has ended without an error, because tar fills what it cannot read with zeros.
+ */
+async function* onlyEntry(archive: AsyncIterable<Uint8Array>): AsyncGenerator<FilePart, string | undefined> {
+  const tar = extract();
+  const flow = pipeline(
+    Readable.from(archive, { objectMode: false }),
+    tar as unknown as NodeJS.WritableStream,
+  );
+  // A failure also reaches the loops below.
+  const ended = flow.catch(() => {});
+  try {
+    let last: FilePart | undefined;
+    for await (const entry of tar) {
+      const { type, size: sizeBytes = 0, linkname } = entry.header;
+      if (type === "symlink") return linkname ?? "";
+      if (type !== "file" || last !== undefined) throw notRegular();
+      if (!(sizeBytes >= 0 && sizeBytes <= MAX_FILE_BYTES)) {
+        throw new RuntimeError(
+          "precondition",
+          `it has more than ${MAX_FILE_BYTES} bytes; use "hypercore cp"`,
+        );
+      }
+      last = { sizeBytes, data: new Uint8Array() };
+      for await (const data of entry as unknown as AsyncIterable<Uint8Array<ArrayBuffer>>) {
+        if (last.data.length > 0) yield last;
+        last = { sizeBytes, data };
+      }
+    }
+    await flow;
+    // tar leaves out sockets.
+    if (last === undefined) throw notRegular();
+    yield last;
+  } finally {
+    tar.destroy();
+    await ended;
+  }
+}
+
+function notRegular(): RuntimeError {
+  return new RuntimeError("precondition", "it is not a regular file");
+}
+
+/** See `FileAccess.put`. `owner` is `UID:GID`. The errors have only the reason. */
+export async function putFile(
+  root: ContainerRoot,
+  { path, owner, sizeBytes, data, signal }: FileUpload & { path: string; owner: string },
+): Promise<void> {
+  const { parent, name } = split(path);
+  // A killed script would leave its draft. So a failure only ends the input, and the script finds that incomplete.
+  const failed = new AbortController(), overdue = new AbortController();
+  using scope = new AbortScope([signal, failed.signal]);
+  scope.signal.throwIfAborted();
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  scope.signal.addEventListener("abort", () => timer = setTimeout(() => overdue.abort(), CLEAN_UP_MS));
+  async function* input() {
+    const chunks = data[Symbol.asyncIterator]();
+    try {
+      for (let left = sizeBytes; left > 0;) {
+        const next = await untilAborted(chunks.next(), scope.signal);
+        if (next.done || (left -= next.value.length) < 0) {
+          throw new RuntimeError("invalid", `the upload does not have the announced ${sizeBytes} bytes`);
+        }
+        yield next.value;
+      }
+    } catch (error) {
+      failed.abort(error);
+    }
+  }
+  try {
+    const args = [name, `.upload-${crypto.randomUUID()}`, String(sizeBytes), owner];
+    const { code, errors } = await root.run(parent, {
+      script: REPLACE,
+      args,
+      input: input(),
+      signal: overdue.signal,
+    });
+    if (code === 0) return;
+    scope.signal.throwIfAborted();
+    const reason = errors.trim().split("\n").at(-1)!.split(": ").at(-1) || `exit code ${code}`;
+    throw new RuntimeError(isDiskFull(reason) ? "exhausted" : "precondition", reason);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Splits an absolute path at its last slash. */
+function split(path: string): { parent: string; name: string } {
+  const at = path.lastIndexOf("/");
+  return { parent: path.slice(0, at) || "/", name: path.slice(at + 1) };
+}
