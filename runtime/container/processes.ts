@@ -4,6 +4,8 @@ import { cgroupHierarchies, readIfThere } from "./lost_processes.ts";
 const TICKS_PER_SECOND = 100;
 /** Index of the start time among the fields of /proc/PID/stat after the command name. The unit is ticks since boot; see proc(5). */
 const START_FIELD = 19;
+/** Index of the process group among them. */
+const GROUP_FIELD = 2;
 
 /**
  * Returns the pid of the process that is PID 1 in a container; undefined if it has ended or runs in a virtual machine. Reads only the
@@ -34,6 +36,15 @@ export async function isProcessOf(containerId: string, pid: number): Promise<boo
 }
 
 /**
+ * Returns the process group that a runtime has created for an exec process. With runc that has the id of the process, and with crun the
+ * id of a parent that has ended. Never returns the group of another living process, such as a shim. Throws if the process does not exist.
+ */
+export async function ownGroupOf(pid: number): Promise<number> {
+  const group = Number(statFields(await Deno.readTextFile(`/proc/${pid}/stat`))[GROUP_FIELD]);
+  return group > 1 && await readIfThere(`/proc/${group}/stat`) === "" ? group : pid;
+}
+
+/**
  * Returns the age of a process in milliseconds, or undefined if it does not exist. Uses the monotonic clock CLOCK_BOOTTIME, which
  * also counts the time in system suspend.
  */
@@ -50,10 +61,13 @@ export function processAgeMs(pid: number): number | undefined {
  * they are malformed.
  */
 export function parseAgeMs(stat: string, uptime: string): number | undefined {
-  // The name is in parentheses and may contain any character.
-  const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-  const startMs = Number(fields[START_FIELD]) * 1000 / TICKS_PER_SECOND;
+  const startMs = Number(statFields(stat)[START_FIELD]) * 1000 / TICKS_PER_SECOND;
   const nowMs = Number(uptime.split(" ")[0]) * 1000;
   const ageMs = Math.round(nowMs - startMs);
   return Number.isFinite(ageMs) ? Math.max(0, ageMs) : undefined;
+}
+
+/** Returns the fields of /proc/PID/stat after the command name, which is in parentheses and may contain any character. */
+function statFields(stat: string): string[] {
+  return stat.slice(stat.lastIndexOf(")") + 2).split(" ");
 }

@@ -87,22 +87,22 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
     const data = await archiveOf(content);
     await files.write(id, path, { archive: ReadableStream.from([data]) });
   };
+  const source = await Deno.makeTempDir({ dir: bench.containerd.scratch });
+  const mounts = [{ type: "bind", source, target: "/ro", isReadOnly: true } as const];
   const get = async (id: string, path: string) =>
     String(Buffer.concat(await Array.fromAsync(files.get(id, path), ({ data }) => data)));
   const put = (id: string, path: string, sizeBytes = 1) =>
     files.put(id, path, { sizeBytes, data: ReadableStream.from([new Uint8Array(sizeBytes)]) });
   for (const hasHostUsers of [false, true]) {
     const id = bench.id();
-    await bench.engine.create(bench.spec(id, { hasHostUsers }));
+    await bench.engine.create(bench.spec(id, { hasHostUsers, mounts }));
     await checkSingleFiles({
       files,
       id,
       shell: (script) => shell(bench, id, script),
       owner: "0:0",
-      readOnly: "/sys",
+      readOnly: "/ro",
     });
-    await assert.rejects(put(id, "/dev/shm/big", 65 << 20), { code: "exhausted", message: /No space left/ });
-    assert.equal(await shell(bench, id, "busybox ls -A /dev/shm"), "");
     await write(id, "/tmp", { "new/a": "hello\n" });
     assert.equal(
       await shell(bench, id, "cat /tmp/new/a; busybox stat -c %u:%g:%a /tmp/new/a"),

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { isProcessOf } from "../container/processes.ts";
+import { isProcessOf, ownGroupOf } from "../container/processes.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
@@ -179,13 +179,13 @@ async function cleanUp({ directory, execId, relay, log }: ExecContext): Promise<
   await relay?.release(execId);
 }
 
-/** Kills the process group of an exec process that runs. Container runtimes start each exec process in its own group. */
+/** Kills the process group of an exec process that runs. Container runtimes start each exec process in a new group. */
 export async function killGroup(
   { containerId, execId }: TaskProcess,
   { pid, log }: { pid: number; log: Log },
 ): Promise<void> {
   try {
-    if (await isProcessOf(containerId, pid)) Deno.kill(-pid, "SIGKILL");
+    if (await isProcessOf(containerId, pid)) Deno.kill(-await ownGroupOf(pid), "SIGKILL");
   } catch (error) {
     log.debug("an exec'd process is gone", { containerId, execId, error: reasonOf(error) });
   }

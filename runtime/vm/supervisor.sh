@@ -203,3 +203,7 @@ forward_signals "$1"
 start "$@" || exit $FAILED
 printf '%s\n' "$answer" >"/state/$1.start"
 finish
+code=$?
+trap '' PIPE
+echo release 2>/dev/null >&3
+exit $code

@@ -161,6 +161,20 @@ Deno.test("with host privileges, only the image runs that an administrator has c
     assert.equal(new AppStore(running.records).record("solo"), undefined);
   });
 
+  await t.step("operate can neither run a command in such a workload, nor use its files", async () => {
+    const api = `http://127.0.0.1:${running.httpAddress.port}`;
+    const headers = { ...operator.headers, "content-type": "application/json" };
+    const calls = [
+      { path: "/hypercore.v1.WorkloadService/ExecSync", method: "POST", body: '{"id":"solo","args":["id"]}' },
+      { path: "/files?id=solo&path=/a", method: "PUT", body: "" },
+      { path: "/files?id=solo&path=/a", method: "GET" },
+    ];
+    for (const { path, ...request } of calls) {
+      const response = await fetch(api + path, { ...request, headers });
+      assert.match(`${response.status} ${await response.text()}`, /^403 .*the role admin/);
+    }
+  });
+
   await t.step("a global service without nodes keeps its digest, and operate cannot change it", async () => {
     for (const imageRef of ["watch:1", "watch:2"]) {
       const template = { ...TEMPLATE, imageRef, networkMode: "service:vpn", constraints: ["node.name=n2"] };

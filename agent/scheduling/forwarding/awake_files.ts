@@ -2,7 +2,10 @@ import type { FileAccess } from "../../../runtime/files/file_access.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
-/** Returns access to the files of workloads that keeps virtual machines awake meanwhile, because only their guests can copy files. */
+/**
+ * Returns access to the files of workloads that keeps virtual machines awake meanwhile, because only their guests can copy files. `get`
+ * and `put` wake containers too.
+ */
 export function awakeFiles(
   files: FileAccess,
   manager: Pick<WorkloadManager, "find" | "keepAwake">,
@@ -23,6 +26,14 @@ export function awakeFiles(
     async write(id, path, options) {
       using _awake = await keepAwake(id);
       await files.write(id, path, options);
+    },
+    async *get(id, path, options) {
+      using _awake = await manager.keepAwake(id);
+      yield* files.get(id, path, options);
+    },
+    async put(id, path, upload) {
+      using _awake = await manager.keepAwake(id);
+      await files.put(id, path, upload);
     },
   };
 }

@@ -54,7 +54,7 @@ Deno.test("a command's time is bounded, and its output until then is returned", 
   using time = new FakeTime();
   const { print, result } = start();
   await print("stdout", Buffer.from("so far"));
-  await time.tickAsync(1_000);
+  await time.tick(1_000);
   assert.deepEqual(await result, { status: "timeout", exitCode: 137, stdout: "so far", stderr: "" });
   assert.deepEqual([0, MAX_COMMAND_MS].map(commandTimeoutMs), [DEFAULT_COMMAND_MS, MAX_COMMAND_MS]);
   assert.throws(() => commandTimeoutMs(MAX_COMMAND_MS + 1), { code: "invalid" });

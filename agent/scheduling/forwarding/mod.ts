@@ -26,8 +26,8 @@ import {
   AttachStartSchema,
   ExecRequestSchema,
   ExecStartSchema,
-  ExtendRequestSchema,
   ExecSyncRequestSchema,
+  ExtendRequestSchema,
   ForwardPortRequestSchema,
   ForwardPortStartSchema,
   InspectRequestSchema,
@@ -173,9 +173,9 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     scheduleStates,
     states,
   });
-  const copies = fileCopies();
-  const files = localFiles({ engine: { files: awakeFiles(engine.files, manager) }, copies });
-  const singleFiles = new SingleFiles({ engine, manager, copies, view, network });
+  const copies = fileCopies(), awake = awakeFiles(engine.files, manager);
+  const files = localFiles({ engine: { files: awake }, copies });
+  const singleFiles = new SingleFiles({ files: awake, copies, view, network });
   const stats = localStats({ nodeName, manager, engine });
   return {
     calls,

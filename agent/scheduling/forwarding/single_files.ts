@@ -1,8 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { PutFileRequestSchema, SingleFileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
-import type { ContainerEngine } from "../../../runtime/engine.ts";
-import type { FilePart, FileUpload } from "../../../runtime/files/file_access.ts";
+import type { FileAccess, FilePart, FileUpload } from "../../../runtime/files/file_access.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Slots } from "../../../runtime/lib/locks.ts";
 import { mapError } from "../../../runtime/lib/streams.ts";
@@ -10,7 +9,6 @@ import { explainOutdated } from "../../cluster/peer/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { clientOfCall, holderOf, type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
-import type { WorkloadManager } from "../../workloads/manager.ts";
 import { dataOf } from "./file_service.ts";
 
 /** A file of a workload, and who wants it. */
@@ -22,15 +20,15 @@ export interface FileCall extends OnBehalf {
 }
 
 export interface SingleFilesOptions {
-  engine: Pick<ContainerEngine, "files">;
-  manager: Pick<WorkloadManager, "keepAwake">;
+  /** The files of this node's workloads. */
+  files: Pick<FileAccess, "get" | "put">;
   /** The node's file transfers. */
   copies: Slots;
   view: Pick<ClusterView, "locate">;
   network: Pick<PeerNetwork, "client">;
 }
 
-/** Reads and replaces single files of the workloads of all nodes, which wakes them. The methods throw like those of `FileAccess`. */
+/** Reads and replaces single files of the workloads of all nodes. The methods throw like those of `FileAccess`. */
 export class SingleFiles {
   readonly #options: SingleFilesOptions;
 
@@ -97,16 +95,14 @@ export class SingleFiles {
   }
 
   async *#getHere({ id, path, signal, by }: FileCall): AsyncGenerator<FilePart> {
-    const { engine, manager, copies } = this.#options;
+    const { files, copies } = this.#options;
     using _slot = copies.take(holderOf(by));
-    using _awake = await manager.keepAwake(id);
-    yield* engine.files.get(id, path, { signal });
+    yield* files.get(id, path, { signal });
   }
 
   async #putHere({ id, path, by, ...upload }: FileCall & FileUpload): Promise<void> {
-    const { engine, manager, copies } = this.#options;
+    const { files, copies } = this.#options;
     using _slot = copies.take(holderOf(by));
-    using _awake = await manager.keepAwake(id);
-    await engine.files.put(id, path, upload);
+    await files.put(id, path, upload);
   }
 }

@@ -4,19 +4,29 @@
 # Waits until the process of a directory has started, or has failed to.
 await_start() {
   until [ -s "$1/pid" ] || [ -e "$1/ended" ]; do
+    # usleep would be a new process each time, which takes CPU time from the start itself.
+    read -r -t 0.05
     # The supervisor sends nothing now, so input means that it has gone.
-    if [ ! -e "$1/log" ] && read -r -t 0; then break; fi
+    read -r -t 0 || continue
+    [ -e "$1/log" ] || break
     usleep 30000
   done
   [ -s "$1/pid" ]
 }
 
-# signal DIRECTORY NUMBER [group]
+# signal DIRECTORY NUMBER
 signal() {
   [ -s "$1/pid" ] && [ ! -e "$1/ended" ] || return
   read -r pid <"$1/pid"
-  [ "${3-}" != group ] || pid=-$(sed 's/.*) . [0-9]* //; s/ .*//' "/proc/$pid/stat")
   kill "-$2" "$pid"
+}
+
+# find_groups DIRECTORY: sets `groups` to the process's group, and the one that it may create, as arguments of kill. They can outlive it.
+find_groups() {
+  read -r pid <"$1/pid"
+  read -r stat <"/proc/$pid/stat"
+  set -- ${stat##*) }
+  groups="-$pid ${3:+-$3}"
 }
 
 # usage SECONDS: prints the container's memory without cached files in bytes, its processes and its out-of-memory kills. Corrects the clock.
@@ -47,23 +57,31 @@ exec 2>/dev/null
 trap '' PIPE
 while read -r command first second third; do
   case $command in
-    # start NAME BYTES SCOPE, followed by the process's spec. The process, or with SCOPE its group, ends with this connection.
+    # start NAME BYTES SCOPE, followed by the process's spec. The process ends with this connection. With SCOPE so does its group,
+    # unless `release` says that the process has ended by itself.
     start)
       own=/run/$first scope=$third
       mkdir "$own"
       head -c "$second" >"$own/config.json"
       echo stored
-      if await_start "$own"; then echo started; else echo "failed $(cat "$own/log" "$own/reason" | tail -n 1)"; fi
+      if await_start "$own"; then
+        [ -z "$scope" ] || find_groups "$own"
+        echo started
+      else
+        echo "failed $(cat "$own/log" "$own/reason" | tail -n 1)"
+      fi
       # Keeps mounted what is below the folders that init.sh keeps.
       [ "$first" != main ] || command exec 3<"/proc/$(cat "$own/pid")/ns/mnt"
       ;;
+    release) groups= ;;
     signal) signal "/run/$first" "$second" ;;
     usage) usage "$first" ;;
     freeze) freeze ;;
   esac
 done
 if [ -n "${own-}" ]; then
-  signal "$own" 9 "$scope"
+  [ -z "${groups-}" ] || kill -9 $groups
+  signal "$own" 9
   # enter.sh may be adding its last file.
   rm -r "$own" || rm -r "$own"
 fi
