@@ -147,14 +147,20 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     await until("its group has ended", async () => !(await run("ps")).stdout.includes("7777"));
   });
 
-  await t.step("the number of exec processes is limited, and that many start at once", async () => {
+  await t.step("the number of exec processes is limited, and that many start and end at once", async () => {
     await using stack = new AsyncDisposableStack();
-    await allDone(
+    const sessions = await allDone(
       Array.from({ length: MAX_VM_EXECS }, async () => stack.use(await open("cat", { stdin: true }))),
     );
     await assert.rejects(open("true"), { code: "exhausted" });
     await using check = await open("true", { healthCheck: "command" });
     assert.equal(await check.exitCode, 0, "a health check has its own place");
+    const results = await allDone(sessions.map(async (session, n) => {
+      await session.write(encode(`${n}`));
+      await session.closeStdin();
+      return await follow(session).ended;
+    }));
+    assert.deepEqual(results, sessions.map((_, n) => ({ stdout: `${n}`, stderr: "", code: 0 })));
   });
 
   await t.step("files are copied, also those that only the guest has", async () => {

@@ -45,16 +45,14 @@ export async function collectOutput(
   { stdin, timeoutMs, signal }: { stdin: string; timeoutMs: number; signal: AbortSignal },
 ): Promise<CommandResult> {
   using scope = new AbortScope([signal], { timeoutMs });
-  const chunks = { stdout: [] as Uint8Array[], stderr: [] as Uint8Array[] };
-  const result = (status: CommandResult["status"], exitCode = KILLED) => {
-    const [stdout, stderr] = [chunks.stdout, chunks.stderr].map((each) => Buffer.concat(each).toString());
-    return { status, exitCode, stdout, stderr };
-  };
+  const output = { stdout: new Collected(), stderr: new Collected() };
+  const result = (status: CommandResult["status"], exitCode = KILLED) => (
+    { status, exitCode, stdout: output.stdout.text(), stderr: output.stderr.text() }
+  );
   const read = async () => {
     let left = MAX_OUTPUT_BYTES;
     for await (const { stream, data } of session.output) {
-      // A copy, because a chunk of one byte can keep a large buffer alive.
-      chunks[stream].push(Buffer.from(data.subarray(0, left)));
+      output[stream].add(data.subarray(0, left));
       if ((left -= data.length) < 0) return result("output-limit");
     }
     return result("exited", await session.exitCode);
@@ -75,4 +73,25 @@ async function feed(session: ProcessSession, input: Uint8Array): Promise<void> {
     await session.write(input.subarray(at, at + INPUT_PIECE_BYTES));
   }
   await session.closeStdin();
+}
+
+/** The bytes of a stream, in one growing buffer. A list of chunks could take a hundred times their size, if each has one byte. */
+class Collected {
+  #buffer = Buffer.alloc(0);
+  #length = 0;
+
+  add(data: Uint8Array): void {
+    const length = this.#length + data.length;
+    if (length > this.#buffer.length) {
+      const larger = Buffer.alloc(2 * length);
+      larger.set(this.#buffer);
+      this.#buffer = larger;
+    }
+    this.#buffer.set(data, this.#length);
+    this.#length = length;
+  }
+
+  text(): string {
+    return this.#buffer.toString("utf8", 0, this.#length);
+  }
 }
