@@ -2,6 +2,7 @@
 
 import { MAX_FILE_BYTES } from "../../../runtime/files/file_access.ts";
 import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
 import { mapError } from "../../../runtime/lib/streams.ts";
 import type { FileCall, SingleFiles } from "../../scheduling/forwarding/single_files.ts";
 import { HttpError } from "./http_error.ts";
@@ -12,6 +13,8 @@ const DOWNLOAD_HEADERS = {
   "content-disposition": "attachment",
   "x-content-type-options": "nosniff",
   "cache-control": "no-store",
+  // So that a client notices a body that ends early.
+  "connection": "close",
 };
 
 /**
@@ -20,14 +23,14 @@ const DOWNLOAD_HEADERS = {
  */
 export async function download(
   files: Pick<SingleFiles, "get">,
-  { call, isHead, open }: { call: FileCall; isHead: boolean; open?: Disposable },
+  { call, isHead, open, log }: { call: FileCall; isHead: boolean; open: Disposable; log: Log },
 ): Promise<Response> {
   const over = new AbortController();
   const parts = files.get({ ...call, signal: over.signal });
   const end = async () => {
     call.signal.removeEventListener("abort", end);
     over.abort(call.signal.reason);
-    open?.[Symbol.dispose]();
+    open[Symbol.dispose]();
     // The client has its answer, or has left.
     await parts.return(undefined).catch(() => {});
   };
@@ -44,9 +47,11 @@ export async function download(
   const body = new ReadableStream<Uint8Array>({
     start: (controller) => controller.enqueue(data),
     async pull(controller) {
-      call.signal.throwIfAborted();
-      const part = await next();
-      if (!part.done) return controller.enqueue(part.value.data);
+      // Hono would print an error of the stream with its stack.
+      const part = await next().catch((error) =>
+        log.debug("a download ended early", { error: String(error) })
+      );
+      if (part && !part.done) return controller.enqueue(part.value.data);
       await end();
       controller.close();
     },

@@ -274,7 +274,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
 }
 
 /** Answers GET and PUT of a file, with the checks that the API port makes for `cp`. */
-async function transferFile(c: AppContext, { files, view }: HttpAppOptions): Promise<Response> {
+async function transferFile(c: AppContext, { files, view, log }: HttpAppOptions): Promise<Response> {
   const { client, signal, held } = c.var, path = c.req.query(PATH.name) ?? "";
   const isPut = c.req.method === "PUT";
   const describe = (id = "") => c.set("object", `${isPut ? "put" : "get"} ${id} ${path}`);
@@ -284,7 +284,7 @@ async function transferFile(c: AppContext, { files, view }: HttpAppOptions): Pro
     describe(id);
     const call = { id, path, signal, by: client!.name };
     if (isPut) return await upload(files, { call, request: c.req.raw });
-    return await download(files, { call, isHead: c.req.method === "HEAD", open: held.move() });
+    return await download(files, { call, isHead: c.req.method === "HEAD", open: held.move(), log });
   } catch (error) {
     throw c.var.ended?.aborted ? new HttpError(401, ACCESS_LOST) : withStatus(error);
   }

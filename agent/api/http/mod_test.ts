@@ -4,10 +4,13 @@ import net from "node:net";
 import { create, toJson } from "@bufbuild/protobuf";
 import { Ajv2020 } from "ajv/dist/2020.js";
 import { NodesStateResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MAX_FILE_BYTES } from "../../../runtime/files/file_access.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import { UnreadClient } from "../testing/unread.ts";
-import { httpApp, MAX_BODY_BYTES } from "./mod.ts";
+import { httpApp, type HttpAppOptions, MAX_BODY_BYTES } from "./mod.ts";
 import { localToken } from "../guard.ts";
 import { listenHttp } from "./server.ts";
 import { NO_AUDIT } from "../testing/no_audit.ts";
@@ -46,6 +49,39 @@ Deno.test("an oversized body is refused, a truncated one is the client's error",
   await once(broken, "data"); // the server waits for the body
   broken.destroy();
   assert.equal(await counted.promise, 400);
+});
+
+Deno.test("a refused upload is not reset, and a broken download is cut short", async () => {
+  const app = httpApp(fake<HttpAppOptions>({
+    guard: { hosts: new Set() },
+    view: fake({}),
+    logins: undefined,
+    audit: NO_AUDIT,
+    log: silentLog,
+    count() {},
+    files: fake({
+      async *get() {
+        yield { sizeBytes: 9, data: new TextEncoder().encode("half") };
+        await Promise.reject(new Error("the node has failed"));
+      },
+    }),
+  }));
+  await using listener = await listenHttp(app, { address: { host: "127.0.0.1", port: 0 }, log: silentLog });
+  const head = "/files?id=a&path=/b HTTP/1.1\r\nHost: localhost\r\n";
+  assert.match(
+    await exchange(listener.address.port, `GET ${head}\r\n`),
+    /content-length: 9\r\n[^]*\r\nhalf$/i,
+  );
+  using client = await Deno.connect({ hostname: "127.0.0.1", port: listener.address.port });
+  await writeAll(
+    client,
+    new TextEncoder().encode(`PUT ${head}Content-Length: ${MAX_FILE_BYTES + 1}\r\n\r\n`),
+  );
+  const answer = new Uint8Array(1_024);
+  await client.read(answer);
+  assert.match(new TextDecoder().decode(answer), /^HTTP\/1\.1 413 /);
+  await writeAll(client, new Uint8Array(1));
+  await writeAll(client, new Uint8Array(1 << 20));
 });
 
 Deno.test("only authorized calls protect a connection from eviction", async () => {

@@ -1,6 +1,8 @@
 import type { IncomingMessage } from "node:http";
+import { finished } from "node:stream/promises";
 import { getRequestListener, RequestError } from "@hono/node-server";
 import type { Hono } from "hono";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import { type ApiListener, type ApiListenerOptions, listenApi } from "../listener.ts";
 import type { ApiHandler } from "../handler.ts";
@@ -24,10 +26,12 @@ type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
 export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
   const acceptedOf = new WeakMap<object, (name: string) => void>();
   const answer = getRequestListener(
-    (request, { incoming }) => {
+    async (request, { incoming }) => {
       const host = plainAddress((incoming as IncomingMessage).socket.remoteAddress ?? "");
       const accepted = acceptedOf.get(incoming) ?? (() => {});
-      return app.fetch(request, { host, signal: request.signal, accepted });
+      const response = await app.fetch(request, { host, signal: request.signal, accepted });
+      const isUnread = request.method === "PUT" && !response.ok && !incoming.complete;
+      return isUnread ? await lingering(response, incoming as IncomingMessage) : response;
     },
     { errorHandler: refuse, hostname: HOST_OF_HTTP_1_0, overrideGlobalObjects: false },
   );
@@ -45,6 +49,27 @@ export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiL
       });
     },
   });
+}
+
+/** Maximum time for which the rest of a refused upload is discarded, milliseconds. */
+const LINGER_MS = 5_000;
+
+/**
+ * Returns a response that is sent at once, but ends only with its request. To close a connection with unread data resets it, and the
+ * client would then report a broken pipe instead of the answer (RFC 9112, section 9.6).
+ */
+async function lingering(response: Response, incoming: IncomingMessage): Promise<Response> {
+  const bytes = await response.bytes(), headers = new Headers(response.headers);
+  headers.set("content-length", String(bytes.length));
+  headers.set("connection", "close");
+  incoming.removeAllListeners("data").resume();
+  async function* body() {
+    yield bytes;
+    using scope = new AbortScope([], { timeoutMs: LINGER_MS });
+    // The client has left, or is still sending.
+    await finished(incoming, { signal: scope.signal }).catch(() => {});
+  }
+  return new Response(ReadableStream.from(body()), { status: response.status, headers });
 }
 
 /**
