@@ -71,11 +71,12 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
   const documented = (part: string) => {
     const calls = CALLS.filter((call) => call.includes(part));
     assert.equal(calls.length, 1, part);
-    return client.shell(calls[0].replace("10.0.0.3", NEIGHBOR)).then((o) => (console.log("DOC", o), o));
+    return client.shell(calls[0].replace("10.0.0.3", NEIGHBOR));
   };
 
   await step(t, "it creates a VM, uploads a script, runs it, and downloads the result", async () => {
     assert.match(await documented("/spawn"), /"node":"n2"/);
+    assert.match(await documented("Extend"), /expiresAtMs/);
     await documented(">job.sh");
     assert.equal(await documented("-T job.sh"), "");
     const { stdout, ...rest } = JSON.parse(await documented("stdin"));
@@ -182,7 +183,7 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
     await client.spawn("box-3", {
       node: "n2",
       sleep_after_ms: 1_000,
-      ports: { 8080: 8080 },
+      ports: { 80: 8080 },
     });
     await until("it sleeps", async () => (await client.request("/list")).includes('"sleeping"'));
     assert.equal(await client.request("/files?id=box-3&path=/tmp/a", "-T", "job.sh"), "204 ");
@@ -190,7 +191,6 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
 
   await t.step("a VM is gone after its time, and the example leaves none", async () => {
     assert.match(await documented("timeout_ms"), /"status":"timeout"/);
-    assert.match(await documented("Extend"), /expiresAtMs/);
     await documented("Stop");
     const [result] = await Promise.all([
       client.shell(`echo 'echo $((6 * 7)) >/tmp/result' >answer.sh; python3 ${EXAMPLE} answer.sh`),
