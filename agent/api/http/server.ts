@@ -26,12 +26,11 @@ type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
 export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
   const acceptedOf = new WeakMap<object, (name: string) => void>();
   const answer = getRequestListener(
-    async (request, { incoming }) => {
+    (request, { incoming }) => {
       const host = plainAddress((incoming as IncomingMessage).socket.remoteAddress ?? "");
       const accepted = acceptedOf.get(incoming) ?? (() => {});
-      const response = await app.fetch(request, { host, signal: request.signal, accepted });
-      const isUnread = request.method === "PUT" && !response.ok && !incoming.complete;
-      return isUnread ? await lingering(response, incoming as IncomingMessage) : response;
+      const response = app.fetch(request, { host, signal: request.signal, accepted });
+      return request.method === "PUT" ? lingering(response, incoming as IncomingMessage) : response;
     },
     { errorHandler: refuse, hostname: HOST_OF_HTTP_1_0, overrideGlobalObjects: false },
   );
@@ -55,10 +54,12 @@ export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiL
 const LINGER_MS = 5_000;
 
 /**
- * Returns a response that is sent at once, but ends only with its request. To close a connection with unread data resets it, and the
- * client would then report a broken pipe instead of the answer (RFC 9112, section 9.6).
+ * Lets the refusal of an upload, which is sent at once, end only with its request. To close a connection with unread data resets it,
+ * and the client would then report a broken pipe instead of the answer (RFC 9112, section 9.6).
  */
-async function lingering(response: Response, incoming: IncomingMessage): Promise<Response> {
+async function lingering(answer: Response | Promise<Response>, incoming: IncomingMessage): Promise<Response> {
+  const response = await answer;
+  if (response.ok || incoming.complete) return response;
   const bytes = await response.bytes(), headers = new Headers(response.headers);
   headers.set("content-length", String(bytes.length));
   headers.set("connection", "close");
