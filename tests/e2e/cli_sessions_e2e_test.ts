@@ -259,6 +259,8 @@ Deno.test("run behaves like a local program", async (t) => {
     assert.deepEqual(outcome, { code: 7, out: "out\n", err: "err\n" });
     assert.deepEqual(await agent.list(), []);
     assert.equal((await agent.cli(run("--rm", IMAGE, "absent-program"))).code, 127);
+    const expired = await agent.cli(run("--rm", "--ttl", "1s", "--stop-timeout", "0", IMAGE, "sleep", "999"));
+    assert.deepEqual([expired.code, expired.err], [137, ""]);
     assert.deepEqual(await agent.list(), []);
   });
   await t.step("input, and more output than the log keeps, to a slow reader", async () => {

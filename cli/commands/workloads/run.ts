@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService, JobSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -64,6 +65,8 @@ export async function run(
   if (end.type === "detached") return exitCode.ok;
   if (options.rm) {
     await api.client(ClusterService).stop({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
+      // Its time to live has removed it.
+      if (options.ttl !== undefined && ConnectError.from(error).code === Code.NotFound) return;
       throw apiError(`Cannot remove workload "${id}"`, api, error, exitCode.clientError);
     });
   }
