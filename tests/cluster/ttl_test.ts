@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { TTL_TAG } from "../../agent/spec/ttl.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { until } from "../support/until.ts";
@@ -51,6 +52,15 @@ Deno.test("a time to live holds on all nodes", async (t) => {
     const deploying = clientOf(n1, AppService).deploy({ application: { name: "shop", services } });
     await assert.rejects(Array.fromAsync(deploying), /would start its replicas again/);
     assert.match((await cli("update box --image web:2")).err, /it has a time to live/);
+  });
+
+  await t.step("a job of a service has one", async () => {
+    const apps = clientOf(n1, AppService), template = { imageRef: "web:1", memory: 64 };
+    const service = { name: "web", template, isDisabled: true };
+    await Array.fromAsync(apps.deploy({ application: { name: "shop", services: [service] } }));
+    const job = { ...service, template: { ...template, ttlSeconds: 60, constraints: [TTL_TAG] } };
+    const { expiresAtMs } = await apps.run({ application: { name: "shop", services: [job] } });
+    assert.ok(expiresAtMs > 0n);
   });
 
   await t.step("a node that would ignore it does not get the workload", async () => {
