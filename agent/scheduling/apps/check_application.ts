@@ -173,7 +173,6 @@ export async function checkSecrets(
 
 /** Parses the template of a service. Throws `invalid` if it is malformed. */
 export function specOf({ template }: Service): WorkloadSpec {
-  checkNoTtl(template!);
   return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set(), isService: true });
 }
 
@@ -221,6 +220,7 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
   ) {
     throw new Error("its template has a name, a request id or a replica");
   }
+  checkNoTtl(template);
   for (const { pattern } of specOf(service).rules?.flatMap(({ redirects }) => redirects) ?? []) {
     checkPattern(pattern);
   }
