@@ -88,6 +88,8 @@ export class VirtualMachines {
   readonly #diskRoot: string;
   readonly #memoryRoot: string;
   readonly #resumedForStop = new Semaphore(MAX_RESUMED_FOR_STOP);
+  /** The most that the guests which are being suspended can write. */
+  #suspendingBytes = 0;
   /** Container ids by the ids of their exec processes. */
   readonly #execs = new Map<string, string>();
 
@@ -142,7 +144,8 @@ export class VirtualMachines {
       systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
     }
     const origin = originOf(programs, { files: request.files, env: spec.process.env });
-    this.#suspension(id).prepare({ ...origin, obstacle: vm.suspendObstacle });
+    const memoryBytes = vmMemory(spec.linux.resources.memory.limit).guestMiB * 2 ** 20;
+    this.#suspension(id).prepare({ ...origin, memoryBytes, obstacle: vm.suspendObstacle });
     const canSuspend = vm.suspendObstacle === undefined;
     if (canSuspend) {
       makeFolder(this.#memoryRoot, { mode: 0o711 });
@@ -188,13 +191,16 @@ export class VirtualMachines {
   /** Suspends a guest to a file. Returns undefined, or why it has not. */
   async suspend(id: string, options: Omit<OrderOptions, "timeoutMs">): Promise<string | undefined> {
     const { dataDir, diskReserve = 0, bootTimeoutMs } = this.#options;
+    const suspension = this.#suspension(id);
     const { free, total } = await diskLevelOf(dataDir);
-    const roomBytes = free.bytes - diskReserve * total.bytes;
-    return await this.#suspension(id).suspend({
-      ...options,
-      roomBytes,
-      timeoutMs: bootTimeoutMs + GUEST_SYNC_MS,
-    });
+    const roomBytes = free.bytes - diskReserve * total.bytes - this.#suspendingBytes;
+    const { memoryBytes } = suspension;
+    this.#suspendingBytes += memoryBytes;
+    try {
+      return await suspension.suspend({ ...options, roomBytes, timeoutMs: bootTimeoutMs + GUEST_SYNC_MS });
+    } finally {
+      this.#suspendingBytes -= memoryBytes;
+    }
   }
 
   /** Resumes a suspended guest, unless its start would now have other inputs. Returns undefined, or why its memory is lost. */
@@ -324,6 +330,7 @@ export class VirtualMachines {
     const files = virtiofsd
       ? [...privileged, programPath(virtiofsd.program), ...virtiofsdArguments(virtiofsd)]
       : [];
+    const resolvConf = spec.mounts.findIndex(({ destination }) => destination === "/etc/resolv.conf");
     const state = this.#state(id);
     makeFolder(state.dir, { mode: 0o711 });
     state.create(
@@ -332,6 +339,7 @@ export class VirtualMachines {
         `sync_seconds=${GUEST_SYNC_MS / 1000}\n` +
         `docker_data=${dockerData === undefined ? "" : sharedPath(dockerData)}\n` +
         `can_suspend=${canSuspend ? 1 : ""} vmm_user=${TAP_USER} max_files=${MAX_WATCHED_FILES}\n` +
+        `resolv_conf=${sharedPath(resolvConf)}\n` +
         `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
     );
     state.create("main.json", specJson(guestSpec(spec, { isPrivileged })));

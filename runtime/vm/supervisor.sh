@@ -16,7 +16,7 @@
 # The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
 set -u
 # Sets guest (its address), boot_seconds, sync_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
-# For suspend.sh, sets can_suspend (empty if not), vmm_user and max_files.
+# For suspend.sh, sets can_suspend (empty if not), vmm_user, max_files and resolv_conf.
 # docker_data is the folder with Docker's disk, or empty.
 source /state/settings
 

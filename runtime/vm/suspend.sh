@@ -52,8 +52,9 @@ transfer_devices() {
 open_monitor() { [[ $has_monitor ]] || { qmp qmp_capabilities && has_monitor=1; }; }
 
 # Prints a hash that changes with each file of the volumes and other mounts; "many" if there are too many to check at each wake.
+# The agent keeps resolv.conf up to date, also below running guests.
 hash_mounts() {
-  find /share/mounts -printf '%D %i %s %C@\n' 2>&1 | head -n $((max_files + 1)) >/ram/files
+  find /share/mounts ! -path "$resolv_conf" -printf '%D %i %s %C@\n' 2>&1 | head -n $((max_files + 1)) >/ram/files
   if (($(wc -l </ram/files) > max_files)); then echo many; else sort -T /ram /ram/files | b2sum; fi
   rm /ram/files
 }
@@ -95,10 +96,10 @@ save() {
   ! has_deleted_file || refuse "a deleted file is open" || return
   read -r used_mib _ < <(du -sm /ram)
   ((used_mib < $1)) || refuse "the node's disk has no room for its $used_mib MiB of memory" || return
-  mounts_hash=$(hash_mounts)
-  [[ $mounts_hash != many ]] || refuse "its volumes have more than $max_files files" || return
   open_monitor && qmp stop || return
-  transfer_devices migrate && { write_file || refuse "its memory cannot be written to the node's disk"; } && return
+  transfer_devices migrate && mounts_hash=$(hash_mounts) &&
+    { [[ $mounts_hash != many ]] || refuse "its volumes have more than $max_files files"; } &&
+    { write_file || refuse "its memory cannot be written to the node's disk"; } && return
   rm -f $FILE $KEY
   qmp cont
   return 1

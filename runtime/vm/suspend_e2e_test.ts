@@ -33,6 +33,7 @@ Deno.test("a virtual machine is suspended to a file, and resumes", async (t) => 
     args: ["sh", "-c", COUNTER],
     memoryBytes: 32 << 20,
     mounts: [{ type: "bind", source: folder, target: "/data", isReadOnly: false }],
+    security: { capabilities: ["CAP_SYS_TIME", "CAP_DAC_OVERRIDE"] },
     files,
   }));
   const run = async (script: string) => {
@@ -46,7 +47,7 @@ Deno.test("a virtual machine is suspended to a file, and resumes", async (t) => 
     });
   const suspend = async () => assert.equal(await engine.suspend(id), undefined);
   await logs("ready");
-  await run("kill -USR1 1");
+  await run("kill -USR1 1; date -s @1000000000");
   await logs("counted 1");
 
   await t.step("only an encrypted file remains of the machine", async () => {

@@ -22,6 +22,8 @@ export interface StartInputs {
 export interface Origin {
   /** Why it cannot be suspended; absent if it can. */
   obstacle?: string;
+  /** Size of the guest's RAM. */
+  memoryBytes?: number;
   /** Identities of the files of the VMM and virtiofsd, by path. */
   programs: Record<string, string | undefined>;
   /** Hashes of its {@linkcode StartInputs}. */
@@ -71,6 +73,11 @@ export class Suspension {
   /** Whether the guest does not run although its task does: from the beginning of a suspension until it has resumed. */
   get isSuspended(): boolean {
     return (this.#state.suspension()?.state ?? "awake") !== "awake";
+  }
+
+  /** Size of the guest's RAM; zero if it is unknown. */
+  get memoryBytes(): number {
+    return this.#origin().memoryBytes ?? 0;
   }
 
   /** Suspends the guest to a file of less than `roomBytes`. Returns undefined, or why it has not. Idempotent. */

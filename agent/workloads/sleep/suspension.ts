@@ -1,4 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { OpenedSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import type { WorkloadContext } from "../context.ts";
 import { encodeState } from "../labels.ts";
 import type { Workload } from "../workload.ts";
@@ -21,13 +22,13 @@ export async function suspendVm(context: WorkloadContext, workload: Workload): P
 }
 
 /**
- * Resumes a workload if its virtual machine is suspended, and continues its run. Returns false if it must boot. `secrets` are those that
+ * Resumes a workload if its virtual machine is suspended, and continues its run. Returns false if it must boot. `options` has the secrets that
  * a boot would get.
  */
 export async function resumeVm(
   context: WorkloadContext,
   workload: Workload,
-  options: Parameters<WorkloadContext["options"]["engine"]["wake"]>[1] & { signal: AbortSignal },
+  options: OpenedSecrets & { signal: AbortSignal },
 ): Promise<boolean> {
   const { engine, log } = context.options;
   const { id, container } = workload;
@@ -37,6 +38,8 @@ export async function resumeVm(
   if (loss !== undefined) {
     log.warn("a suspended virtual machine has lost its memory, booting it", { id, reason: loss });
     workload.setLastSleep(lastSleep.lost(loss));
+    // If only a secret has changed, its process can still handle the stop signal.
+    await engine.end(id, { graceMs: workload.spec.stopGraceMs, signal: options.signal });
     return false;
   }
   const record = { ...workload.record, isAsleep: false, lastSleep: lastSleep.resumed };
