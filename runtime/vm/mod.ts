@@ -216,7 +216,7 @@ export class VirtualMachines {
     if (!this.isSuspended(id)) return undefined;
     using stack = new DisposableStack();
     stack.use(await this.#resumedForStop.acquire(options.signal));
-    await this.#suspension(id).resume({ ...options, timeoutMs: GUEST_SYNC_MS });
+    await this.resume(id, options);
     return stack.move();
   }
 

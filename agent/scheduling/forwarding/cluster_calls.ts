@@ -117,8 +117,9 @@ export class ClusterCalls {
     }
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
-    // To delete volumes with millions of files takes minutes.
-    const timeoutMs = removeVolumes ? NO_TIMEOUT : PEER_LIMITS.callMs + graceMs + syncMs;
+    const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
+    // To delete volumes with millions of files takes minutes, and suspended machines wait for their turn to resume.
+    const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : PEER_LIMITS.callMs + graceMs + syncMs;
     try {
       const request = { id, graceMs: options.graceMs, removeVolumes };
       const node = await network.client(ClusterService, nodeId).stop(request, {

@@ -68,7 +68,8 @@ export function clusterFiles({ local, view, network }: ClusterFilesOptions): Fil
       const { id, nodeId } = view.locate(request.id);
       const wanted = { ...request, id };
       if (nodeId === undefined) return local.stat(wanted, context);
-      return network.client(FileService, nodeId).stat(wanted, { signal: context.signal });
+      // A sleeping virtual machine may have to boot first.
+      return network.client(FileService, nodeId).stat(wanted, forwarded(context));
     },
     async *read(request, context) {
       const { id, nodeId } = view.locate(request.id);

@@ -104,7 +104,7 @@ async function upload(
   }
   // A symbolic link is copied as a link, unless the path ends with a slash.
   const { isDirectory } = await local(source.endsWith("/") ? Deno.stat(source) : Deno.lstat(source));
-  const { type } = await api.client(FileService).stat({ id, path }, { signal });
+  const { type } = await api.client(FileService).stat({ id, path }, { signal, timeoutMs: 0 });
   if (type === "file" && isDirectory) throw new LocalError("the target is a file");
   if (type === "" && !isDirectory && path.endsWith("/")) {
     throw new LocalError(`there is no directory "${path}"`);
