@@ -11,6 +11,7 @@ import { laterQemuDir, vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
+import type { LiveAgent } from "./live_agent.ts";
 import { findOn, listOn, LiveCluster, step } from "./live_cluster.ts";
 
 const SLEEPS = Number(Deno.env.get("HYPERCORE_SLEEPS") ?? 50);
@@ -30,6 +31,12 @@ services:
 volumes:
   data: {}
 `;
+
+/** Returns a path on the node for the volume of a virtual machine that has this file. */
+async function volumeOf(agent: LiveAgent, id: string, file: string): Promise<string> {
+  const mounts = `/proc/${JSON.parse(await agent.ok("inspect", "--json", id)).pid}/root/share/mounts`;
+  return readdirSync(mounts).map((name) => `${mounts}/${name}`).find((dir) => existsSync(`${dir}/${file}`))!;
+}
 
 Deno.test("a microVM sleeps with its memory", async (t) => {
   const qemuDir = await laterQemuDir();
@@ -123,9 +130,9 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
     await bootsBecause("the file with its memory is damaged");
   });
 
-  await step(t, "it boots after another workload has written to its volume", async () => {
+  await step(t, "it boots after a program of the node has written to its volume", async () => {
     await sleeps();
-    await n1.ok("run", "--rm", "--volume", "data:/data", IMAGE, "busybox", "touch", "/data/other");
+    await Deno.writeTextFile(`${await volumeOf(n1, id, "note")}/other`, "");
     await bootsBecause("a volume or another mounted file has changed");
   });
 
@@ -199,10 +206,9 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
 
   await step(t, "it is not suspended with too many files in its volumes", async () => {
     await appSleeps(/^suspended/);
-    const script = `cd /data; busybox seq ${MAX_WATCHED_FILES} | busybox xargs busybox touch`;
-    const [{ node }] = await listOn(n1);
-    const holder = cluster.agents.find(({ name }) => name === node)!;
-    await holder.ok("run", "--rm", "--volume", "app_data:/data", IMAGE, "sh", "-c", script);
+    const [{ id, node }] = await listOn(n1);
+    const dir = await volumeOf(cluster.agents.find(({ name }) => name === node)!, id, "file");
+    for (let i = 0; i < MAX_WATCHED_FILES; i++) Deno.writeFileSync(`${dir}/${i}`, new Uint8Array());
     await app("true");
     await appSleeps(/^stopped without its memory, because its volumes have more than 100000 files/);
   });
