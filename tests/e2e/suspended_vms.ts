@@ -10,6 +10,7 @@ import { debianLayer } from "../support/debian_layer.ts";
 import { laterQemuDir, vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
+import { makeStateDir } from "../support/state_dir.ts";
 import { until } from "../support/until.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, listOn, LiveCluster, step } from "./live_cluster.ts";
@@ -39,9 +40,16 @@ async function volumeOf(agent: LiveAgent, id: string, file: string): Promise<str
 }
 
 Deno.test("a microVM sleeps with its memory", async (t) => {
-  const qemuDir = await laterQemuDir();
+  // A copy of its own, because a step changes it.
+  await using stack = new AsyncDisposableStack();
+  const own = stack.adopt(
+    await makeStateDir("hc-virtiofsd-"),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  const later = await laterQemuDir();
+  await Deno.copyFile(`${later}/virtiofsd`, `${own}/virtiofsd`);
   const flags = ["--profile", "lan", ...await vmFlags()];
-  await using cluster = await LiveCluster.start(2, { flags, qemuDirOf: () => qemuDir });
+  await using cluster = await LiveCluster.start(2, { flags, qemuDirOf: () => `${own}:${later}` });
   const [n1, n2] = cluster.agents;
   const layer = await debianLayer({ programs: ["/usr/bin/redis-server"] });
   const config = { Env: ["PATH=/usr/bin:/bin"] };
@@ -139,7 +147,7 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
   await step(t, "it boots after a change of virtiofsd's file", async () => {
     await sleeps();
     // Changes only the time of its inode.
-    await Deno.chmod(`${qemuDir}/virtiofsd`, 0o755);
+    await Deno.chmod(`${own}/virtiofsd`, 0o755);
     await bootsBecause("QEMU or virtiofsd has changed");
   });
 
