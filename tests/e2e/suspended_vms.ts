@@ -16,14 +16,14 @@ import type { LiveAgent } from "./live_agent.ts";
 import { findOn, listOn, LiveCluster, step } from "./live_cluster.ts";
 
 const SLEEPS = Number(Deno.env.get("HYPERCORE_SLEEPS") ?? 50);
-const IMAGE = "test/redis:1";
+const [IMAGE, WEB] = ["test/redis:1", "test/web:1"];
 /** Redis saves only at its stop, and only once the test has allowed that. */
 const REDIS = ["redis-server", "--protected-mode", "no", "--save", "", "--dir", "/data"];
 
 const COMPOSE = `name: app
 services:
   web:
-    image: ${IMAGE}
+    image: ${WEB}
     runtime: vm
     mem_limit: 32m
     expose: ["8080"]
@@ -182,7 +182,14 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
       for (const { dataDir } of cluster.agents) assert.deepEqual(readdirSync(`${dataDir}/vm-memory`), []);
     },
   );
+});
 
+Deno.test("a service in a microVM sleeps with a mirrored volume", async (t) => {
+  const qemuDir = await laterQemuDir();
+  const flags = ["--profile", "lan", ...await vmFlags()];
+  await using cluster = await LiveCluster.start(3, { flags, qemuDirOf: () => qemuDir });
+  const [n1] = cluster.agents;
+  await n1.load(busyboxImage(), WEB);
   const app = (script: string) => n1.ok("exec", "app/web", "sh", "-c", script);
   const appSleeps = (pattern: RegExp) =>
     cluster.until(`the service is ${pattern}`, async () => {
