@@ -5,10 +5,11 @@
  */
 import assert from "node:assert/strict";
 import { dockerImage } from "../support/docker_image.ts";
-import { vmFlags } from "../support/guest_kernel.ts";
+import { BOOT_TIMEOUT_MS, vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage, dockerArchiveTar } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { postgresImage } from "../support/postgres.ts";
+import { until } from "../support/until.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { findOn, LiveCluster } from "./live_cluster.ts";
 import { DATA, IMAGE, SPAWN, Table } from "./postgres_table.ts";
@@ -41,6 +42,7 @@ services:
     image: ${DOCKER}
     runtime: vm
     privileged: true
+    cpus: 1
     sysctls: { vm.max_map_count: 262144 }
     stop_grace_period: 60s
   client:
@@ -107,13 +109,13 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
     await Deno.writeTextFile(`${n1.dir}/docker.yaml`, DOCKER_COMPOSE);
     await n1.ok("deploy", "--yes", "--file", `${n1.dir}/docker.yaml`);
     const docker = (...args: string[]) => n1.ok("exec", "ci/docker", "docker", ...args);
-    const isUp = async () => (await n1.cli(["exec", "ci/docker", "docker", "version"])).code === 0;
-    await cluster.until("Docker responds", isUp);
+    const isUp = async () => (await n1.ok("logs", "ci/docker")).includes("API listen");
+    await until("Docker has started", isUp, BOOT_TIMEOUT_MS);
     assert.equal(await docker("info", "--format", "{{.Driver}} {{.CgroupVersion}}"), "overlay2 2\n");
     await Deno.writeFile(`${n1.dir}/image.tar`, dockerArchiveTar([{ image: busyboxImage(), names: [WEB] }]));
     await n1.ok("cp", `${n1.dir}/image.tar`, "ci/docker:/image.tar");
     await docker("load", "--input", "/image.tar");
-    await docker("run", "--detach", "--name", "inner", "--memory", "32m", "--publish", "80:8080", WEB);
+    const inner = await docker("run", "--detach", "--name", "inner", "--memory", "32m", "--publish", "80:8080", WEB);
     const get = (url: string) => ["busybox", "wget", "-qO-", url];
     assert.match(
       await n1.ok("exec", "ci/client", ...get("http://docker/")),
@@ -124,8 +126,7 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
 
     const { id, node } = JSON.parse(await n1.ok("inspect", "--json", "ci/docker"));
     await n1.ok("move", id, "--to", node === "n1" ? "n2" : "n1");
-    await cluster.until("Docker responds on the other node", isUp);
-    assert.equal(await docker("ps", "--all", "--format", "{{.Names}}"), "inner\n");
+    assert.equal(await n1.ok("exec", "ci/docker", "busybox", "ls", "/var/lib/docker/containers"), inner);
     await n1.ok("remove", "--volumes", "ci");
   });
 

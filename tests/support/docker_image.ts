@@ -17,7 +17,7 @@ busybox mount -t tmpfs tmpfs /run
 # dockerd would give its own containerd 15 s, which is too little under emulation.
 containerd &
 until [ -S /run/containerd/containerd.sock ]; do busybox sleep 1; done
-exec dockerd
+exec dockerd 2>&1
 `;
 
 /**

@@ -1,7 +1,7 @@
 #!/bin/sh -e
 # docker-disk FOLDER: covers a shared folder with an ext4 file system that is stored in it, because overlayfs cannot write to virtiofs.
-# The node never mounts that file. Backups and moves also read its holes, so it starts small and grows.
-readonly FOLDER=$1 FILE=disk.ext4 TOOLS=/lib/modules/.tools FREE_MIB=4096 MIN_GROWTH_MIB=64
+# The node never mounts that file. Backups read its holes, and moves send them, so it starts small and grows.
+readonly FOLDER=$1 FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
 
 tool() {
   name=$1
@@ -19,18 +19,19 @@ size_mib() {
 
 create() {
   (umask 077 && : >$FILE.new)
-  truncate -s "$(size_mib $FILE.new $((2 * FREE_MIB)))M" $FILE.new
+  truncate -s "$(size_mib $FILE.new $((2 * MIN_FREE_MIB)))M" $FILE.new
   tool mke2fs -q -F -t ext4 -T default -b 4096 -m 0 -O ^resize_inode,meta_bg -E nodiscard,lazy_itable_init=1,lazy_journal_init=1 $FILE.new
   mv $FILE.new $FILE
   sync .
 }
 
+# Keeps a quarter free, and at least MIN_FREE_MIB.
 grow() {
-  [ "$(free_mib "$FOLDER")" -lt $FREE_MIB ] || return 0
-  old=$(($(stat -c %s $FILE) >> 20))
-  new=$(size_mib $FILE $((old + FREE_MIB)))
+  wanted=$((old / 4 > MIN_FREE_MIB ? old / 4 : MIN_FREE_MIB))
+  [ "$(free_mib "$FOLDER")" -lt $wanted ] || return 0
+  new=$(size_mib $FILE $((old + wanted)))
   [ "$new" -ge $((old + MIN_GROWTH_MIB)) ] || return 0
-  truncate -s "${new}M" $FILE && losetup -c "$device" && tool resize2fs "$device"
+  truncate -s "${new}M" $FILE && losetup -c "$device" && tool resize2fs "$device" && old=$new
 }
 
 # The working directory stays below the mount.
@@ -46,7 +47,7 @@ device=$(losetup -f)
 losetup "$device" $FILE
 # With `discard`, the node gets the space of deleted files back.
 mount -t ext4 -o discard,noinit_itable,errors=remount-ro "$device" "$FOLDER"
-while :; do
+old=$(($(stat -c %s $FILE) >> 20))
+while sleep 1; do
   grow || true
-  sleep 2
 done >/dev/null 2>&1 &
