@@ -57,6 +57,12 @@ export interface VmDriver {
 
 const TAPS = [DATA_TAP, CONTROL_TAP];
 
+/** All privileged guests have this file, so the locks of one VMM must not keep another from starting. */
+const QEMU_MODULES = [
+  ["-drive", `id=modules,file=${VMM_PATHS.modules},file.locking=off,format=raw,if=none,readonly=on`],
+  ["-device", "virtio-blk-device,drive=modules"],
+].flat();
+
 const qemu: VmDriver = {
   program: (architecture) => `qemu-system-${architecture}`,
   root: "virtiofs",
@@ -95,8 +101,7 @@ const qemu: VmDriver = {
         ["-netdev", `tap,id=${name},ifname=${name},script=no,downscript=no`],
         ["-device", `virtio-net-device,netdev=${name},mac=${mac}`],
       ]),
-      isPrivileged ? ["-drive", `id=modules,file=${VMM_PATHS.modules},format=raw,if=none,readonly=on`] : [],
-      isPrivileged ? ["-device", "virtio-blk-device,drive=modules"] : [],
+      isPrivileged ? QEMU_MODULES : [],
     ];
     return { args: options.flat() };
   },
@@ -120,7 +125,7 @@ const cloudHypervisor: VmDriver = {
   }),
 };
 
-const MODULES_DRIVE = {
+const FIRECRACKER_MODULES = {
   drive_id: "modules",
   path_on_host: VMM_PATHS.modules,
   is_root_device: false,
@@ -148,7 +153,7 @@ const firecracker: VmDriver = {
         is_read_only: false,
         // The default ignores the guest's fsync.
         cache_type: "Writeback",
-      }, ...machine.isPrivileged ? [MODULES_DRIVE] : []],
+      }, ...machine.isPrivileged ? [FIRECRACKER_MODULES] : []],
       "balloon": { amount_mib: 0, deflate_on_oom: false, free_page_reporting: true },
       "network-interfaces": TAPS.map(({ name, mac }) => ({
         iface_id: name,

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
+import { laterQemuDir } from "../../tests/support/guest_kernel.ts";
 import { TestHost } from "../../tests/support/host.ts";
 import { until } from "../../tests/support/until.ts";
-import type { ContainerSpec } from "../engine.ts";
+import type { ContainerSpec, ProcessSession } from "../engine.ts";
 import { selectCapabilities } from "../oci/capabilities.ts";
 import { vmBench } from "./testing.ts";
 
@@ -19,8 +20,15 @@ const PRIVILEGED: Partial<ContainerSpec> = {
 
 const OUTSIDE = "10.91.0.2";
 
+/** Whether to run the slow steps too, on a QEMU that can suspend, as `deno task microvms` does. */
+const IS_THOROUGH = Deno.env.get("HYPERCORE_CONTRACT") === "all";
+
+async function textOf({ output }: ProcessSession): Promise<string> {
+  return (await Array.fromAsync(output, ({ data }) => new TextDecoder().decode(data))).join("");
+}
+
 Deno.test("a privileged guest is root in its own kernel, and nowhere else", async (t) => {
-  await using bench = await vmBench();
+  await using bench = await vmBench(IS_THOROUGH ? { programs: await laterQemuDir() } : {});
   const { engine, folder, site } = bench;
   const id = bench.id();
   const bind = (name: string, target = `/${name}`) => {
@@ -35,7 +43,7 @@ Deno.test("a privileged guest is root in its own kernel, and nowhere else", asyn
     await using session = await engine.exec(id, {
       args: ["/dev/.hypercore/sh", "-c", `PATH=/dev/.hypercore; exec 2>&1; ${script}`],
     });
-    return (await Array.fromAsync(session.output, ({ data }) => new TextDecoder().decode(data))).join("");
+    return await textOf(session);
   };
 
   await t.step("it loads modules on demand, and has devices, sysctls and cgroups", async () => {
@@ -54,19 +62,6 @@ Deno.test("a privileged guest is root in its own kernel, and nowhere else", asyn
     await assert.rejects(
       engine.create(bench.spec(bench.id(), { ...PRIVILEGED, mounts })),
       /another virtual machine uses the volume at \/var\/lib\/docker; give each/,
-    );
-  });
-
-  await t.step("Docker's disk grows before it is full", async () => {
-    const size = async () => (await Deno.stat(`${folder}/docker/disk.ext4`)).size;
-    const before = await size();
-    const grown = `[ $(($(stat -f -c '%b * %S' .))) -gt ${before} ]`;
-    const fill = `cd /var/lib/docker; fallocate -l ${Math.floor(before / 4) * 3} big`;
-    await using _ = { [Symbol.asyncDispose]: async () => void await run("rm /var/lib/docker/big") };
-    assert.equal(await run(fill), "");
-    await until(
-      "it has grown",
-      async () => await run(`cd /var/lib/docker; ${grown} && echo yes`) === "yes\n",
     );
   });
 
@@ -103,10 +98,46 @@ Deno.test("a privileged guest is root in its own kernel, and nowhere else", asyn
     assert.doesNotMatch(await run("cat /proc/cpuinfo"), /\b(vmx|svm)\b/);
   });
 
+  if (!IS_THOROUGH) return;
+
+  await t.step("Docker's disk grows before it is full", async () => {
+    const size = async () => (await Deno.stat(`${folder}/docker/disk.ext4`)).size;
+    const before = await size();
+    const grown = `[ $(($(stat -f -c '%b * %S' .))) -gt ${before} ]`;
+    const fill = `cd /var/lib/docker; fallocate -l ${Math.floor(before / 4) * 3} big`;
+    await using _ = { [Symbol.asyncDispose]: async () => void await run("rm /var/lib/docker/big") };
+    assert.equal(await run(fill), "");
+    await until(
+      "it has grown",
+      async () => await run(`cd /var/lib/docker; ${grown} && echo yes`) === "yes\n",
+    );
+  });
+
+  await t.step("it is suspended with its disks, and then loads another module", async () => {
+    await run("echo before >/var/lib/docker/slept");
+    assert.equal(await engine.suspend(id), undefined);
+    assert.equal(await engine.wake(id, {}), undefined);
+    const script =
+      "cd /var/lib/docker; echo after >>slept; sync; echo 3 >/proc/sys/vm/drop_caches; cat slept";
+    assert.equal(await run(`ip link add type veth; ${script}`), "before\nafter\n");
+  });
+
+  await t.step("exec has a terminal", async () => {
+    await using session = await engine.exec(id, { args: ["/dev/.hypercore/tty"], tty: true });
+    assert.match(await textOf(session), /^\/dev\/pts\/\d+\r\n$/);
+  });
+
   await t.step("a kill keeps what it has written to Docker's disk", async () => {
     await run("echo unsynced >/var/lib/docker/last");
     await engine.end(id, { graceMs: 0 });
     await engine.restart(id);
     assert.equal(await run("cd /var/lib/docker; cat l/f last"), "kept\nunsynced\n");
+  });
+
+  await t.step("a sysctl that its kernel lacks is named", async () => {
+    await assert.rejects(
+      engine.create(bench.spec(bench.id(), { ...PRIVILEGED, sysctls: { "vm.none": "1" } })),
+      /the kernel of the guest refuses the sysctl vm\.none=1/,
+    );
   });
 });

@@ -16,6 +16,7 @@ import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 
@@ -349,8 +350,11 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     const application = "shop-docker";
     const deploy = ({ apps }: Clients, template: object) =>
       messages(apps.deploy({ application: { name: application, services: [{ name: "web", template }] } }));
-    await deploy(local, fields);
-    await deploy(ci, fields);
+    // With a health check, a rollout need not wait to see whether the replica keeps running.
+    n1.engine.onExec = n2.engine.onExec = withoutShell();
+    const template = { ...fields, health: { test: ["CMD", "true"] } };
+    await deploy(local, template);
+    await deploy(ci, template);
     const vms = async ({ engine }: TestNode) => (await engine.list()).filter(({ vm }) => vm).length;
     await until("it runs only with KVM", async () => await vms(n1) === 0 && await vms(n2) === 1);
     await assert.rejects(messages(ci.apps.rollback({ application, revision: 1n })), /must require KVM/);

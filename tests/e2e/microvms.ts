@@ -115,7 +115,17 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
     await Deno.writeFile(`${n1.dir}/image.tar`, dockerArchiveTar([{ image: busyboxImage(), names: [WEB] }]));
     await n1.ok("cp", `${n1.dir}/image.tar`, "ci/docker:/image.tar");
     await docker("load", "--input", "/image.tar");
-    const inner = await docker("run", "--detach", "--name", "inner", "--memory", "32m", "--publish", "80:8080", WEB);
+    const inner = await docker(
+      "run",
+      "--detach",
+      "--name",
+      "inner",
+      "--memory",
+      "32m",
+      "--publish",
+      "80:8080",
+      WEB,
+    );
     const get = (url: string) => ["busybox", "wget", "-qO-", url];
     assert.match(
       await n1.ok("exec", "ci/client", ...get("http://docker/")),

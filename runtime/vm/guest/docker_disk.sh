@@ -39,7 +39,7 @@ cd "$FOLDER"
 if [ ! -e $FILE ]; then
   rm -f $FILE.new
   # Other files must not be hidden.
-  [ -z "$(ls -A)" ] || exit 0
+  [ -z "$(ls -A | grep -vx lost+found)" ] || exit 0
   create
 fi
 modprobe loop
