@@ -58,8 +58,10 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
     netns: (await host.guestNetns()).sort(),
     links: [...links.matchAll(/^hc-v\w+/gm)].map(([name]) => name).sort(),
     addresses: fileNames(`${dataDir}/network/ipam`).filter((name) => /\/\d+\.\d+\.\d+\.\d+$/.test(name)),
-    // Only rules of single guests, because the chains of the CNI plugins are permanent.
-    rules: [...rules.matchAll(ofGuests)].map(([rule]) => rule).sort(),
+    // Only rules of single guests, because the chains of the CNI plugins are permanent. So are the rules with the gateway, whose
+    // number depends on the build.
+    rules: [...rules.matchAll(ofGuests)].map(([rule]) => rule).filter((rule) => rule !== `${network}1`)
+      .sort(),
     files: [
       ...withoutTimes(fileNames(`${dataDir}/logs`)),
       ...["containers", "network/records"].flatMap((name) => fileNames(`${dataDir}/${name}`)),
