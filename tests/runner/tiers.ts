@@ -47,7 +47,7 @@ export const LONG_TASKS = [
 
 /** Files that are named like those of the gate, but run only in a long task. */
 const ONLY_LONG =
-  /\/(cluster_faults|postgres_cluster|subnets_cluster|updates_cluster|renewal_information)_e2e_test/;
+  /\/(cluster_faults|postgres_cluster|subnets_cluster|updates_cluster|renewal_information|suspended_vms)_e2e_test/;
 
 /** Tests beside the code that are no unit tests, without their suffix. */
 const WITH_REAL_PARTS = [
