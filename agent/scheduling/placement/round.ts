@@ -188,7 +188,9 @@ export class Round {
     for (;;) {
       if (this.#spread?.isFollower || this.offers.size > 0) await this.#spread?.turn;
       const emptier = this.#timesAgain < this.#timesForBalance
-        ? this.#ranking.silentWithFewerWorkloads()
+        ? this.#ranking.silentWithFewerWorkloads().filter((id) =>
+          this.#shared.retriesOf(id) < this.#timesForBalance
+        )
         : [];
       const better = [...this.#ranking.silentWithFewerSiblings(), ...emptier];
       if (this.#mayAskAgain(better)) {
@@ -246,9 +248,11 @@ export class Round {
     return silent.some((id) => !this.#isGivenUp(id)) && this.#timesAgain < ASK_AGAIN_MS.length;
   }
 
-  #askAgain(silent: readonly string[]): Promise<void> {
-    for (const id of silent) this.#shared.retried(id);
-    return this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
+  async #askAgain(silent: readonly string[]): Promise<void> {
+    await this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
+    for (const id of this.#ranking.silent()) {
+      if (silent.includes(id)) this.#shared.ignored(id, this.#timesAgain);
+    }
   }
 
   async #ask(asked: ReadonlySet<string>, timeoutMs: number): Promise<void> {

@@ -9,12 +9,13 @@ export class SharedOffers {
   readonly offers = new Map<string, Offer | undefined>();
   readonly #retries = new Map<string, number>();
 
-  /** Returns how often a node has been asked again, for any of the replicas. */
+  /** Returns the largest number of retries of one replica that a node has ignored. */
   retriesOf(nodeId: string): number {
     return this.#retries.get(nodeId) ?? 0;
   }
 
-  retried(nodeId: string): void {
-    this.#retries.set(nodeId, this.retriesOf(nodeId) + 1);
+  /** Records that a node has ignored a replica's retry with this number. Those of several replicas may overlap, so they do not add up. */
+  ignored(nodeId: string, retry: number): void {
+    this.#retries.set(nodeId, Math.max(this.retriesOf(nodeId), retry));
   }
 }

@@ -22,10 +22,14 @@ const OFFER = encodeClusterMessage(
 );
 
 /** Places replicas on empty nodes at the same time. Returns the chosen nodes, the timeout of each query, and the number of offers. */
-async function place({ nodes, replicas, silent, mounts }: {
+async function place({ nodes, replicas, silent, slow, failing = [], mounts }: {
   nodes: number;
   replicas: number;
   silent?: string;
+  /** A node that answers only to retries. */
+  slow?: string;
+  /** Nodes on which the starts fail. */
+  failing?: string[];
   mounts?: { type: string; source: string; target: string }[];
 }) {
   const members = new Map(Array.from({ length: nodes }, (_, i) => [`${i}`, member(`${i}`)]));
@@ -48,6 +52,7 @@ async function place({ nodes, replicas, silent, mounts }: {
     await undefined;
     for (const { id, name } of members.values()) {
       if (id === silent || (filter?.kind === "nodes" && !filter.nodes.includes(name))) continue;
+      if (id === slow && timeoutMs === OFFER_WAIT_MS) continue;
       offers++;
       onResponse?.(name, OFFER);
     }
@@ -61,9 +66,15 @@ async function place({ nodes, replicas, silent, mounts }: {
     random: seededRandom(1),
   });
   using spreads = new DisposableStack();
-  const chosen = await Promise.all(replicaIds.map((id) => {
+  const chosen = await Promise.all(replicaIds.map(async (id) => {
     const spread = spreads.use(spreading.begin(request, id));
-    return new Round(context, { request }, { candidates, isAlone: false, spread, id }).next();
+    const round = new Round(context, { request }, { candidates, isAlone: false, spread, id });
+    for (;;) {
+      const nodeId = await round.next();
+      if (!failing.includes(nodeId)) return nodeId;
+      await new Promise((resolve) => setTimeout(resolve));
+      round.failed(nodeId, new Error("it is full"));
+    }
   }));
   return { chosen, waits, offers };
 }
@@ -87,4 +98,9 @@ Deno.test("replicas that start together wait for a silent node once, not each in
 Deno.test("replicas with data get offers of their own", async () => {
   const mounts = [{ type: "volume", source: "data", target: "/data" }];
   assert.equal((await place({ nodes: 4, replicas: 3, mounts })).offers, 12);
+});
+
+Deno.test("replicas whose starts fail together all get the slow node that is left", async () => {
+  const { chosen } = await place({ nodes: 4, replicas: 3, slow: "3", failing: ["0", "1", "2"] });
+  assert.deepEqual(chosen, ["3", "3", "3"]);
 });
