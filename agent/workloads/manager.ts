@@ -252,11 +252,12 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Returns the workloads that have volumes and have not ended permanently. */
   volumeUsers(): VolumeUser[] {
-    return [...this.#context.workloads.values()].flatMap(({ id, spec, record, phase }) => {
+    return [...this.#context.workloads.values()].flatMap(({ id, spec, record, phase, container }) => {
       const volumes = volumeNames(spec.mounts);
       if (volumes.length === 0 || record.outcome !== undefined) return [];
       const mayFailOver = needsLease(record.request, { isMirrored: this.isMirrored({ spec }) });
-      const user = { id, volumes, mayFailOver, isRunning: phase === "running" };
+      const isRunning = phase === "running" || (phase === "sleeping" && container?.status === "suspended");
+      const user = { id, volumes, mayFailOver, isRunning };
       const group = spec.replica && this.#context.options.groupOf(spec.replica);
       const isAlone = group === undefined || (group.services.length <= 1 && group.slotIds.length <= 1);
       return isAlone ? user : { ...user, isOfGroup: (name: string) => isOfGroup(name, group) };

@@ -11,6 +11,8 @@ import { volumeNames } from "../spec/mounts.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
+import { lastSleep } from "./sleep/sleep_plan.ts";
+import { discardVm } from "./sleep/suspension.ts";
 import { stopWorkload } from "./stopper.ts";
 import { decideLater } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
@@ -91,8 +93,9 @@ export class Supervisor {
 
   async #exited(event: ContainerEvent & { type: "exit" }): Promise<void> {
     const workload = this.#context.workloads.get(event.id);
-    if (workload?.phase !== "running" || workload.container?.pid !== event.pid) return;
-    await this.#ended(workload, event);
+    if (workload?.container?.pid !== event.pid) return;
+    if (workload.phase === "running") await this.#ended(workload, event);
+    else if (workload.phase === "sleeping") await discardVm(this.#context, workload, event.exitCode);
   }
 
   /**
@@ -291,6 +294,10 @@ export class Supervisor {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
+      // After a failed wake, or if an agent has died while stopping it. The restart would kill it without its stop signal.
+      if (workload.container?.status === "suspended") {
+        await engine.end(workload.id, { graceMs: workload.spec.stopGraceMs, signal });
+      }
       await checkSharing(this.#context, record.request, workload.spec.mounts);
       const secrets = await this.#context.openSecrets(workload, signal);
       using _place = await this.#context.startsOf(workload.spec).acquire(signal);
@@ -438,7 +445,10 @@ export class Supervisor {
         // The container is still paused because the agent was killed during a backup.
         if (action.container.status === "paused") await engine.resume(action.container.id);
         const workload = this.#know(action.container, action.record);
-        workload.run(action.container, { ...action.record, isHeld: false, isAsleep: false });
+        const record = { ...action.record, isHeld: false, isAsleep: false };
+        // The agent was killed at the end of a wake.
+        if (record.lastSleep === lastSleep.suspended) record.lastSleep = lastSleep.resumed;
+        workload.run(action.container, record);
         return log.info("workload adopted", { id: workload.id, pid: action.container.pid });
       }
       case "ended": {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { vmMemory } from "../../runtime/vm/selection.ts";
 import { MAX_CONCURRENT_STARTS } from "../spec/limits.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
-import { drain, request, settle, startManager } from "./testing.ts";
+import { drain, request, settle, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
 
 const VM = { runtime: { name: "vm" }, memory: 64, milliCpus: 10 };
 const TOTAL_BYTES = vmMemory(64 << 20).totalBytes;
@@ -70,8 +70,8 @@ Deno.test("booting VMs keep no container waiting, and can be stopped", async () 
 });
 
 /** Starts a node with a virtual machine that has just been suspended. */
-async function nodeWithSuspendedVm() {
-  const node = await startNode();
+async function nodeWithSuspendedVm(given: Parameters<typeof startNode>[0] = {}) {
+  const node = await startNode(given);
   node.engine.suspendObstacle = undefined;
   const workload = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000 }));
   node.clock.advance(1_000);
@@ -121,4 +121,55 @@ Deno.test("a VM that cannot be suspended is stopped, and says why", async () => 
     [workload.phase, workload.container!.status, workload.record.lastSleep],
     ["sleeping", "created", "stopped without its memory, because a deleted file is open"],
   );
+});
+
+Deno.test("a suspended VM keeps the leases of its volumes, whose end would kill it", async () => {
+  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+  await using node = await startNode({ volumes: UNCHECKED_VOLUMES });
+  node.engine.suspendObstacle = undefined;
+  const { id } = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000, mounts }));
+  node.clock.advance(1_000);
+  await settle();
+  const states = () => [node.manager.get(id).phase, node.manager.volumeUsers()[0].isRunning];
+  assert.deepEqual(states(), ["sleeping", true]);
+  await node.manager.suspend(id);
+  assert.deepEqual(states(), ["stopped", false]);
+});
+
+Deno.test("a VM that is killed while it is suspended says so at once, and boots at the next request", async () => {
+  const { node: started, workload } = await nodeWithSuspendedVm();
+  await using node = started;
+  node.engine.exit(workload.id, 137);
+  await settle();
+  const lost = "lost its memory, because its virtual machine has ended with exit code 137";
+  assert.deepEqual([workload.phase, workload.record.lastSleep], ["sleeping", lost]);
+  // The deletion of its task removes the file.
+  assert.equal((await node.engine.get(workload.id)).status, "no-task");
+  using _awake = await node.manager.keepAwake(workload.id);
+  assert.deepEqual([workload.phase, workload.record.restarts], ["running", 0]);
+});
+
+Deno.test("a suspended VM gets its stop signal if a failed wake leads to a restart", async () => {
+  let failures = 0;
+  const requireCurrent = () => failures-- > 0 ? Promise.reject(new Error("no majority")) : Promise.resolve();
+  const { node: started, workload } = await nodeWithSuspendedVm({
+    volumes: Object.assign(Object.create(UNCHECKED_VOLUMES), { requireCurrent }),
+  });
+  await using node = started;
+  const graces: number[] = [], end = node.engine.end.bind(node.engine);
+  node.engine.end = (id, options) => (graces.push(options.graceMs), end(id, options));
+  failures = 1;
+  using _awake = await node.manager.keepAwake(workload.id);
+  node.clock.advance(0);
+  await settle();
+  assert.deepEqual([workload.phase, graces], ["running", [workload.spec.stopGraceMs]]);
+});
+
+Deno.test("a VM whose agent has died just after its wake is not said to be suspended", async () => {
+  const { node: first, workload: { id } } = await nodeWithSuspendedVm();
+  await first[Symbol.asyncDispose]();
+  await first.engine.wake(id);
+  await using node = await startNode(first);
+  const { phase, record } = node.manager.get(id);
+  assert.deepEqual([phase, record.lastSleep], ["running", "resumed with its memory"]);
 });

@@ -95,6 +95,6 @@ export interface VolumeUser {
   isOfGroup?: (name: string) => boolean;
   /** Whether another node restores its volumes if this one fails. */
   mayFailOver: boolean;
-  /** Whether it has a process. */
+  /** Whether it has a process, also in a suspended virtual machine. */
   isRunning: boolean;
 }

@@ -374,7 +374,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   /** Ends the container's init process and notifies watchers. */
   exit(id: string, exitCode: number): void {
     const { info } = this.#entry("end", id);
-    if (info.status !== "running" && info.status !== "paused") {
+    if (info.status !== "running" && info.status !== "paused" && info.status !== "suspended") {
       throw new RuntimeError("precondition", `Cannot end container "${id}": it is not running`);
     }
     const { pid } = info;

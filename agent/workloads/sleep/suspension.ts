@@ -53,6 +53,25 @@ export async function resumeVm(
   return true;
 }
 
+/**
+ * Handles the end of a sleeping workload's task, for example at the end of a lease. If its virtual machine was suspended, reports the loss
+ * and removes the file. The workload sleeps on, and the next request boots it.
+ */
+export async function discardVm(
+  context: WorkloadContext,
+  workload: Workload,
+  exitCode: number,
+): Promise<void> {
+  const { closing: { signal }, options: { engine, log } } = context;
+  const { id, container } = workload;
+  if (container?.status !== "suspended") return;
+  const reason = `its virtual machine has ended with exit code ${exitCode}`;
+  log.warn("a suspended virtual machine has lost its memory", { id, reason });
+  workload.setContainer({ ...container, status: "stopped" });
+  await noteSleep(context, workload, lastSleep.lost(reason));
+  await engine.end(id, { graceMs: 0, signal });
+}
+
 /** Publishes and stores how a virtual machine sleeps. Only logs a failure, because nothing depends on this text. */
 export async function noteSleep(context: WorkloadContext, workload: Workload, text: string): Promise<void> {
   const { engine, log } = context.options, { id } = workload;
