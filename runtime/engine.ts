@@ -413,6 +413,8 @@ export interface ProcessSession extends AsyncDisposable {
   kill(signal: number): Promise<void>;
   /** Resolves once the process has ended. */
   readonly exitCode: Promise<number>;
+  /** True once the process has ended. `exitCode` can follow seconds later, if its children keep its output open. */
+  readonly hasEnded?: boolean;
 }
 
 export interface GarbageReport {

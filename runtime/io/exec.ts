@@ -229,6 +229,9 @@ const KILL_TIMEOUT_MS = 10_000;
 /** Timeout for deleting an ended process, milliseconds. */
 const DELETE_TIMEOUT_MS = 5_000;
 
+/** Time after the exit of an exec process for which the output of its children is still read, milliseconds. */
+const EXEC_DRAIN_MS = 3_000;
+
 /** Resources that an exec session owns, and releases at its end. */
 export interface ExecSessionOptions extends PipedProcessOptions {
   /** Cancels waiting for `exited`. */
@@ -247,7 +250,7 @@ export class ExecSession extends PipedProcess {
   #isDetached = false;
 
   constructor(options: ExecSessionOptions) {
-    super(options);
+    super({ ...options, maxDrainMs: EXEC_DRAIN_MS });
     this.#options = options;
     this.#finished = this.exitCode.then(() => {}, () => {}).then(() => this.#release());
   }

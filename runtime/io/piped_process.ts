@@ -23,6 +23,8 @@ export interface PipedProcessOptions {
   stderr?: FifoReader;
   /** Exit code reported by containerd. */
   exited: Promise<number>;
+  /** Maximum time for draining the output after the exit, milliseconds, even if child processes keep writing; unlimited by default. */
+  maxDrainMs?: number;
 }
 
 /** A process whose output this agent reads from pipes, with backpressure. */
@@ -31,7 +33,7 @@ export abstract class PipedProcess implements ProcessSession {
   readonly tty: boolean;
   readonly exitCode: Promise<number>;
   protected readonly queue = new OutputQueue();
-  protected hasEnded = false;
+  hasEnded = false;
   readonly #options: PipedProcessOptions;
   #activity = 0;
   /** Number of pending calls of {@linkcode record}. */
@@ -126,8 +128,11 @@ export abstract class PipedProcess implements ProcessSession {
   async #drained(pumps: Promise<unknown>): Promise<void> {
     const idle = new AbortController();
     const watchIdle = async () => {
-      for (let seen = -1; seen !== this.#activity || this.#recording > 0;) {
+      // Pauses are counted, so that a stall of this process loses no output.
+      let leftMs = this.#options.maxDrainMs ?? Infinity;
+      for (let seen = -1; leftMs > 0 && (seen !== this.#activity || this.#recording > 0);) {
         seen = this.#activity;
+        leftMs -= DRAIN_IDLE_MS;
         await pause(DRAIN_IDLE_MS, idle.signal);
       }
     };

@@ -2,6 +2,9 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { fake } from "../../tests/support/fake.ts";
 import { FakeTime } from "../../tests/support/fake_time.ts";
+import { sleep } from "../lib/async.ts";
+import { silentLog } from "../lib/log.ts";
+import { ExecSession } from "./exec.ts";
 import type { FifoReader } from "./fifo.ts";
 import { PipedProcess } from "./piped_process.ts";
 import type { TaskProcess } from "./task_process.ts";
@@ -48,5 +51,29 @@ Deno.test("output is complete although the disk with the log stalls when the pro
   disk.resolve();
   const chunks = await Array.fromAsync(session.output);
   assert.deepEqual(chunks.map(({ data }) => data[0]), [1, 2, 3]);
+  assert.equal(await session.exitCode, 7);
+});
+
+Deno.test("an exec session ends although a child of its process keeps writing slowly", async () => {
+  using time = new FakeTime();
+  let isOpen = true, isReleased = false;
+  const session = new ExecSession({
+    process: fake<TaskProcess>({ delete: () => Promise.resolve() }),
+    pid: 1,
+    tty: true,
+    stdout: fake<FifoReader>({
+      async *chunks() {
+        for (; isOpen; await sleep(300)) yield new Uint8Array(1);
+      },
+      [Symbol.dispose]: () => void (isOpen = false),
+    }),
+    exited: Promise.resolve(7),
+    endsGroup: false,
+    stopWaiting() {},
+    cleanUp: () => Promise.resolve(void (isReleased = true)),
+    log: silentLog,
+  });
+  await time.tick(10_000);
+  assert.ok(isReleased);
   assert.equal(await session.exitCode, 7);
 });

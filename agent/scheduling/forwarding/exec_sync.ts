@@ -59,12 +59,13 @@ export async function collectOutput(
   };
   // A process may end without reading its input. Other failures also end its output.
   if (stdin !== "") feed(session, Buffer.from(stdin)).catch(() => {});
+  const reading = read();
   try {
-    return await untilAborted(read(), scope.signal);
+    return await untilAborted(reading, scope.signal);
   } catch (error) {
     signal.throwIfAborted();
-    if (scope.signal.aborted) return result("timeout");
-    throw error;
+    if (!scope.signal.aborted) throw error;
+    return session.hasEnded ? await untilAborted(reading, signal) : result("timeout");
   }
 }
 

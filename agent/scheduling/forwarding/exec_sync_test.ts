@@ -13,11 +13,12 @@ import {
 } from "./exec_sync.ts";
 
 /** Collects the output of a process that reads no input, and ends with the code 3 when its output does. */
-function start(signal = new AbortController().signal) {
+function start({ signal = new AbortController().signal, hasEnded = false } = {}) {
   const output = new OutputQueue();
   output.lift();
   const session = fake<ProcessSession>({
     output,
+    hasEnded,
     exitCode: Promise.resolve(3),
     write: () => new Promise(() => {}),
   });
@@ -60,10 +61,18 @@ Deno.test("a command's time is bounded, and its output until then is returned", 
   assert.throws(() => commandTimeoutMs(MAX_COMMAND_MS + 1), { code: "invalid" });
 });
 
+Deno.test("a command that has ended in time has no timeout, although a child keeps its output open", async () => {
+  using time = new FakeTime();
+  const { end, result } = start({ hasEnded: true });
+  await time.tick(2_000);
+  end();
+  assert.deepEqual(await result, { status: "exited", exitCode: 3, stdout: "", stderr: "" });
+});
+
 Deno.test("a command whose call is canceled has no result", async () => {
   using _time = new FakeTime();
   const leave = new AbortController();
-  const { result } = start(leave.signal);
+  const { result } = start({ signal: leave.signal });
   leave.abort(new Error("gone"));
   await assert.rejects(result, /gone/);
 });
