@@ -88,7 +88,11 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
     await files.write(id, path, { archive: ReadableStream.from([data]) });
   };
   const source = await Deno.makeTempDir({ dir: bench.containerd.scratch });
-  const mounts = [{ type: "bind", source, target: "/ro", isReadOnly: true } as const];
+  await Deno.writeTextFile(`${source}/config`, "mounted\n", { mode: 0o644 });
+  const mounts = [
+    { type: "bind", source, target: "/ro", isReadOnly: true },
+    { type: "bind", source: `${source}/config`, target: "/etc/config", isReadOnly: true },
+  ] as const;
   const get = async (id: string, path: string) =>
     String(Buffer.concat(await Array.fromAsync(files.get(id, path), ({ data }) => data)));
   const put = (id: string, path: string, sizeBytes = 1) =>
@@ -103,6 +107,8 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
       owner: "0:0",
       readOnly: "/ro",
     });
+    await assert.rejects(put(id, "/etc/config"), { code: "precondition", message: /it is a mount point/ });
+    assert.equal(await get(id, "/etc/config"), "mounted\n");
     await write(id, "/tmp", { "new/a": "hello\n" });
     assert.equal(
       await shell(bench, id, "cat /tmp/new/a; busybox stat -c %u:%g:%a /tmp/new/a"),

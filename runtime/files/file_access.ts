@@ -1,3 +1,5 @@
+import { RuntimeError } from "../lib/errors.ts";
+
 /**
  * Access to the files of containers; one that has ended can only be read.
  * Paths are absolute paths in the container. A container cannot cause path traversal
@@ -22,13 +24,13 @@ export interface FileAccess {
   ): Promise<void>;
   /**
    * Yields a regular file in at least one part, following symbolic links. Throws `invalid` for a path with `..`, `not-found`, and
-   * `precondition` for another kind of file or more than {@linkcode MAX_FILE_BYTES}.
+   * `precondition` for another kind of file, one that is shorter than its size, or more than {@linkcode MAX_FILE_BYTES}.
    */
   get(id: string, path: string, options?: { signal?: AbortSignal }): AsyncIterable<FilePart>;
   /**
    * Creates or replaces a regular file in an existing directory, atomically and durably. A new file belongs to the container's user and
    * has the mode 644; a replaced one keeps its owner and permissions. Throws `invalid` for a path with `..`, `not-found`, `exhausted` if
-   * the file does not fit, and `precondition` for a symbolic link, another kind of file, or a read-only file system.
+   * the file does not fit, and `precondition` for a symbolic link, a mount point, another kind of file, or a read-only file system.
    */
   put(id: string, path: string, upload: FileUpload): Promise<void>;
 }
@@ -54,6 +56,8 @@ export interface FileUpload {
 export interface Script {
   script: string;
   args: readonly string[];
+  /** Name of the directory's entry that it replaces, which must not be a mount point. */
+  replaces: string;
   input: AsyncIterable<Uint8Array>;
   signal: AbortSignal;
 }
@@ -62,10 +66,10 @@ export interface Script {
 export interface ContainerRoot extends Disposable {
   /** Follows symbolic links. */
   stat(path: string): Promise<{ isDirectory: boolean; isFile: boolean }>;
-  /** Yields the output of GNU tar with `args` in a directory, in which `name` must exist. */
+  /** Yields the output of GNU tar with `args` in a directory, in which `name` must exist. For `isExact`, see {@linkcode checkTar}. */
   pack(
     directory: string,
-    options: { args: readonly string[]; name: string; signal?: AbortSignal },
+    options: { args: readonly string[]; name: string; isExact?: boolean; signal?: AbortSignal },
   ): AsyncIterable<Uint8Array<ArrayBuffer>>;
   /** Passes an archive to GNU tar with `args` in a directory, and syncs the result. `umask` is in octal. */
   unpack(
@@ -84,8 +88,21 @@ export interface ContainerRoot extends Disposable {
 /** Maximum length of the stored error output of tar, bytes. */
 export const MAX_ERROR_BYTES = 4096;
 
-/** Throws an Error with the reason if a command has failed that runs tar by the path `program`. */
-export function checkTar(program: string, { code, errors }: { code: number; errors: string }): void {
+/**
+ * Throws an Error with the reason if a command has failed that runs tar by the path `program`. With `isExact`, it throws `precondition` if
+ * tar has filled a file with zeros.
+ */
+export function checkTar(
+  program: string,
+  { code, errors }: { code: number; errors: string },
+  { isExact = false } = {},
+): void {
+  if (isExact && /padding with zeros$/m.test(errors)) {
+    throw new RuntimeError(
+      "precondition",
+      "it has shrunk meanwhile, or is a file of the kernel; read it with a command",
+    );
+  }
   const lines = errors.split("\n").filter((line) => line !== "");
   // tar exits with 1 if files changed while it read them. The message prefix distinguishes this from a failure of another program
   // in the command.

@@ -45,11 +45,11 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
       }
       return { isDirectory: code === DIRECTORY, isFile: code === FILE };
     },
-    async *pack(directory, { args, name, signal }) {
+    async *pack(directory, { args, name, isExact, signal }) {
       const script =
         `cd -P "$0" && { [ -e "./$1" ] || [ -L "./$1" ]; } || exit ${MISSING}; shift; ${RUN_TAR}`;
       await using session = await shell([script, directory, name, ...args], { signal });
-      yield* outputOf(session, directory);
+      yield* outputOf(session, directory, { isExact });
     },
     async unpack(directory, { args, archive, umask, signal }) {
       const script = `cd -P "$0" || exit ${MISSING}; umask ${umask}; ${RUN_TAR} && sync`;
@@ -80,8 +80,9 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
 async function* outputOf(
   session: ProcessSession,
   directory: string,
+  options?: { isExact?: boolean },
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  checkTar(TAR, yield* untilEnd(session, directory));
+  checkTar(TAR, yield* untilEnd(session, directory), options);
 }
 
 /** Yields the standard output of a script that works in a directory, and returns its exit code and error output. */

@@ -7,6 +7,7 @@ import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts"
 import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
 
 const TAR = "/bin/tar";
+const EXDEV = 18;
 
 /**
  * Opens the root directory of a container on the node's kernel; `pid` is that of its first process. Prevents path traversal even if the
@@ -44,7 +45,7 @@ export function hostRoot(
       using file = open(path);
       return await Deno.stat(file.path);
     },
-    async *pack(path, { args, name, signal }) {
+    async *pack(path, { args, name, isExact, signal }) {
       using directory = open(`${path}/.`);
       if (name !== "." && await directory.stat(name) === undefined) throw new PathError(name, 2);
       await using tar = new ConfinedProgram([TAR, ...args], {
@@ -53,7 +54,7 @@ export function hostRoot(
         signal,
       });
       yield* tar.output;
-      checkTar(TAR, await tar.ended());
+      checkTar(TAR, await tar.ended(), { isExact });
     },
     async unpack(path, { args, archive, umask, signal }) {
       using directory = open(`${path}/.`);
@@ -68,8 +69,9 @@ export function hostRoot(
       // Not file by file, because the container can change the tree meanwhile.
       await syncFileSystem(directory.path, signal);
     },
-    async run(path, { script, args, input, signal }) {
+    async run(path, { script, args, replaces, input, signal }) {
       using directory = open(`${path}/.`);
+      refuseMountPoint(directory, replaces);
       const command = ["/bin/sh", "-c", `PATH=/bin; ${script}`, "sh", ...args];
       await using shell = new ConfinedProgram(command, { userNamespace, directory: directory.path, signal });
       // A script may end without reading its input. Other failures also end the script.
@@ -78,6 +80,20 @@ export function hostRoot(
     },
     [Symbol.dispose]: () => opened[Symbol.dispose](),
   };
+}
+
+/**
+ * Throws `precondition` if an entry is a mount point. The kernel protects only those of the caller's own mount namespace: a rename from
+ * outside would remove the container's mount, even a read-only one.
+ */
+function refuseMountPoint(directory: ForeignFile, name: string): void {
+  try {
+    directory.openUnresolved(name)[Symbol.dispose]();
+  } catch (error) {
+    // The script reports other reasons, and the entry need not exist.
+    if (!(error instanceof PathError)) throw error;
+    if (error.errno === EXDEV) throw new RuntimeError("precondition", "it is a mount point");
+  }
 }
 
 /**

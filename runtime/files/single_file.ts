@@ -47,7 +47,7 @@ export async function* getFile(
   for (let links = 0; links <= MAX_LINKS; links++) {
     const { parent, name } = split(path);
     const args = ["--create", "--file=-", "--no-recursion", "--no-unquote", `--add-file=./${name}`];
-    const target = yield* onlyEntry(root.pack(parent, { args, name: name || ".", signal }));
+    const target = yield* onlyEntry(root.pack(parent, { args, name: name || ".", isExact: true, signal }));
     if (target === undefined) return;
     path = target.startsWith("/") ? target : `${parent}/${target}`;
   }
@@ -129,6 +129,7 @@ export async function putFile(
     const { code, errors } = await root.run(parent, {
       script: REPLACE,
       args,
+      replaces: name,
       input: input(),
       signal: overdue.signal,
     });

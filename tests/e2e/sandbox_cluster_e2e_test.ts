@@ -138,6 +138,10 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
       await caller.shell(`api "$1" | cmp - bytes`, file("/root/data"));
     });
 
+    await t.step(`${id}: a file that is shorter than its size is not filled with zeros`, async () => {
+      assert.match(await caller.request(file("/sys/class/net/lo/mtu")), /^409 .*has shrunk/);
+    });
+
     await t.step(`${id}: no path leads outside`, async () => {
       await caller.run(id, `ln -s ../../../../../..${n2.dataDir} /tmp/out`);
       assert.match(await caller.request(file(`/../..${n2.dataDir}/token`)), /^400 /);
