@@ -1,11 +1,18 @@
 /** `GET` and `PUT` of one file of a workload, with its bytes as the body. */
 
 import { MAX_FILE_BYTES } from "../../../runtime/files/file_access.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { mapError } from "../../../runtime/lib/streams.ts";
 import type { FileCall, SingleFiles } from "../../scheduling/forwarding/single_files.ts";
 import { HttpError } from "./http_error.ts";
+
+/**
+ * Maximum time that an upload waits for its client's next bytes, milliseconds. A client whose machine is gone closes no connection, and
+ * would keep one of the node's file transfers even after its workload is removed.
+ */
+export const MAX_UPLOAD_PAUSE_MS = 60_000;
 
 /** The content is a workload's, and this port also serves the dashboard. So no browser may show it as a page. */
 const DOWNLOAD_HEADERS = {
@@ -74,8 +81,33 @@ export async function upload(
   }
   const left = (cause: unknown) =>
     new RuntimeError("canceled", `${refusal}: the client disconnected`, { cause });
-  await files.put({ ...call, sizeBytes, data: mapError(request.body ?? new Blob().stream(), left) });
+  const stalled = new AbortController();
+  const data = watchPauses(mapError(request.body ?? new Blob().stream(), left), () => stalled.abort());
+  using scope = new AbortScope([call.signal, stalled.signal]);
+  try {
+    await files.put({ ...call, sizeBytes, data, signal: scope.signal });
+  } catch (error) {
+    if (!stalled.signal.aborted) throw error;
+    throw new HttpError(408, `${refusal}: no data has arrived for ${MAX_UPLOAD_PAUSE_MS / 1000} s`);
+  }
   return new Response(null, { status: 204 });
+}
+
+/** Yields `chunks`, and calls `onStall` if one takes too long. The time that the consumer takes does not count. */
+async function* watchPauses(
+  chunks: AsyncIterable<Uint8Array>,
+  onStall: () => void,
+): AsyncGenerator<Uint8Array> {
+  let timer = setTimeout(onStall, MAX_UPLOAD_PAUSE_MS);
+  try {
+    for await (const chunk of chunks) {
+      clearTimeout(timer);
+      yield chunk;
+      timer = setTimeout(onStall, MAX_UPLOAD_PAUSE_MS);
+    }
+  } finally {
+    clearTimeout(timer);
+  }
 }
 
 const STATUSES: Readonly<Record<RuntimeErrorCode, HttpError["status"]>> = {
