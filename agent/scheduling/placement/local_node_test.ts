@@ -30,7 +30,8 @@ Deno.test("a node that is cordoned while it copies volumes does not start the wo
 });
 
 Deno.test("a workload that has moved with its volumes is reported as taken over", async () => {
-  const workload = { id: "w", health: { status: "starting" }, spec: { mounts: [] } } as const;
+  const record = { request: spawnRequest() };
+  const workload = { id: "w", health: { status: "starting" }, spec: { mounts: [] }, record } as const;
   const hold = { generation: 2, [Symbol.asyncDispose]: () => Promise.resolve() };
   const node = new LocalNode(fake<LocalNodeOptions>({
     nodeName: "b",
