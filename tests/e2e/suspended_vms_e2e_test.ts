@@ -157,7 +157,10 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
     await n1.loseState();
     await n1.run();
     await cluster.isWhole();
-    await until("it sleeps", async () => (await findOn(n2, id))?.lastSleep?.includes("at a reboot"));
+    await until("it sleeps", async () => {
+      const workload = await findOn(n2, id);
+      return workload?.status === "sleeping" && workload.lastSleep?.includes("at a reboot");
+    });
     assert.ok(!existsSync(file()));
     await bootsBecause("its virtual machine has ended");
   });
