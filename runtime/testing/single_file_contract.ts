@@ -23,8 +23,10 @@ export async function checkSingleFiles({ files, id, shell, owner, readOnly }: Fi
   const put = (path: string, data: Uint8Array, sizeBytes = data.length) =>
     files.put(id, path, { sizeBytes, data: ReadableStream.from([data]) });
   const [odd, content] = ["/tmp/one/-a $b\\n", randomBytes(300_000)];
+  // A guest cannot set the setuid bit.
   await shell(
-    `busybox mkdir /tmp/one; cd /tmp/one; echo old >old; busybox chown 7:8 old; busybox chmod 4750 old
+    `busybox mkdir /tmp/one; cd /tmp/one; echo old >old
+    busybox chmod 750 old; busybox chown 7:8 old; busybox chmod u+s old
     busybox ln -s ../../../../tmp/one/old link; busybox mkfifo fifo; busybox truncate -s ${
       MAX_FILE_BYTES + 1
     } huge`,

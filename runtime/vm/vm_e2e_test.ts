@@ -76,7 +76,7 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     memoryBytes: 128 * MIB,
     process: { stopSignal: "SIGQUIT" },
     security: {
-      capabilities: ["SYS_ADMIN", "SYS_TIME", "MKNOD", "DAC_OVERRIDE"].map((name) => `CAP_${name}`),
+      capabilities: ["SYS_ADMIN", "SYS_TIME", "MKNOD", "DAC_OVERRIDE", "CHOWN"].map((name) => `CAP_${name}`),
     },
     mounts: ["rw", "ro", "single"].map((name) => (
       { type: "bind", source: `${folder}/${name}`, target: `/${name}`, isReadOnly: name === "ro" }
