@@ -25,7 +25,7 @@ const DEVICE = "device:";
 
 /**
  * What workloads may use of this node. The entries are lines of a file in the data directory, which is read at each check, so a change
- * needs no restart. No call of the API changes it; see docs/decisions/allowlist.md.
+ * needs no restart. No call of the API changes it; see docs/explanations/security.md.
  */
 export class Allowlist {
   readonly #file: string;

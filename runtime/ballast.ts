@@ -40,7 +40,7 @@ const [O_RDWR, O_CLOEXEC] = [0o2, 0o2000000];
 const [ENOSPC, EDQUOT] = [28, 122];
 
 /**
- * Files that occupy disk space, and are deleted when the node needs it; see docs/decisions/ballast.md. Small ones go when the disk is
+ * Files that occupy disk space, and are deleted when the node needs it; see docs/explanations/storage.md. Small ones go when the disk is
  * full and the node must write: to start, or to delete something, which containerd and the records first store. The disk counts as full
  * until they are back. One large file goes when a workload has filled the disk, so that the others can write again. Its methods log
  * errors of the file system, and do not throw them.

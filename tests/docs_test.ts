@@ -6,7 +6,8 @@ import { shellWords } from "../cli/compose/service/shell_words.ts";
 import { denoIo } from "../cli/io.ts";
 import { commandsOf, documentsIn, readDocument } from "./support/documents.ts";
 
-const PAGES = ["", "docs/", "docs/decisions/", "docs/development/"].flatMap(documentsIn);
+const PAGES = ["", "docs/", "docs/guides/", "docs/reference/", "docs/explanations/", "docs/development/"]
+  .flatMap(documentsIn);
 
 interface CommandTree {
   name(): string;
@@ -14,8 +15,8 @@ interface CommandTree {
   commands: readonly CommandTree[];
 }
 
-Deno.test("docs/commands.md lists each command and flag", () => {
-  const page = Deno.readTextFileSync(new URL("../docs/commands.md", import.meta.url));
+Deno.test("docs/reference/commands.md lists each command and flag", () => {
+  const page = Deno.readTextFileSync(new URL("../docs/reference/commands.md", import.meta.url));
   const words = new Set(page.match(/[\w-]+/g));
   const program = buildProgram({} as Parameters<typeof buildProgram>[0], () => {});
   assert.deepEqual([...namesIn(program as unknown as CommandTree)].filter((name) => !words.has(name)), []);

@@ -74,7 +74,7 @@ export interface FailoverFacts {
 /**
  * Decides whether and when a workload fails over. The rescheduler, the controller of applications, leases, shutdowns, spare images and `check`
  * all ask here. Whether the failover then succeeds depends on the cluster: it takes a majority, a node with room, and a mirror in sync
- * or a backup. See docs/decisions/one-failover-rule.md.
+ * or a backup. See docs/explanations/failover.md.
  */
 export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): FailoverDecision {
   const { isMirrored, status = "running", group = [], respawns = true, absence = DEAD } = facts;

@@ -1,4 +1,4 @@
-/** The volumes that take the place of an application's folders of a node. See docs/decisions/node-folders.md. */
+/** The volumes that take the place of an application's folders of a node. See docs/explanations/compose.md. */
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";

@@ -1,6 +1,6 @@
 /**
  * Aliases of the volumes that a service's image declares. Their stored names are hashes (`slot-…`), so the CLI shows and accepts
- * `APP/SERVICE.N:/PATH` instead, with `@YYYYMMDD-HHMMSS` for older data that was set aside. See docs/decisions/volume-aliases.md.
+ * `APP/SERVICE.N:/PATH` instead, with `@YYYYMMDD-HHMMSS` for older data that was set aside. See docs/explanations/storage.md.
  */
 
 import { parseServiceName } from "./replica_name.ts";

@@ -28,7 +28,7 @@ export interface SshApiOptions extends Pick<Http2ApiOptions, "interceptors"> {
 /** The connection of each running command. Its clients share it, so that ssh asks for a password only once. */
 const connections = new WeakMap<Io, Promise<Http2Api>>();
 
-/** Connects to the agent of a machine through ssh, see docs/decisions/ssh.md. Throws ConnectError, or {@linkcode CommandError} if interrupted. */
+/** Connects to the agent of a machine through ssh, see docs/explanations/security.md. Throws ConnectError, or {@linkcode CommandError} if interrupted. */
 export function openSshApi(destination: SshDestination, options: SshApiOptions): Promise<Http2Api> {
   if (!connections.has(options.io)) connections.set(options.io, connect(destination, options));
   return connections.get(options.io)!;

@@ -77,7 +77,7 @@ export interface FileSystemState {
   growsMounted: boolean;
 }
 
-/** How the writes of a mounted volume reach its copies. All paths give the same guarantee; see docs/decisions/mirror-paths.md. */
+/** How the writes of a mounted volume reach its copies. All paths give the same guarantee; see docs/explanations/mirrors.md. */
 export interface DataPath {
   /** With one mirror, a commit takes one round trip if `fast`, and two if `short`. `buffered` lacks direct I/O, and can take one per page. */
   kind: "fast" | "short" | "buffered";

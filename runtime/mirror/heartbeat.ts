@@ -23,7 +23,7 @@ done`;
 
 /**
  * A process that writes to all served copies of a mounted volume, and records when it sent the latest write that they have answered.
- * It needs no agent, and ends with the front end. See docs/decisions/mirror-heartbeat.md.
+ * It needs no agent, and ends with the front end. See docs/explanations/mirrors.md.
  */
 export class Heartbeat {
   readonly #daemon: Daemon;

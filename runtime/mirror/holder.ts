@@ -317,7 +317,7 @@ export class HolderStack implements Holder {
     return isOnlySlow ? { kind: "serving", peers: state.peers, stalled: [] } : state;
   }
 
-  /** Lengthens the queue of the fast path while the copies keep up with it; see docs/decisions/mirror-queue.md. Never throws. */
+  /** Lengthens the queue of the fast path while the copies keep up with it; see docs/explanations/mirrors.md. Never throws. */
   async #fitQueue(): Promise<void> {
     const { signal } = this.#calls, queue = this.#queue;
     try {

@@ -30,7 +30,7 @@ while [ -e ready ] && kill -0 "$2"; do
   read -r -t $((tenths / 10)).$((tenths % 10)) -u 4
 done`;
 
-/** Keeps a mirror from filling its node's disk. Its process needs no agent. See docs/decisions/mirror-size.md. */
+/** Keeps a mirror from filling its node's disk. Its process needs no agent. See docs/explanations/mirrors.md. */
 export class SpaceGuard {
   readonly #daemon: Daemon;
   readonly #image: Image;

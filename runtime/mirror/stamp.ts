@@ -1,6 +1,6 @@
 /**
  * The stamp is the version of a copy's data. It is stored in the last sector of the image, so that a disk snapshot rolls it back
- * together with the data. See docs/decisions/mirror-stamps.md.
+ * together with the data. See docs/explanations/mirrors.md.
  *
  * @module
  */

@@ -44,7 +44,7 @@ interface ConnectionGuardOptions extends ConnectionGuardSettings {
 
 /**
  * Keeps containers from filling the connection table, until disposal: drops the new connections of those that hold more than their share.
- * It costs packets nothing while the table has room. See docs/decisions/connection-table.md.
+ * It costs packets nothing while the table has room. See docs/explanations/network.md.
  */
 export class ConnectionGuard implements AsyncDisposable {
   readonly #options: ConnectionGuardOptions;

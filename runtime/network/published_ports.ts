@@ -94,7 +94,7 @@ interface PortForwardingOptions {
 }
 
 /**
- * Forwards published ports with DNAT (docs/decisions/published-ports.md).
+ * Forwards published ports with DNAT (docs/explanations/network.md).
  *
  * Firewalls of hosts filter the hook input, which forwarded packets do not pass. So the first packet of an outside client is not
  * translated at once. If it gets to the end of that hook, it is sent through the loop, a veth pair, and translated when it arrives again.

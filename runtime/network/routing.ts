@@ -37,7 +37,7 @@ ${routed.map((name) => `    iifname "${name}" accept\n`).join("")}    drop
 
 /**
  * Enables the forwarding of containers' packets interface by interface, and leaves `net.ipv4.ip_forward` to the machine's owner
- * (docs/decisions/forwarding.md). Every method throws `failed`.
+ * (docs/explanations/network.md). Every method throws `failed`.
  */
 export class Routing {
   /** File with the interfaces that forwarded before the agent enabled the others. Absent if there were none. */

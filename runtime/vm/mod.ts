@@ -1,7 +1,7 @@
 /**
  * Runs a container in a microVM. The VMM is the process of an ordinary container (`supervisor.sh`), and crun runs the workload's in the
  * guest (`guest/`). `specs.ts` derives the specs of both, `drivers.ts` the VMM's command line, and `host.ts` finds what the node has.
- * {@linkcode VirtualMachines} connects them to the engine. See docs/decisions/microvms.md.
+ * {@linkcode VirtualMachines} connects them to the engine. See docs/explanations/microvms.md.
  */
 
 import { existsSync, readdirSync } from "node:fs";

@@ -21,7 +21,7 @@ interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {
 
 /**
  * Returns a guest's spec whose container also has the devices, modules, cgroups and parameters of the guest's kernel. Its capabilities
- * and profiles are those that the request has implied. See docs/decisions/privileged-guests.md.
+ * and profiles are those that the request has implied. See docs/explanations/microvms.md.
  */
 export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
   const { bounding, effective, permitted } = (spec.process as ProcessSpec & SpecProcess).capabilities;

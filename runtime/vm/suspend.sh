@@ -1,5 +1,5 @@
 # Part of supervisor.sh: suspends the guest to a file, and resumes it. Only the VMM and virtiofsd end, so all connections to the guest
-# remain. See docs/decisions/suspended-vms.md.
+# remain. See docs/explanations/microvms.md.
 #
 # The agent writes the events `suspend ORDER ROOM_MIB` and `resume ORDER`, and reads `ORDER STATE [REASON]` from /state/suspension.
 # STATE is busy, suspended, awake (with the reason why it was not suspended) or lost (with the reason why it cannot resume).

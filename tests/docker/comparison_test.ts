@@ -17,8 +17,8 @@ Deno.test("a difference from Docker passes only if it is known and was printed",
   assert.match(judge({ web: { ...web, "memory limit": "1" } }, ""), /without the note/);
 });
 
-Deno.test("docs/compose.md lists the known differences, each with a reason", async () => {
-  const text = await Deno.readTextFile(new URL("../../docs/compose.md", import.meta.url));
+Deno.test("docs/reference/compose.md lists the known differences, each with a reason", async () => {
+  const text = await Deno.readTextFile(new URL("../../docs/reference/compose.md", import.meta.url));
   const [table] = text.split("| note | reason | remedy |\n")[1].split("\n\n");
   const listed = Array.from(table.matchAll(/^\| (.+?) \| [^|]+ \|/gm), ([, note]) => note);
   assert.deepEqual(listed, KNOWN_DIFFERENCES.map(({ note }) => note));

@@ -10,7 +10,7 @@ export interface Difference {
 
 /** A deliberate difference from Docker. */
 interface KnownDifference {
-  /** Words that `deploy` must print, and with which a row of the table in docs/compose.md begins. */
+  /** Words that `deploy` must print, and with which a row of the table in docs/reference/compose.md begins. */
   note: string;
   /** `steps` are those taken so far. */
   covers(difference: Difference, steps: readonly Step[]): boolean;

@@ -84,9 +84,11 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     assert.equal(await inDb("hostname; cat /www/index.html"), `${hostname}\n16`);
   });
 
-  await t.step("the commands of docs/moving-in.md bring new data back to Docker", async () => {
+  await t.step("the commands of docs/guides/moving-in.md bring new data back to Docker", async () => {
     await inDb("echo new | tee /data/new /queue/new >/uploads/new");
-    const commands = commandsOf("docs/moving-in.md").filter((command) => !command.includes("--from-docker"));
+    const commands = commandsOf("docs/guides/moving-in.md").filter((command) =>
+      !command.includes("--from-docker")
+    );
     const { code, out } = await shop.terminal(["set -e", ...commands].join("\n"));
     assert.equal(code, 0, out);
     const read = "cat /data/new /queue/new /uploads/new; hostname";

@@ -1,4 +1,4 @@
-/** `deno task recovery`: destroys a cluster and recovers it with the commands of docs/offsite.md. */
+/** `deno task recovery`: destroys a cluster and recovers it with the commands of docs/guides/offsite.md. */
 import assert from "node:assert/strict";
 import { TestLan } from "../support/lan.ts";
 import { startTarget } from "../support/offsite_targets.ts";
@@ -14,7 +14,9 @@ const LONG_MS = 600_000;
 const DOCUMENTED_TARGET = "sftp:backup@nas.example.com:/srv/hypercore";
 /** The blocks of shell commands in the documentation, in its order. */
 const [SET, RECOVER, RESTORE, PLAIN] = Array.from(
-  Deno.readTextFileSync(new URL("../../docs/offsite.md", import.meta.url)).matchAll(/```sh\n([^]*?)```/g),
+  Deno.readTextFileSync(new URL("../../docs/guides/offsite.md", import.meta.url)).matchAll(
+    /```sh\n([^]*?)```/g,
+  ),
   ([, lines]) => lines,
 );
 

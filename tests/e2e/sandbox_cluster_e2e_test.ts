@@ -10,7 +10,7 @@ import { until } from "../support/until.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { LiveCluster, step } from "./live_cluster.ts";
 
-const [CREATE_TOKEN, SET_ADDRESS, DEFINE_API, ...CALLS] = commandsOf("docs/untrusted-code.md");
+const [CREATE_TOKEN, SET_ADDRESS, DEFINE_API, ...CALLS] = commandsOf("docs/guides/untrusted-code.md");
 const EXAMPLE = new URL("../../examples/sandbox.py", import.meta.url).pathname;
 const EXEC_SYNC = "/hypercore.v1.WorkloadService/ExecSync";
 /** A machine of the LAN that is no node. */

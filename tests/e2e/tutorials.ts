@@ -1,6 +1,6 @@
 /**
  * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
- * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/offsite.md.
+ * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/guides/offsite.md.
  * `HYPERCORE_STEPS=networks` selects a page.
  *
  * @module
@@ -32,7 +32,7 @@ interface Tutorial {
 
 const COMPOSE_FILE = codeBlocks("README.md").find(({ language }) => language === "yaml")!.text;
 const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
-const SPAWN_DATABASE = commandsOf("docs/postgresql.md").find((command) => command.includes("spawn"));
+const SPAWN_DATABASE = commandsOf("docs/guides/postgresql.md").find((command) => command.includes("spawn"));
 
 const TUTORIALS: Record<string, Tutorial> = {
   "README.md": {
@@ -41,8 +41,11 @@ const TUTORIALS: Record<string, Tutorial> = {
     prints: { "curl ": /"web"/, " ps": /db\.1 .* running/, "ssh://": /^n3 .* alive/m },
     after: "curl -f http://10.77.0.2/ http://10.77.0.3:8080/; hypercore down -v; rm compose.yaml",
   },
-  "docs/api.md": { omitted: /n1:800|hypercore agent/, prints: { "/Spawn": /"id"/, "token list": /^ci /m } },
-  "docs/workloads.md": {
+  "docs/reference/api.md": {
+    omitted: /n1:800|hypercore agent/,
+    prints: { "/Spawn": /"id"/, "token list": /^ci /m },
+  },
+  "docs/reference/workloads.md": {
     // These need a terminal, a registry, devices, folders, or an image of the reader's.
     omitted:
       /-it |logs -f|ANY-NODE|login|docker |device|nvidia|\/mnt\/media|(greeter|web|tools|shop|backup|wiki|vpn):\d/,
@@ -55,12 +58,12 @@ const TUTORIALS: Record<string, Tutorial> = {
     prints: { "curl ": /Welcome to nginx/ },
     after: "hypercore stop db; hypercore volume remove pgdata",
   },
-  "docs/cluster.md": {
+  "docs/guides/cluster.md": {
     // The last one shows an error.
     omitted: /install|node add|…|--name big/,
     before: { "move web": "hypercore cordon n3; hypercore spawn nginx:1 --name web; hypercore uncordon n3" },
   },
-  "docs/applications.md": {
+  "docs/guides/applications.md": {
     omitted: /--at 2027/,
     before: {
       "hypercore deploy": "export COMPOSE_FILE=examples/guestbook/compose.yaml",
@@ -69,8 +72,8 @@ const TUTORIALS: Record<string, Tutorial> = {
     prints: { "apps guestbook": /guestbook: running/ },
     after: "hypercore remove guestbook --volumes",
   },
-  "docs/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
-  "docs/postgresql.md": {
+  "docs/guides/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
+  "docs/guides/postgresql.md": {
     before: {
       "spawn": "hypercore cordon n3",
       "create table": `hypercore uncordon n3; ${DATABASE_IS_UP}`,
@@ -78,7 +81,7 @@ const TUTORIALS: Record<string, Tutorial> = {
     },
     prints: { "count(*)": /1000/ },
   },
-  "docs/operations.md": {
+  "docs/guides/operations.md": {
     omitted: /upgrade|^ctr /,
     before: {
       "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,

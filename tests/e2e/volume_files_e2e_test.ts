@@ -188,7 +188,7 @@ Deno.test("a restore creates nothing beside the files of its volume", async () =
   await assert.rejects(Deno.stat(`${target}/marker`), Deno.errors.NotFound);
 });
 
-/** Returns a tree without what docs/workloads.md says is lost: sockets, and the facts that `blur` replaces. */
+/** Returns a tree without what docs/reference/workloads.md says is lost: sockets, and the facts that `blur` replaces. */
 function keptBy(blur: (file: FileFacts, ownInode: number) => Partial<FileFacts>, tree: Tree): Tree {
   const files = Object.entries(tree).filter(([, { mode }]) => !mode.startsWith("s"));
   return Object.fromEntries(files.map(([path, file], i) => [path, { ...file, ...blur(file, -i) }]));

@@ -1,6 +1,6 @@
 /**
  * Tells the instances of a node apart. A clone of a machine has all its keys, so each run of an agent also has a random id. The instance
- * that counts is the one that answers at the node's address in gossip. See docs/decisions/clones.md.
+ * that counts is the one that answers at the node's address in gossip. See docs/explanations/cluster.md.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
  * The way in: one node at a time holds a floating address, or runs the operator's program that leads clients to the cluster.
- * core/ decides without I/O, elections.ts acts, and first_use.ts refuses settings that cannot work. See docs/decisions/entry.md.
+ * core/ decides without I/O, elections.ts acts, and first_use.ts refuses settings that cannot work. See docs/explanations/network.md.
  */
 
 import { Mutex } from "async-mutex";

@@ -1,5 +1,5 @@
 /**
- * Opens the published ports of all workloads on this node (docs/decisions/published-ports.md). The kernel forwards IPv4, and IPv6 to
+ * Opens the published ports of all workloads on this node (docs/explanations/network.md). The kernel forwards IPv4, and IPv6 to
  * servers of this node that listen on it. The proxy listens on the same ports, which keeps other programs from taking them, and relays the
  * rest: loopback, other IPv6 and the PROXY protocol.
  */

@@ -1,7 +1,7 @@
 /**
  * Alerts: what is in trouble now (troubles.ts), and the webhook that reports failures and recoveries once per cluster.
  * The live node that ranks first sends (notifier.ts), and all members store what it has reported (alert_records.ts).
- * See docs/decisions/alerts.md.
+ * See docs/explanations/history.md.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";

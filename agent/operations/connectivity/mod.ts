@@ -1,5 +1,5 @@
 /**
- * The probes with which `hypercore check` tests the network of workloads (docs/decisions/network-check.md).
+ * The probes with which `hypercore check` tests the network of workloads (docs/explanations/network.md).
  * survey.ts directs them from the node that was asked. own_network.ts is each node's part: it opens probe_targets.ts, sends
  * node_probes.ts, and reads its firewall. ../loss/core/network_findings.ts draws the conclusions.
  */

@@ -23,7 +23,7 @@ export interface Occupant {
 const CROWDED_FRACTION = 1 / 10;
 
 /**
- * A bounded pool that clients and workloads share (docs/decisions/shares.md). Anybody may fill it. When it is full, a newcomer evicts
+ * A bounded pool that clients and workloads share (docs/explanations/proxy.md). Anybody may fill it. When it is full, a newcomer evicts
  * a place of the largest holder, be that a client or a workload: of that client's largest workload, or of that workload's largest
  * client. The oldest idle place goes first, otherwise the newest one. A busy place is evicted only for a newcomer that has fewer.
  *

@@ -716,7 +716,7 @@ export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined
 
 /**
  * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
- * workloads, where a digest would let anyone test guesses of a password. See docs/decisions/content-names.md.
+ * workloads, where a digest would let anyone test guesses of a password. See docs/explanations/compose.md.
  */
 export function withKeyedNames(
   { services, contents }: Files,

@@ -20,7 +20,7 @@ export interface AppFoldersOptions {
 
 /**
  * Tells which folders of nodes an application keeps in volumes, and which it leaves out. The record outlives the application, as
- * the volumes do. Callers hold the application's lock. See docs/decisions/node-folders.md.
+ * the volumes do. Callers hold the application's lock. See docs/explanations/compose.md.
  */
 export class AppFolders {
   readonly #options: AppFoldersOptions;

@@ -43,7 +43,7 @@ export interface ChosenImages {
   commit(): Promise<boolean>;
 }
 
-/** Chooses the versions of images for the next revision of an application. See docs/decisions/image-updates.md. */
+/** Chooses the versions of images for the next revision of an application. See docs/explanations/applications.md. */
 export class ImageChoice {
   readonly #options: ImageChoiceOptions;
 

@@ -24,7 +24,7 @@ export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "manag
 type Verb = "suspend" | "resume" | "restart";
 type Call = OnBehalf & { signal: AbortSignal };
 
-/** Stops and starts the replicas of services in place, without a revision. See docs/decisions/stopped-services.md. */
+/** Stops and starts the replicas of services in place, without a revision. See docs/explanations/applications.md. */
 export class Suspensions {
   readonly #options: SuspensionsOptions;
 

@@ -217,7 +217,7 @@ export class Mover {
 
   /**
    * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed", and so are
-   * volumes without a workload (docs/decisions/unused-volumes.md). Replicas of global services stop last, because the others may need them.
+   * volumes without a workload (docs/explanations/storage.md). Replicas of global services stop last, because the others may need them.
    */
   async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
     checkUptime(options);

@@ -1,5 +1,5 @@
 /**
- * What a token with a scope can do with images: load those that it has built for its applications. See docs/decisions/scopes.md.
+ * What a token with a scope can do with images: load those that it has built for its applications. See docs/explanations/security.md.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
  * Stateful sets: services of one image that each have their own data, such as the members of etcd. They are spread over nodes, and
- * stop one at a time. See docs/decisions/stateful-sets.md.
+ * stop one at a time. See docs/explanations/applications.md.
  */
 
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";

@@ -18,7 +18,7 @@ export const MAX_REASONS = 16;
 export type PolicyMode = "enforce" | "permissive";
 
 /**
- * A validated policy file: where workloads may run and what they may request (see `docs/policy.md`). Allowlists are lists of lists:
+ * A validated policy file: where workloads may run and what they may request (see `docs/reference/policy.md`). Allowlists are lists of lists:
  * a value must match at least one entry in every inner list. Two policies are therefore combined by concatenating their allowlists.
  */
 export interface Policy {

@@ -19,7 +19,7 @@ type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "
 
 /**
  * The user's consent to what a project reaches outside itself or its application. It is stored on this machine, for the project's
- * folder and the application's name: see docs/decisions/consent.md.
+ * folder and the application's name: see docs/explanations/compose.md.
  */
 export class Consent {
   private constructor(

@@ -1,7 +1,7 @@
 /**
  * `hypercore policy`: checks policy files, shows the policy of an agent, and explains placements.
  * policy_file.ts reads the value of `--policy`, also for `spawn` and `run`.
- * docs/policy.md describes the format.
+ * docs/reference/policy.md describes the format.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";

@@ -1,5 +1,5 @@
 /**
- * Which data path a mounted volume has, and why. See docs/decisions/mirror-paths.md.
+ * Which data path a mounted volume has, and why. See docs/explanations/mirrors.md.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
  * The loop devices of mirrored volumes, whose queues are short so that commits do not wait behind bulk writes. Such settings outlive
- * the use of a device, so each mount gets one of its own. See docs/decisions/mirror-queue.md.
+ * the use of a device, so each mount gets one of its own. See docs/explanations/mirrors.md.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Finds the blocks in which two copies differ. Its cost depends on their data, not on their size. See docs/decisions/mirror-resync.md.
+ * Finds the blocks in which two copies differ. Its cost depends on their data, not on their size. See docs/explanations/mirrors.md.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Finds out what the firewalls of other programs drop of a node's traffic. Never changes them (docs/decisions/network-check.md).
+ * Finds out what the firewalls of other programs drop of a node's traffic. Never changes them (docs/explanations/network.md).
  * nft_listing.ts and iptables_listing.ts read their rules, needs.ts lists the traffic, and blocks.ts sends it through chains.ts on
  * paper. advice.ts words the result, and the commands that open the firewall.
  */

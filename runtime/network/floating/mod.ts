@@ -1,6 +1,6 @@
 /**
  * Floating addresses: addresses of a LAN that one machine after another has. networks.ts finds their interface, and neighbor_socket.ts
- * speaks ARP and Neighbor Discovery. See docs/decisions/entry.md.
+ * speaks ARP and Neighbor Discovery. See docs/explanations/network.md.
  */
 
 import { isIPv6 } from "node:net";

@@ -1,4 +1,4 @@
-/** The IPv6 addresses of containers, which follow from their IPv4 addresses (docs/decisions/ipv6.md). */
+/** The IPv6 addresses of containers, which follow from their IPv4 addresses (docs/explanations/network.md). */
 
 import { formatAddress, parseAddress } from "../../lib/ip_address.ts";
 

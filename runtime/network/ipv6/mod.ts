@@ -1,5 +1,5 @@
 /**
- * IPv6 for containers (docs/decisions/ipv6.md): their addresses (`addresses.ts`), the machine's forwarding (`routing.ts`), the filter of
+ * IPv6 for containers (docs/explanations/network.md): their addresses (`addresses.ts`), the machine's forwarding (`routing.ts`), the filter of
  * their packets (`isolation.ts`), and which of their servers listen on it (`listeners.ts`). Links and published ports handle both IP versions in their own files.
  */
 

@@ -44,7 +44,7 @@ interface Enabled {
 
 /**
  * Enables IPv6 forwarding once the machine has a route to the IPv6 internet, without making it a router for others, and without changing
- * how it learns its own routes (docs/decisions/ipv6.md). Every method throws `failed`.
+ * how it learns its own routes (docs/explanations/network.md). Every method throws `failed`.
  */
 export class Ipv6Routing {
   readonly #file: string;

@@ -6,7 +6,7 @@ import type { RecordTable } from "./table.ts";
 export type Treatment = "suspended" | "listed" | "kept";
 
 /**
- * Treatment by the first part of a record's key; docs/decisions/revoked-writers.md has the reasons. All other kinds are suspended:
+ * Treatment by the first part of a record's key; docs/explanations/security.md has the reasons. All other kinds are suspended:
  * among them API tokens, image names and schedules.
  */
 const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([

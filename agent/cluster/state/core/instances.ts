@@ -32,7 +32,7 @@ export function isHealthy(state: WorkloadState): boolean {
   return isRunning(state) && (state.health === "" || state.health === "healthy");
 }
 
-/** Reports whether an instance runs and receives requests although its health check has never passed. See docs/decisions/first-rollout.md. */
+/** Reports whether an instance runs and receives requests although its health check has never passed. See docs/explanations/applications.md. */
 export function servesUnchecked(state: WorkloadState): boolean {
   return isRunning(state) && !isHealthy(state) && state.sourceRequest?.replica?.healthIsOptional === true;
 }

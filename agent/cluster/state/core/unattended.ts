@@ -22,7 +22,7 @@ interface Case {
 
 /**
  * Gathers the facts by which `decideFailover` times the failover of mirrored workloads, which run on without their agent.
- * See docs/decisions/absent-agents.md.
+ * See docs/explanations/failover.md.
  */
 export class UnattendedWorkloads {
   readonly #context: CoreContext;

@@ -3,7 +3,7 @@ import { cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 
 /** Subnet of a cluster's first node, unless the machine has a route there. */
 export const DEFAULT_SUBNET = "192.168.127.0/24";
-/** Pool of a cluster that has set none: 4,096 subnets of the default size. See docs/decisions/node-subnets.md. */
+/** Pool of a cluster that has set none: 4,096 subnets of the default size. See docs/explanations/network.md. */
 export const DEFAULT_POOL = "10.48.0.0/12";
 /** The pools that are tried in this order, unless an operator has set another one. */
 export const POOLS: readonly string[] = [DEFAULT_POOL, "10.208.0.0/12", "172.28.0.0/15", "192.168.128.0/18"];

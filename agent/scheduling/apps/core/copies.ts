@@ -1,6 +1,6 @@
 /**
  * The `--copies` of an application: the number of copies for the volumes of all services that declare none. See
- * docs/decisions/lasting-copies.md.
+ * docs/explanations/storage.md.
  *
  * @module
  */

@@ -1,4 +1,4 @@
-/** Global services, which have one replica on each node that meets their constraints. See docs/decisions/node-agents.md. */
+/** Global services, which have one replica on each node that meets their constraints. See docs/explanations/applications.md. */
 
 import { create } from "@bufbuild/protobuf";
 import {

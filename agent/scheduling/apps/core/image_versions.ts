@@ -1,4 +1,4 @@
-/** Which version of an image tag a service runs. See docs/decisions/image-updates.md. */
+/** Which version of an image tag a service runs. See docs/explanations/applications.md. */
 
 import type { ImageVersion, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 

@@ -78,7 +78,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
  * them; a rolling update does so replica by replica. If one of the replicas fails, the rollout has failed.
  *
  * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/state/core/failover.ts`, during a
- * rollout as at any other time. See docs/decisions/one-rescheduler.md.
+ * rollout as at any other time. See docs/explanations/failover.md.
  */
 function roll(situation: Situation): AppStep[] {
   const { rollout, instances, target, memory, nowMs } = situation;

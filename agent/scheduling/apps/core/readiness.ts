@@ -34,7 +34,7 @@ function replacesNothing({ target, rollout }: Situation, name: string): boolean 
 
 /**
  * Reports whether the new replicas of a service serve even if their health check fails: nothing acts on its result, and there is no
- * version for which it has passed. See docs/decisions/first-rollout.md.
+ * version for which it has passed. See docs/explanations/applications.md.
  */
 export function isHealthOptional(situation: Situation, { name, template }: Service): boolean {
   return template!.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&

@@ -25,7 +25,7 @@ interface Lane {
 
 /**
  * Replaces the replicas of services a few at a time, and moves the requests with them. The way back after a failure is the same, with
- * the old replicas as the wanted ones. See docs/decisions/rolling-updates.md.
+ * the old replicas as the wanted ones. See docs/explanations/applications.md.
  */
 export class RollingUpdate {
   /** Obsolete replicas whose successors are ready. */

@@ -1,4 +1,4 @@
-/** An application that replaces the containers of another engine. See the message `TakeOver`, and docs/decisions/moving-in.md. */
+/** An application that replaces the containers of another engine. See the message `TakeOver`, and docs/explanations/compose.md. */
 
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service, TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

@@ -1,4 +1,4 @@
-/** Which services are updated a few replicas at a time. See docs/decisions/rolling-updates.md. */
+/** Which services are updated a few replicas at a time. See docs/explanations/applications.md. */
 
 import type { AppRevision, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { writtenFolders } from "../../../spec/folders.ts";

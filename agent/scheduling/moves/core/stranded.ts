@@ -1,6 +1,6 @@
 /**
  * What becomes of a stranded workload: one that was stopped for a move which has ended halfway, after its mirrored volumes had gone to
- * the other node. The old node may be the only one that has its configuration. See docs/decisions/moves.md.
+ * the other node. The old node may be the only one that has its configuration. See docs/explanations/applications.md.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * When one of two instances of a workload may end in favor of the other; see docs/decisions/moves.md. First all reachable nodes
+ * When one of two instances of a workload may end in favor of the other; see docs/explanations/applications.md. First all reachable nodes
  * acknowledge that they route to the remaining instance. Then its node confirms that it keeps it.
  *
  * @module

@@ -1,6 +1,6 @@
 /**
  * How large a volume without a size is. Its file system is sparse, and as large as the disks of its copies allow. See
- * docs/decisions/mirror-size.md.
+ * docs/explanations/mirrors.md.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Paces the takeovers on one node, whichever nodes ask for them. See docs/decisions/paced-takeovers.md.
+ * Paces the takeovers on one node, whichever nodes ask for them. See docs/explanations/failover.md.
  *
  * @module
  */

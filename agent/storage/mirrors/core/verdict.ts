@@ -1,6 +1,6 @@
 /**
  * Whose fault it is that a holder gets no answer from its mirrors, and what the holder does about it. Another node, the witness,
- * probes both sides. This is a heuristic, on which no confirmed write depends; see docs/decisions/ailing-holders.md.
+ * probes both sides. This is a heuristic, on which no confirmed write depends; see docs/explanations/failover.md.
  *
  * @module
  */

@@ -147,7 +147,7 @@ function overriddenMinimum(volumes: readonly Register[], minCopies: number): str
 
 /** Warning about a volume whose file system cannot be repaired unattended. */
 export const DAMAGE_WARNING =
-  "its file system is damaged, and mounted read-only; docs/mirrors.md has the repair";
+  "its file system is damaged, and mounted read-only; docs/guides/mirrors.md has the repair";
 
 /** Returns a warning for each problem of a mirrored volume that needs an operator. */
 export function mirrorWarnings(register: Register): string[] {
@@ -159,7 +159,7 @@ export function mirrorWarnings(register: Register): string[] {
   return [
     ...isDamaged ? [DAMAGE_WARNING] : [],
     ...differingBlocks > 0
-      ? [`its copies differ in ${differingBlocks} blocks; docs/mirrors.md has the repair`]
+      ? [`its copies differ in ${differingBlocks} blocks; docs/guides/mirrors.md has the repair`]
       : [],
     ...isNearlyFull ? [`it is nearly full; ${remedy}`] : [],
   ];
@@ -172,6 +172,6 @@ export function divergence(name: string): { text: string; remedy: string } | und
     text:
       `it is a diverged copy of volume "${origin}": a machine was rolled back to a snapshot, and some writes may exist only here`,
     remedy:
-      `take what you need from its ${KEPT_FILE} (docs/mirrors.md shows how), then run "hypercore volume remove ${name}"`,
+      `take what you need from its ${KEPT_FILE} (docs/guides/mirrors.md shows how), then run "hypercore volume remove ${name}"`,
   };
 }

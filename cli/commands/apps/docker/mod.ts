@@ -1,6 +1,6 @@
 /**
  * Moves a project from Docker Compose into the cluster: `deploy --from-docker`. survey.ts plans the move with the rules of choices.ts, and
- * docker_move.ts makes it. Without the flag, notice.ts keeps a first deployment from starting empty. See docs/decisions/moving-in.md.
+ * docker_move.ts makes it. Without the flag, notice.ts keeps a first deployment from starting empty. See docs/explanations/compose.md.
  */
 
 import { create } from "@bufbuild/protobuf";

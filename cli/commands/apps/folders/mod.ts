@@ -1,7 +1,7 @@
 /**
  * Brings the folders of a project to their volumes: whole at first, and later their edits (send_edits.ts).
  * edit_plan.ts tells edits from what services have written.
- * See docs/decisions/edited-folders.md.
+ * See docs/explanations/compose.md.
  */
 
 import { Code, ConnectError } from "@connectrpc/connect";

@@ -2,7 +2,7 @@
  * The folders and files of nodes that an application mounts. With copies or backups, those with data become volumes: binds.ts finds
  * them, conversions.ts decides, and copying.ts acts. Small ones that are only read
  * are sent along (sent_paths.ts). Root allows the others on its node (allowances.ts).
- * See docs/decisions/node-folders.md.
+ * See docs/explanations/compose.md.
  */
 
 import { isDeepStrictEqual } from "node:util";

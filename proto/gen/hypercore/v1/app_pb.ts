@@ -55,7 +55,7 @@ export const ApplicationSchema: GenMessage<Application> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 0);
 
 /**
- * Also the record "app-folders/NAME", which outlives the application. See docs/decisions/node-folders.md.
+ * Also the record "app-folders/NAME", which outlives the application. See docs/explanations/compose.md.
  *
  * @generated from message hypercore.v1.AppFolders
  */

@@ -273,7 +273,7 @@ export const UpdateFolderResponseSchema: GenMessage<UpdateFolderResponse> = /*@_
   messageDesc(file_hypercore_v1_folder, 8);
 
 /**
- * Brings the edits of a project's folder to its volume; see docs/decisions/edited-folders.md.
+ * Brings the edits of a project's folder to its volume; see docs/explanations/compose.md.
  * Implemented in agent/storage/volumes/folder_service.ts. Paths are relative to the volume, which itself is ".".
  *
  * @generated from service hypercore.v1.FolderService

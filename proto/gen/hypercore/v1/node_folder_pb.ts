@@ -284,7 +284,7 @@ export const FillResponseSchema: GenMessage<FillResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_node_folder, 7);
 
 /**
- * Copies folders and files of nodes into volumes; see docs/decisions/node-folders.md. A node reads only what it allows workloads to
+ * Copies folders and files of nodes into volumes; see docs/explanations/compose.md. A node reads only what it allows workloads to
  * read. Implemented in agent/storage/volumes/node_folder_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService

@@ -61,7 +61,7 @@ interface Watch {
 
 /**
  * Detects stale nodes. A node watches only its predecessors on the ring. If one is silent, it gossips a doubt, and then every node
- * watches that one. So no node becomes stale on another node's word. See docs/decisions/failure-detection.md.
+ * watches that one. So no node becomes stale on another node's word. See docs/explanations/failover.md.
  */
 export class FailureDetector {
   readonly #context: CoreContext;
