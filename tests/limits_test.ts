@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { globSync } from "node:fs";
+import { readRegister } from "./support/registers.ts";
 
 const ROOT = new URL("../", import.meta.url).pathname;
 const UNITS: Record<string, number> = {
@@ -13,24 +14,23 @@ const UNITS: Record<string, number> = {
   h: 3_600_000,
 };
 
-interface Row {
+/** An entry of limits.yaml, whose head explains the fields. */
+interface Bound {
   name: string;
-  value: number;
   file: string;
-  metric: string | undefined;
+  value: string;
+  metric?: string;
   test: string;
   testFile: string;
 }
 
-/** Parses the rows of docs/development/limits.md. */
-function rows(): Row[] {
-  const table = Deno.readTextFileSync(`${ROOT}docs/development/limits.md`);
-  const pattern =
-    /^\| `(\w+)` \| ([\d,]+) ?(\w*) \| [^|]+ \| (?:`(\w+)`|—) \| ([^|]+) \| (\S+_test\.ts) \| (\S+\.ts) \|$/gm;
-  return [...table.matchAll(pattern)].map(([, name, number, unit, metric, test, testFile, file]) => {
-    assert.ok(unit in UNITS, `${name}: ${unit}`);
-    return { name, value: Number(number.replaceAll(",", "")) * UNITS[unit], metric, test, testFile, file };
-  });
+const FIELDS = /^name file value (metric )?test testFile$/;
+
+/** Returns the number for a value of the register, in bytes or milliseconds if it has a unit. */
+function amountOf(value: string): number {
+  const [, number, unit] = /^([\d,]+) ?(\w*)$/.exec(value) ?? [];
+  assert.ok(unit in UNITS, `"${value}" is not a number with a known unit`);
+  return Number(number.replaceAll(",", "")) * UNITS[unit];
 }
 
 /** Returns the value of a constant of a file: an export, a property of an exported object, or private. */
@@ -57,14 +57,18 @@ function metricNames(): Set<string> {
   return names;
 }
 
-Deno.test("rule 8: docs/development/limits.md matches code, metrics and tests", async () => {
-  const all = rows();
-  const lines = Deno.readTextFileSync(`${ROOT}docs/development/limits.md`).split("\n");
-  assert.equal(all.length, lines.filter((line) => line.startsWith("| `")).length, "a row is not readable");
+Deno.test("rule 8: the register of bounds matches code, metrics and tests", async () => {
+  const all = readRegister<Bound>("tests/limits.yaml");
   assert.ok(all.length > 100, `${all.length}`);
   const metrics = metricNames();
-  for (const { name, value, file, metric, test, testFile } of all) {
-    assert.equal(await valueOf(name, file), value, `${name} in ${file}`);
+  for (const bound of all) {
+    const { name, value, file, metric, test, testFile } = bound;
+    assert.match(
+      Object.keys(bound).join(" "),
+      FIELDS,
+      `${name} has other fields than the register's head lists`,
+    );
+    assert.equal(await valueOf(name, file), amountOf(value), `${name} in ${file}`);
     assert.ok(metric === undefined || metrics.has(metric), `${name}: ${metric}`);
     const tests = Deno.readTextFileSync(`${ROOT}${testFile}`);
     assert.ok(
