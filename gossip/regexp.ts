@@ -1,6 +1,9 @@
 import { RE2JS, RE2JSException } from "re2js";
 
-/** Maximum size of a regular expression, in estimated instructions of the compiled program. */
+/**
+ * Maximum size of a regular expression, in estimated instructions of the compiled program. A filter with a larger one matches
+ * no node.
+ */
 export const MAX_EXPRESSION_SIZE = 4_000;
 /** Estimated size of a Unicode class such as `\pL`, in instructions. High, because such a class compiles slowly. */
 const UNICODE_CLASS_SIZE = 100;

@@ -8,7 +8,7 @@ import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
 
 /** Name of the large file in the data directory. */
 export const LARGE_FILE = "reserve";
-/** Maximum size of the large file, bytes. */
+/** Maximum size of the large file, bytes. The rest of the reserve is only watched. */
 export const MAX_LARGE_BYTES = 268_435_456;
 /** Name of the directory of the small files in the data directory. */
 export const BALLAST_DIR = "ballast";

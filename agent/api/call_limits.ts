@@ -1,17 +1,23 @@
 import type { OpenCalls } from "./open_calls.ts";
 import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
 
-/** Number of calls that a token can make at once on a node. */
+/** Number of calls that a token can make at once on a node. Further calls get `resource_exhausted`. */
 export const MAX_CALL_BURST = 2_000;
-/** Sustained rate of a token's calls on a node, per second. */
+/** Sustained rate of a token's calls on a node, per second. Further calls get `resource_exhausted`. */
 export const MAX_CALL_RATE = 200;
-/** Number of calls with an entry in the audit log that a token can make at once on a node. */
+/**
+ * Number of calls with an entry in the audit log that a token can make at once on a node. Further calls get
+ * `resource_exhausted`.
+ */
 export const MAX_RECORDED_BURST = 1_000;
-/** Sustained rate of such calls, per second. It determines how long a token needs to displace its older entries. */
+/**
+ * Sustained rate of such calls, per second. It determines how long a token needs to displace its older entries. Further calls
+ * get `resource_exhausted`.
+ */
 export const MAX_RECORDED_RATE = 1;
 /**
- * Maximum number of a token's calls that are open at the same time on a node. Fewer than the streams of a connection to another node,
- * and than the readers of events.
+ * Maximum number of a token's calls that are open at the same time on a node. Fewer than the streams of a connection to another
+ * node, and than the readers of events. Further calls get `resource_exhausted`.
  */
 export const MAX_OPEN_CALLS = 192;
 

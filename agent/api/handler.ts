@@ -37,8 +37,8 @@ import { tokenScope } from "./scope.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
 
 /**
- * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables of
- * the maximum total size.
+ * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables
+ * of the maximum total size. A larger one gets `resource_exhausted`, or 413.
  */
 export const MAX_MESSAGE_BYTES = 4 << 20;
 /**

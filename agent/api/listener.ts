@@ -13,15 +13,16 @@ import type { ApiHandler } from "./handler.ts";
 
 /** Maximum number of connections to the API port. At the limit, an unauthenticated connection is evicted. */
 export const MAX_CONNECTIONS = 1_024;
-/** Maximum number of concurrent calls per HTTP/2 connection. */
+/** Maximum number of concurrent calls per HTTP/2 connection. The client queues further ones. */
 export const MAX_CONCURRENT_STREAMS = 128;
 /**
- * Timeout for the first bytes of a connection, its TLS handshake, and the headers of a request, milliseconds.
+ * Timeout for the first bytes of a connection, its TLS handshake, and the headers of a request, milliseconds. The connection is
+ * then closed.
  */
 export const HEAD_TIMEOUT_MS = 10_000;
-/** Idle timeout of a connection without calls, milliseconds. */
+/** Idle timeout of a connection without calls, milliseconds. It is then closed. */
 export const IDLE_TIMEOUT_MS = 300_000;
-/** Maximum size of all headers of a request, bytes. */
+/** Maximum size of all headers of a request, bytes. Larger ones get 431. */
 export const MAX_HEADER_BYTES = 16_384;
 /** Flow control window of a call and of a connection, bytes. With HTTP/2's default of 64 KiB, uploads mostly wait. */
 const WINDOW_BYTES = 1 << 20;

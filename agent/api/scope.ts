@@ -126,7 +126,10 @@ function nameOf(request: VmSpawnRequest | undefined): string | undefined {
   return request?.replica?.application ?? (request?.job?.application || request?.name);
 }
 
-/** Maximum number of domains of a token, of its ports or ranges, and of its image patterns. */
+/**
+ * Maximum number of domains of a token, of its ports or ranges, and of its image patterns. A request beyond the limit gets
+ * `invalid_argument`.
+ */
 export const MAX_GRANTS = 64;
 
 /** Validates the grants of a new token, and returns them normalized. Throws an Error with the reason. */

@@ -11,7 +11,7 @@ import type { Records } from "../cluster/records/records.ts";
 
 /** Prefix of the records in which nodes list their public networks, separated by spaces. The node's id follows. */
 const PREFIX = "public-networks/";
-/** Maximum number of public networks of one node that the others close. */
+/** Maximum number of public networks of one node that the others close. Further ones stay open there. */
 export const MAX_PUBLIC_NETWORKS = 256;
 /** Prefix length of an IPv6 link (RFC 4291). DHCPv6 assigns single addresses in it. */
 const IPV6_LINK_BITS = 64;

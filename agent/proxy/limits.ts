@@ -18,17 +18,17 @@ export interface ProxyLimits {
   maxHeadBytes: number;
   /** Maximum number of header fields per head. A request with more gets 431; a response with more is replaced by 502. */
   maxHeaders: number;
-  /** Maximum size of the trailers of a chunked body, bytes. */
+  /** Maximum size of the trailers of a chunked body, bytes. Larger ones get 431. */
   maxTrailerBytes: number;
   /** Maximum length of the padding and extensions after a chunk size, bytes. */
   maxChunkLineBytes: number;
   /** Maximum size of a request body, bytes; a larger one gets 413. */
   maxBodyBytes: number;
-  /** Maximum number of interim responses (1xx) per request. */
+  /** Maximum number of interim responses (1xx) per request. With more, the client gets 502. */
   maxInterimResponses: number;
   /**
    * Timeout for a new connection, including its TLS handshake, in milliseconds. Within this time, a client must send its first
-   * data, and another node's proxy must authenticate.
+   * data, and another node's proxy must authenticate. Otherwise the socket is shut down.
    */
   handshakeTimeoutMs: number;
   /** Timeout for receiving a request head after its first byte, in milliseconds. The client then gets 408. */
@@ -36,8 +36,8 @@ export interface ProxyLimits {
   /** Idle time after which a client's keep-alive connection is closed, milliseconds. */
   keepAliveTimeoutMs: number;
   /**
-   * Idle timeout of request and response bodies, milliseconds. Routes may override it. Event streams and upgraded connections such
-   * as WebSockets may be idle indefinitely.
+   * Idle timeout of request and response bodies, milliseconds. Routes may override it. Event streams and upgraded connections
+   * such as WebSockets may be idle indefinitely. Otherwise the connection is closed.
    */
   idleTimeoutMs: number;
   /** Timeout for connecting to an upstream, in milliseconds. The client then gets 504. */
@@ -53,9 +53,9 @@ export interface ProxyLimits {
    * that is still uploading may get a reset instead.
    */
   lingerTimeoutMs: number;
-  /** Maximum duration of a lingering close, milliseconds. */
+  /** Maximum duration of a lingering close, milliseconds. The connection is then closed. */
   lingerTotalMs: number;
-  /** Maximum amount of request data that is discarded during a lingering close, bytes. */
+  /** Maximum amount of request data that is discarded during a lingering close, bytes. The connection is then closed. */
   lingerBytes: number;
   /**
    * Delay before a client's half-close is forwarded to the workload, milliseconds. Restarts whenever the request or response makes
@@ -83,7 +83,7 @@ export interface ProxyLimits {
    * older one.
    */
   maxHopOpenings: number;
-  /** Maximum number of relayed connections across all workers. */
+  /** Maximum number of relayed connections across all workers. Clients and workloads share them, and UDP clients do not count. */
   maxRelays: number;
   /**
    * Maximum number of UDP clients per worker. They have a pool of their own, because each source port
@@ -92,7 +92,7 @@ export interface ProxyLimits {
   maxDatagramClients: number;
   /**
    * Ping timeout of connections to other nodes' proxies, in milliseconds. After the timeout the node counts as unreachable, and
-   * requests in flight to it fail.
+   * requests in flight to it fail. After a tenth of it, new requests use another connection.
    */
   hopSilenceMs: number;
   /**

@@ -36,8 +36,8 @@ export function packMessage(message: ClusterMessage): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Maximum payload of a response to a gossip query, bytes. Serf limits the whole packet, with the responder's name and other fields,
- * to 1 KiB.
+ * Maximum payload of a response to a gossip query, bytes. Serf limits the whole packet, with the responder's name and other
+ * fields, to 1 KiB. A longer response is truncated.
  */
 export const MAX_ANSWER_BYTES = 800;
 /** Maximum size of the text in an error response, bytes. */

@@ -6,15 +6,18 @@ import { volumeNames } from "./mounts.ts";
 
 /** Minimum interval between the backups of a workload, seconds. */
 export const MIN_BACKUP_SECONDS = 60;
-/** Maximum interval between the backups of a workload, and maximum delay of a restore after a node's failure, seconds. */
+/**
+ * Maximum interval between the backups of a workload, and maximum delay of a restore after a node's failure, seconds. A request
+ * beyond the limit gets `invalid_argument`.
+ */
 export const MAX_BACKUP_SECONDS = 2_592_000;
-/** Maximum number of nodes that store the backups of a volume. */
+/** Maximum number of nodes that store the backups of a volume. A request beyond the limit gets `invalid_argument`. */
 export const MAX_BACKUP_STORES = 3;
-/** Maximum number of backups to retain per volume. */
+/** Maximum number of backups to retain per volume. A request beyond the limit gets `invalid_argument`. */
 export const MAX_KEPT_BACKUPS = 1_000;
 /**
- * Maximum number of volumes that a workload of `spawn` with backups can have. Each volume is backed up by its own process while the workload
- * is paused.
+ * Maximum number of volumes that a workload of `spawn` with backups can have. Each volume is backed up by its own process while
+ * the workload is paused. A request beyond the limit gets `invalid_argument`.
  */
 export const MAX_BACKUP_VOLUMES = 8;
 

@@ -25,6 +25,8 @@ import { MAX_MEMORY_MIB } from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
 import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
 
+// A request with a field beyond one of these limits gets `invalid_argument`.
+
 /** Default process limit of a workload without `exceeds_defaults`. */
 export const DEFAULT_PIDS = 512;
 /** Maximum process limit of a workload (the kernel's PID_MAX_LIMIT). */

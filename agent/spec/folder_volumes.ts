@@ -6,7 +6,7 @@ import { type Mount, MountSchema } from "../../proto/gen/cluster/services/api/cl
 import type { FolderVolume, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { isSystemPath, isWithin } from "../../runtime/volumes/names.ts";
 
-/** Maximum number of an application's paths that are in volumes or left out. */
+/** Maximum number of an application's paths that are in volumes or left out. With more, the deployment is refused. */
 export const MAX_FOLDERS = 1_024;
 
 /** See the message `FolderVolume`. */

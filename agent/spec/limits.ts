@@ -1,4 +1,7 @@
-/** Limits and defaults of workloads, except those in `container_options.ts`. Each limit has a test that reaches it. */
+/**
+ * Limits and defaults of workloads, except those in `container_options.ts`. Each limit has a test that reaches it. A request
+ * with a field beyond its limit gets `invalid_argument`.
+ */
 
 /** Default number of vCPUs of a workload. */
 export const DEFAULT_CORES = 1;
@@ -14,7 +17,10 @@ export const MIN_MEMORY_MIB = 4;
 export const MAX_MEMORY_MIB = 16_777_216;
 /** Maximum number of HTTP proxy ports of a workload. The same limit applies to its published ports, of which a range is one. */
 export const MAX_PORTS = 64;
-/** Maximum length of a published range for which the proxy listens too. Longer ones are only forwarded by the kernel. */
+/**
+ * Maximum length of a published range for which the proxy listens too. Longer ones are only forwarded by the kernel. They are
+ * refused if they need the relay.
+ */
 export const MAX_RELAYED_RANGE = 128;
 /** Maximum length of an image reference. */
 export const MAX_IMAGE_REF_LENGTH = 512;
@@ -57,7 +63,10 @@ export const MAX_NETWORKS = 16;
 export const MAX_FILES = 64;
 /** Maximum of N in the restart policy `on-failure:N`. */
 export const MAX_RESTART_LIMIT = 1_000_000;
-/** Maximum boot timeout of virtual machines, milliseconds. Shorter than the timeout of a rescheduling. */
+/**
+ * Maximum boot timeout of virtual machines, milliseconds. Shorter than the timeout of a rescheduling. With a longer one, the
+ * agent does not start.
+ */
 export const MAX_BOOT_MS = 600_000;
 /** Maximum grace period of a stop, milliseconds. */
 export const MAX_GRACE_MS = 600_000;
@@ -67,13 +76,13 @@ export const MAX_DRAIN_MS = 5_000;
 export const DEFAULT_GRACE_MS = 5_000;
 /** Maximum time for which a backup can pause a workload, milliseconds. A backup that needs longer fails. */
 export const MAX_PAUSE_MS = 30_000;
-/** Maximum number of workloads per node. */
+/** Maximum number of workloads per node. Beyond the limit, a spawn is refused. */
 export const MAX_WORKLOADS = 4_096;
-/** Maximum number of distinct host ports per node. */
+/** Maximum number of distinct host ports per node. Beyond the limit, a spawn is refused. */
 export const MAX_HOST_PORTS = 1_024;
-/** Maximum number of pending operations per workload, such as stops and restarts. */
+/** Maximum number of pending operations per workload, such as stops and restarts. Further ones get `resource_exhausted`. */
 export const MAX_QUEUED_PER_WORKLOAD = 64;
-/** Maximum number of concurrent spawns and restarts per node. */
+/** Maximum number of concurrent spawns and restarts per node. As many virtual machines may start besides. Further ones wait. */
 export const MAX_CONCURRENT_STARTS = 16;
 /** Default interval and timeout of health checks, milliseconds, as in Docker. */
 export const DEFAULT_HEALTH_MS = 30_000;
@@ -91,9 +100,12 @@ export const MAX_HEALTH_RETRIES = 1_000;
 export const MAX_HEALTH_COMMAND_LENGTH = 16_384;
 /** Maximum length of a health check's HTTP path. */
 export const MAX_HEALTH_PATH_LENGTH = 1_024;
-/** Maximum number of concurrent health checks per node. */
+/** Maximum number of concurrent health checks per node. Further ones wait. */
 export const MAX_CONCURRENT_CHECKS = 64;
-/** Maximum number of shells for health checks that start at the same time, apart from those of workloads that are starting. */
+/**
+ * Maximum number of shells for health checks that start at the same time, apart from those of workloads that are starting.
+ * Further ones wait.
+ */
 export const MAX_CONCURRENT_SHELL_STARTS = 4;
 
 /** Delay after which the agent removes a completed temporary job, in milliseconds. Usually the client removes the job earlier. */

@@ -1,26 +1,29 @@
 import { MAX_VALUE_BYTES } from "../../agent/cluster/records/core/limits.ts";
 
-/** Maximum size of a Compose file or variable file, bytes. */
+/** Maximum size of a Compose file or variable file, bytes. A larger one is refused. */
 export const MAX_FILE_BYTES = 262_144;
-/** Maximum number of values in a Compose file, counted after YAML aliases are expanded. */
+/** Maximum number of values in a Compose file, counted after YAML aliases are expanded. Beyond the limit, the file is refused. */
 export const MAX_VALUES = 50_000;
-/** Maximum total length of the interpolated texts in all files. */
+/** Maximum total length of the interpolated texts in all files. Beyond the limit, the files are refused. */
 export const MAX_EXPANDED_LENGTH = 8_388_608;
-/** Maximum nesting depth of mappings and lists. */
+/** Maximum nesting depth of mappings and lists. Beyond the limit, the file is refused. */
 export const MAX_DEPTH = 64;
-/** Maximum number of Compose files of an application, including files referenced by `include` and `extends`. */
+/**
+ * Maximum number of Compose files of an application, including files referenced by `include` and `extends`. Beyond the limit,
+ * the files are refused.
+ */
 export const MAX_FILES = 100;
-/** Maximum length of a chain of `extends` references. */
+/** Maximum length of a chain of `extends` references. Beyond the limit, the file is refused. */
 export const MAX_EXTENSIONS = 32;
 /**
- * Maximum size of a file or folder archive that is sent with an application, bytes. The agents store it in a record, whose size is
- * limited.
+ * Maximum size of a file or folder archive that is sent with an application, bytes. The agents store it in a record, whose size
+ * is limited. A larger file is refused, and a larger folder becomes a volume.
  */
 export const MAX_CONTENT_BYTES = MAX_VALUE_BYTES - 4_096;
-/** Maximum number of files and subfolders in a folder that is sent with an application. */
+/** Maximum number of files and subfolders in a folder that is sent with an application. A folder with more becomes a volume. */
 export const MAX_CONTENT_FILES = 1_000;
 /**
  * Maximum total size of the files sent with an application, in bytes. Leaves room for the service definitions in the same API
- * message, whose size is limited.
+ * message, whose size is limited. Beyond the limit, the files are refused.
  */
 export const MAX_CONTENTS_BYTES = 3_145_728;

@@ -7,13 +7,13 @@ export const LIMITS = {
   packetBytes: 65_536,
   /** Maximum size of a sent UDP packet. */
   udpBufferBytes: 1_400,
-  /** Maximum size of an encrypted stream frame. */
+  /** Maximum size of an encrypted stream frame. A larger one closes the stream. */
   frameBytes: 20 * 1024 * 1024,
-  /** Maximum size of a decompressed stream message. */
+  /** Maximum size of a decompressed stream message. A larger one closes the stream. */
   streamBytes: 40 * 1024 * 1024,
-  /** Maximum total size of the decompressed parts of a packet. */
+  /** Maximum total size of the decompressed parts of a packet. A larger packet is dropped. */
   decompressedPacketBytes: 256 * 1024,
-  /** Maximum nesting depth of compound and compress messages. */
+  /** Maximum nesting depth of compound and compress messages. A deeper packet is dropped. */
   nesting: 4,
   /** Maximum number of nodes in a push/pull. */
   pushPullNodes: 1_048_576,
@@ -23,9 +23,9 @@ export const LIMITS = {
   serfMessageBytes: 64 * 1024,
   /** Maximum size of a MessagePack map on a stream, such as a header, node state or error. */
   streamMapBytes: 4 * 1024,
-  /** Maximum length of a node name. */
+  /** Maximum length of a node name. A message with a longer one is dropped. */
   nameBytes: 1_024,
-  /** Maximum size of a node's meta data. */
+  /** Maximum size of a node's meta data. A message with more is dropped. */
   metaBytes: 512,
   /** Maximum number of user event slots in a push/pull. A slot contains the events with one Lamport time. */
   eventSlots: 65_536,

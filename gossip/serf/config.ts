@@ -24,7 +24,7 @@ export interface SerfConfig {
   tombstoneTimeoutMs: number;
   /** Maximum number of removed members whose addresses are kept for reconnect attempts. */
   rememberedPeers: number;
-  /** Maximum number of broadcasts in each queue. */
+  /** Maximum number of broadcasts in each queue. Beyond it, the most transmitted one is dropped. */
   maxQueueDepth: number;
   queueCheckIntervalMs: number;
   queryTimeoutMult: number;

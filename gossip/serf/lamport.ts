@@ -1,6 +1,7 @@
 /**
- * Maximum lead of a message's Lamport time over the local clock. The clocks of the members normally differ only by the messages in
- * flight. If a corrupt or malicious time far ahead were accepted, all other messages would seem old.
+ * Maximum lead of a message's Lamport time over the local clock. The clocks of the members normally differ only by the messages
+ * in flight. If a corrupt or malicious time far ahead were accepted, all other messages would seem old. So such a message is
+ * refused.
  */
 export const MAX_LEAP = 2 ** 20;
 /**

@@ -35,7 +35,7 @@ export interface FileAccess {
   put(id: string, path: string, upload: FileUpload): Promise<void>;
 }
 
-/** Maximum size of a file that is read or written as a single one, bytes. */
+/** Maximum size of a file that is read or written as a single one, bytes. For a larger one, `/files` answers with 413 or 409. */
 export const MAX_FILE_BYTES = 1 << 30;
 
 /** A part of a file's content. */

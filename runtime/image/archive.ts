@@ -10,7 +10,7 @@ export type ArchiveEntry =
   | { kind: "file"; path: string; size: number; data: AsyncIterable<Uint8Array> }
   | { kind: "link"; path: string; target: string };
 
-/** Maximum number of entries in an image archive. */
+/** Maximum number of entries in an image archive. With more, the load fails. */
 export const MAX_ARCHIVE_ENTRIES = 100_000;
 
 /**

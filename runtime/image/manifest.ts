@@ -3,12 +3,13 @@ import { RuntimeError } from "../lib/errors.ts";
 import { HOST_ARCHITECTURE, type Platform } from "./platform.ts";
 import type { ImageHealthcheck } from "./types.ts";
 
-/** Maximum size of a manifest or index, bytes, as the OCI distribution spec recommends. */
+/** Maximum size of a manifest or index, bytes, as the OCI distribution spec recommends. Beyond the limit, the pull fails. */
 export const MAX_MANIFEST_BYTES = 4 << 20;
 /** Maximum size of an image configuration, bytes. */
 export const MAX_CONFIG_BYTES = 8 << 20;
-/** Maximum number of layers of an image, as in Docker. */
+/** Maximum number of layers of an image, as in Docker. Beyond the limit, the pull fails. */
 export const MAX_LAYERS = 127;
+/** Maximum number of entries of an index. With more, the pull fails. */
 const MAX_INDEX_ENTRIES = 1_000;
 const NANOSECONDS_PER_MS = 1_000_000;
 

@@ -465,7 +465,7 @@ function notHere(name: string, cause?: unknown): RuntimeError {
   return new RuntimeError("not-found", `Cannot find image "${name}": it is not on this node`, { cause });
 }
 
-/** Maximum number of images in a {@linkcode RecentImages}. */
+/** Maximum number of images in a {@linkcode RecentImages}. Beyond it, the oldest is evicted. */
 export const MAX_RECENT_IMAGES = 64;
 
 /** Cache of unpacked images by digest. Avoids reading an image's manifest for each new container. */

@@ -413,7 +413,7 @@ export class BlobProgress {
   }
 }
 
-/** Maximum size of a layer, bytes; more than any known registry accepts. */
+/** Maximum size of a layer, bytes; more than any known registry accepts. Beyond the limit, the pull fails. */
 export const MAX_LAYER_BYTES = 128 * 2 ** 30;
 
 /** Tries to free disk space until this number of bytes is available. Does not throw if that is impossible. */

@@ -32,6 +32,7 @@ import {
 
 /** Default stall timeout: time without received data after which a connection counts as lost, milliseconds. */
 const STALL_TIMEOUT_MS = 30_000;
+/** Maximum number of redirects of a request. With more, it fails. */
 const MAX_REDIRECTS = 5;
 const MANIFEST_HEADERS = { accept: [...INDEX_TYPES, ...MANIFEST_TYPES].join(", ") };
 /** Maximum size of a token response, bytes. */

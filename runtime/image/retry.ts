@@ -2,7 +2,10 @@ import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
-/** Maximum number of attempts to fetch a manifest. It is low, so that an unreachable host is reported quickly. */
+/**
+ * Maximum number of attempts to fetch a manifest. It is low, so that an unreachable host is reported quickly. The pull then
+ * fails.
+ */
 export const MAX_ATTEMPTS = 3;
 /**
  * Maximum number of consecutive attempts of a blob download that receive no data. It is higher than {@linkcode MAX_ATTEMPTS},

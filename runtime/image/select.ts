@@ -11,9 +11,9 @@ import {
 } from "./manifest.ts";
 import { type Platform, platformName, suitability } from "./platform.ts";
 
-/** Maximum depth of nested indexes. */
+/** Maximum depth of nested indexes. Beyond the limit, the pull fails. */
 export const MAX_INDEX_DEPTH = 4;
-/** Maximum number of manifests and indexes that are read to select an image. */
+/** Maximum number of manifests and indexes that are read to select an image. Beyond the limit, the pull fails. */
 export const MAX_DOCUMENTS = 16;
 
 /** Reads the manifests, indexes and configurations of an image. Both methods throw `not-found`. */

@@ -149,7 +149,7 @@ function decode(text: string): ImageSignature {
   };
 }
 
-/** Maximum number of manifests and blobs that are read to find an image's signatures. */
+/** Maximum number of manifests and blobs that are read to find an image's signatures. Further ones are ignored. */
 export const MAX_SIGNATURE_DOCUMENTS = 128;
 /** Maximum size of a signature's blob, in bytes. Larger blobs are skipped, because they are attestations. */
 export const MAX_SIGNATURE_BYTES = 65_536;

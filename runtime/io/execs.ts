@@ -14,7 +14,10 @@ import {
 } from "./exec.ts";
 import { LeftoverExecs } from "./leftover_execs.ts";
 
-/** Default maximum number of concurrent exec processes per agent. Health checks do not count. */
+/**
+ * Default maximum number of concurrent exec processes per agent. Health checks do not count. Beyond the limit, an exec gets
+ * `resource_exhausted`.
+ */
 export const MAX_EXECS = 256;
 
 export interface ExecsOptions extends Pick<ExecContext, "client" | "libc" | "log" | "resolveUser"> {

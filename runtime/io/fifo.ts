@@ -2,7 +2,7 @@ import net from "node:net";
 import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
-/** Maximum number of pending bytes per writer. */
+/** Maximum number of pending bytes per writer. Beyond it, the sender waits. */
 export const MAX_PENDING_WRITE_BYTES = 4 << 20;
 
 /**

@@ -69,7 +69,7 @@ function problemOf(value: unknown, depth: number): string | undefined {
   }
 }
 
-/** Maximum nesting depth that {@linkcode parseStrictJson} accepts. */
+/** Maximum nesting depth that {@linkcode parseStrictJson} accepts. The API answers a deeper message with `invalid_argument`. */
 export const MAX_JSON_DEPTH = 32;
 
 /**

@@ -3,7 +3,7 @@ import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/errors.ts";
 import type { NetworkAttachOptions } from "./contract.ts";
 
-/** Maximum number of networks that are created in advance. */
+/** Maximum number of networks that are created in advance. Further ones are created with their containers. */
 export const MAX_PREPARED = 4;
 
 /** Delay before the next network is prepared, in milliseconds. It restarts with each change of a container's network. */

@@ -31,7 +31,7 @@ export interface NetworkRules {
   isInternetOnly?: boolean;
 }
 
-/** Maximum number of egress rules per container, and of ingress port ranges. */
+/** Maximum number of egress rules per container, and of ingress port ranges. Beyond the limit, a spawn is refused. */
 export const MAX_NETWORK_RULES = 256;
 
 /** An IPv4 network in numeric form. */

@@ -1,6 +1,6 @@
 import type { Architecture, SpecSeccomp, SpecSyscall } from "./seccomp.ts";
 
-/** Maximum size of a seccomp profile, bytes; Docker's own has 16 KiB. */
+/** Maximum size of a seccomp profile, bytes; Docker's own has 16 KiB. A request beyond the limit gets `invalid_argument`. */
 export const MAX_SECCOMP_BYTES = 65_536;
 
 /** Condition in the `includes` or `excludes` of a seccomp rule, in Docker's format. */

@@ -10,7 +10,10 @@ export const IDS_PER_CONTAINER = 65_536;
 export const FIRST_HOST_ID = 524_288;
 export const LAST_HOST_ID = 1_879_048_191;
 
-/** Number of id ranges on a node, and thus the maximum number of its containers with user namespaces. */
+/**
+ * Number of id ranges on a node, and thus the maximum number of its containers with user namespaces. Beyond the limit, a spawn
+ * is refused.
+ */
 export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;
 
 /** Assigns a separate range of host user and group ids to each container or group of containers, so that no others share a host user. */

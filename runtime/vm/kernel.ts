@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { vmError } from "./selection.ts";
 
-/** Maximum size of a kernel's file, bytes. */
+/** Maximum size of a kernel's file, bytes. A larger one is refused. */
 export const MAX_KERNEL_BYTES = 256 << 20;
 
 const DECOMPRESS_TIMEOUT_MS = 120_000;

@@ -46,7 +46,10 @@ import {
   Suspension,
 } from "./suspension.ts";
 
-/** Maximum number of concurrent exec processes in a virtual machine, besides its health check. Each takes memory outside of the container's limit. */
+/**
+ * Maximum number of concurrent exec processes in a virtual machine, besides its health check. Each takes memory outside of the
+ * container's limit. Beyond the limit, an exec gets `resource_exhausted`.
+ */
 export const MAX_VM_EXECS = 16;
 
 /** Time that a supervisor gets beyond the boot timeout to report it, milliseconds. */
@@ -55,7 +58,7 @@ const REPORT_MS = 30_000;
 /** Time that a guest gets to write its caches after its process was killed, milliseconds. Its supervisor then ends the VMM. */
 export const GUEST_SYNC_MS = 30_000;
 
-/** Maximum number of suspended guests that run only to be stopped. Admission does not count their memory. */
+/** Maximum number of suspended guests that run only to be stopped. Admission does not count their memory. Further ones wait. */
 const MAX_RESUMED_FOR_STOP = 2;
 
 export interface VirtualMachinesOptions {

@@ -2,7 +2,7 @@ import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { ignoreMissing } from "../lib/files.ts";
 
-/** Number of bytes that are read of a file that the supervisor has written. */
+/** Number of bytes that are read of a file that the supervisor has written. The rest is ignored. */
 export const MAX_REPORT_BYTES = 8_192;
 
 /** Interval at which a start is checked, milliseconds. */

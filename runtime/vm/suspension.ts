@@ -6,7 +6,10 @@ import { reasonOf } from "../lib/errors.ts";
 import { fileIdentity } from "./boot_files.ts";
 import type { VmState } from "./state.ts";
 
-/** Maximum number of files in the volumes and folders of a virtual machine that is suspended. Each wake checks all for changes. */
+/**
+ * Maximum number of files in the volumes and folders of a virtual machine that is suspended. Each wake checks all for changes.
+ * With more files, it is stopped instead.
+ */
 export const MAX_WATCHED_FILES = 100_000;
 
 /** Interval at which the answer to an order is checked, milliseconds. */

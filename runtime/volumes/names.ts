@@ -107,7 +107,7 @@ function hashOf(target: string): string {
   return createHash("sha256").update(target).digest("hex").slice(0, 8);
 }
 
-/** Maximum number of mounts of a container, besides its default mounts. */
+/** Maximum number of mounts of a container, besides its default mounts. A request beyond the limit gets `invalid_argument`. */
 export const MAX_MOUNTS = 64;
 /** Maximum length of a path in the container. */
 const MAX_TARGET_LENGTH = 1_024;

@@ -22,7 +22,7 @@ import { askNodes } from "../../rpc/ask_nodes.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { AuditLog } from "./audit_log.ts";
 
-/** Maximum number of audit log entries in a response. */
+/** Maximum number of audit log entries in a response. Beyond it, only the newest are returned. */
 export const MAX_AUDIT_ENTRIES = 5_000;
 /** Number of entries in a response if the client sets no limit. */
 const DEFAULT_ENTRIES = 1_000;

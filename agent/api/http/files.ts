@@ -9,8 +9,9 @@ import type { FileCall, SingleFiles } from "../../scheduling/forwarding/single_f
 import { HttpError } from "./http_error.ts";
 
 /**
- * Maximum time that an upload waits for its client's next bytes, milliseconds. A client whose machine is gone closes no connection, and
- * would keep one of the node's file transfers even after its workload is removed.
+ * Maximum time that an upload waits for its client's next bytes, milliseconds. A client whose machine is gone closes no
+ * connection, and would keep one of the node's file transfers even after its workload is removed. After this time, the upload
+ * ends with 408.
  */
 export const MAX_UPLOAD_PAUSE_MS = 60_000;
 

@@ -5,7 +5,7 @@ import { syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type AuthHeaders, bearerOf } from "../guard.ts";
 
-/** Lifetime of a browser session, milliseconds. */
+/** Lifetime of a browser session, milliseconds. The user must then log in again. */
 export const MAX_SESSION_MS = 24 * 3_600_000;
 
 const CIPHER = "aes-256-gcm";

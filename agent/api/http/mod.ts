@@ -37,7 +37,7 @@ import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
 
-/** Maximum size of a request body, bytes. */
+/** Maximum size of a request body, bytes. A larger one gets 413. */
 export const MAX_BODY_BYTES = 1 << 20;
 
 export interface HttpAppOptions {

@@ -8,7 +8,7 @@ import { DENIED_PREFIX } from "../records/core/record.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts";
 
-/** Maximum number of concurrent requests to members. */
+/** Maximum number of concurrent requests to members. Further ones wait. */
 export const MAX_CONCURRENT_QUESTIONS = 32;
 
 export interface CatchUpOptions {

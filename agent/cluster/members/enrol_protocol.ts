@@ -1,7 +1,10 @@
 import { once } from "node:events";
 import type { TLSSocket } from "node:tls";
 
-/** Maximum size of an enrolment request, bytes. It contains a proof of identity and a few short fields. */
+/**
+ * Maximum size of an enrolment request, bytes. It contains a proof of identity and a few short fields. A larger one closes the
+ * connection.
+ */
 export const MAX_REQUEST_BYTES = 32_768;
 /** Maximum size of an enrolment response, bytes. It contains keys and the records of all members. */
 export const MAX_RESPONSE_BYTES = 33_554_432;

@@ -16,7 +16,7 @@ import type { ClusterSecrets } from "./cluster_secrets.ts";
 import { type JoinToken, joinTokenKey, newJoinToken } from "./join_token.ts";
 
 export const TOKEN_PREFIX = "join-token/";
-/** Maximum number of valid join tokens. */
+/** Maximum number of valid join tokens. Further ones get `resource_exhausted`. */
 export const MAX_JOIN_TOKENS = 256;
 /** Maximum time to wait for the member record of a node that another member has just enrolled, in milliseconds. */
 export const ENROLLED_WAIT_MS = 2_000;

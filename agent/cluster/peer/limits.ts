@@ -8,7 +8,10 @@ export interface PeerLimits {
   firstByteMs: number;
   /** Timeout for TLS and the handshake, milliseconds. */
   handshakeMs: number;
-  /** Timeout for the authentication of a node that wants to join, or of a bulk data stream, milliseconds. */
+  /**
+   * Timeout for the authentication of a node that wants to join, or of a bulk data stream, milliseconds. The connection is then
+   * closed.
+   */
   enrolMs: number;
   /** Maximum number of authenticated connections from all nodes; further ones are refused. */
   connections: number;
@@ -19,7 +22,7 @@ export interface PeerLimits {
   connectionsPerPeer: number;
   /** Maximum number of concurrent calls per connection; further ones are queued by the caller. */
   streamsPerConnection: number;
-  /** Maximum size of a message, bytes. */
+  /** Maximum size of a message, bytes. A larger one gets `resource_exhausted`. */
   messageBytes: number;
   /** Maximum size of all headers of a call, bytes. */
   headerBytes: number;

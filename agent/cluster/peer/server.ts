@@ -21,7 +21,7 @@ import { KEY_GONE } from "./session.ts";
  * when it ends.
  */
 export const ABORT_MS = 500;
-/** Flow control window of a call, bytes. */
+/** Flow control window of a call, bytes. With this much unread, the sender waits. */
 export const STREAM_WINDOW_BYTES = 256 << 10;
 /** Flow control window of a connection, bytes. */
 export const SESSION_WINDOW_BYTES = 1 << 20;

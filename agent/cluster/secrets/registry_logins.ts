@@ -6,7 +6,7 @@ import type { Records } from "../records/records.ts";
 
 const PREFIX = "registry/";
 
-/** Maximum number of registries with stored credentials. */
+/** Maximum number of registries with stored credentials. Further ones are refused. */
 export const MAX_REGISTRIES = 256;
 /** Maximum length of a user name, and of a password or token. */
 const [MAX_USER_LENGTH, MAX_PASSWORD_LENGTH] = [1_024, 16_384];

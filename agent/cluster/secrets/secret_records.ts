@@ -3,9 +3,9 @@ import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
 
-/** Maximum number of secrets in the cluster. */
+/** Maximum number of secrets in the cluster. Further ones are refused. */
 export const MAX_SECRETS = 1_024;
-/** Maximum size of a secret's value, bytes, as in Docker. */
+/** Maximum size of a secret's value, bytes, as in Docker. A request beyond the limit gets `invalid_argument`. */
 export const MAX_SECRET_BYTES = 512_000;
 
 /** A secret without its value. */

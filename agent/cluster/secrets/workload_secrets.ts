@@ -8,7 +8,10 @@ import type { Records } from "../records/records.ts";
 
 /** Maximum time to wait for a secret or file content that this node has not received yet, in milliseconds. */
 const ARRIVAL_MS = 2_000;
-/** Maximum size of a secret in an environment variable, bytes: the kernel's limit for a variable minus a reserve for its name. */
+/**
+ * Maximum size of a secret in an environment variable, bytes: the kernel's limit for a variable minus a reserve for its name.
+ * Beyond the limit, a spawn is refused.
+ */
 export const MAX_SECRET_ENV_BYTES = 131_072 - 512;
 
 /** Decrypted values for one start of a workload. They must not be stored or logged. */

@@ -8,7 +8,7 @@ import { isLoopback } from "../../../runtime/lib/hosts.ts";
  */
 export const OTHER_INTERFACE_MS = 30_000;
 
-/** Maximum number of addresses in the line of `join-token create`. */
+/** Maximum number of addresses in the line of `join-token create`. The least likely ones are left out. */
 export const MAX_OFFERED_ADDRESSES = 8;
 
 /** The address of a machine that has no other. */

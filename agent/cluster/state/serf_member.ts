@@ -26,8 +26,8 @@ import { GOSSIP, PROTOCOL_VERSION, TAG, TRANSIENT_EVENTS } from "./core/tags.ts"
 /** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
 export const USER_EVENT_LIMIT = 2_048;
 /**
- * Time after the start in which this node gives up its name after any lost vote, milliseconds. It stops a copy of a running node,
- * which has the same identity.
+ * Time after the start in which this node gives up its name after any lost vote, milliseconds. It stops a copy of a running
+ * node, which has the same identity. Later it gives up only if another member has the name.
  */
 export const NAME_DISPUTE_MS = 60_000;
 

@@ -18,7 +18,7 @@ import { checkDomain, type DomainNetwork } from "./domain_check.ts";
 import { markOf } from "./proxy_certificates.ts";
 import { renewalIdOf, RenewalTimes } from "./renewal_times.ts";
 
-/** Maximum number of concurrent orders of a node. */
+/** Maximum number of concurrent orders of a node. Further ones wait. */
 export const MAX_ORDERS = 4;
 /** Delay before the next attempt if another node is processing the order, milliseconds. */
 const TAKEN_MS = 5_000;

@@ -2,9 +2,12 @@ import { ipv4Number, ipv4Text } from "../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { fnv1a } from "../../../runtime/lib/text.ts";
 
-/** Maximum number of virtual addresses in the networks of one workload. */
+/** Maximum number of virtual addresses in the networks of one workload. Each replica takes two, and further names get none. */
 export const MAX_VIRTUAL_ADDRESSES = 16_384;
-/** Maximum number of addresses that stay reserved for services and workloads that no longer exist. */
+/**
+ * Maximum number of addresses that stay reserved for services and workloads that no longer exist. Beyond it, the oldest become
+ * free.
+ */
 export const MAX_UNUSED_ADDRESSES = 256;
 
 /** Number of usable virtual addresses in the /16 network. */

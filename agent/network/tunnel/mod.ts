@@ -25,7 +25,7 @@ import { encodeEnd, isOnMachine, obstacleOf, parseEnd, TUNNEL_PREFIX, type Tunne
 import { tunnelKeys } from "./keys.ts";
 import { Paths } from "./paths.ts";
 
-/** Maximum number of paths that a node probes for one `hypercore check`. */
+/** Maximum number of paths that a node probes for one `hypercore check`. Further ones are not shown. */
 export const MAX_CHECKED_PATHS = 16;
 /** Number of probes of a silent path in one check. A node that has just joined may still be setting its end up. */
 const CHECK_PROBES = 4;

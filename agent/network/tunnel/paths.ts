@@ -4,7 +4,7 @@ import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { Life } from "../../cluster/state/core/state_table.ts";
 
-/** Maximum number of probes that one tick starts. */
+/** Maximum number of probes that one tick starts. Further ones wait. */
 export const MAX_PROBES_PER_TICK = 8;
 /** Interval between the probes of a path, milliseconds: at least the first, and the second for each peer. */
 const INTERVAL_MS = 30_000, INTERVAL_PER_PEER_MS = 6_000;

@@ -27,13 +27,13 @@ import { entryNodes, entryRoles } from "../../network/entry/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
 
-/** Maximum timeout that a client may set for a Serf query, milliseconds. */
+/** Maximum timeout that a client may set for a Serf query, milliseconds. A request beyond the limit gets `invalid_argument`. */
 export const MAX_QUERY_MS = 600_000;
 
 /** Maximum validity of a join token, milliseconds. */
 export const MAX_TOKEN_TTL_MS = 30 * 86_400_000;
 
-/** Maximum number of nodes that can join with one join token. */
+/** Maximum number of nodes that can join with one join token. A request beyond the limit gets `invalid_argument`. */
 export const MAX_TOKEN_USES = 1_000;
 
 /** Size of a generated gossip key, bytes. */

@@ -25,11 +25,17 @@ import { mirrorHost } from "../../spec/agent_ports.ts";
 import { NodeProbes } from "./node_probes.ts";
 import { OpenTargets, type OpenTargetsOptions } from "./probe_targets.ts";
 
-/** Maximum number of nodes that send and receive the probes of one check, and whose firewalls it reads. */
+/**
+ * Maximum number of nodes that send and receive the probes of one check, and whose firewalls it reads. Of more nodes it takes a
+ * random sample, and says so.
+ */
 export const MAX_SAMPLED_NODES = 32;
 /** Maximum number of members whose addresses serve as examples for a firewall's rules. */
 export const MAX_EXAMPLES = 4;
-/** Maximum number of published ports, or ranges, that are compared with a firewall's rules. */
+/**
+ * Maximum number of published ports, or ranges, that are compared with a firewall's rules. The check is silent about further
+ * ones.
+ */
 export const MAX_COMPARED_PORTS = 128;
 /** Maximum number of checks for which a node sends probes at the same time. Others wait. */
 export const MAX_SENDING = 4;

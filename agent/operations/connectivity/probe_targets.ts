@@ -10,7 +10,7 @@ import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/pr
 import type { NameServer } from "../../network/discovery/name_server.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 
-/** Maximum number of a node's published ports to which one check sends packets. */
+/** Maximum number of a node's published ports to which one check sends packets. For further ones it only reads the firewall. */
 export const MAX_PROBED_PORTS = 4;
 /** Time in which a workload answers its own node, milliseconds. One that does not is left out. */
 const WORKLOAD_MS = 300;

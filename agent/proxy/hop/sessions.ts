@@ -16,7 +16,10 @@ import type { WindowBudget } from "./mux/windows.ts";
  */
 export const STREAMS_BEFORE_NEXT = 64;
 
-/** Maximum number of attempts to open a session for a stream. A session can end before the stream is opened on it. */
+/**
+ * Maximum number of attempts to open a session for a stream. A session can end before the stream is opened on it. If all fail,
+ * the request gets 502.
+ */
 export const MAX_DIALS = 3;
 /** Retry delay after a failed attempt to open an additional session, milliseconds. */
 const AHEAD_RETRY_MS = 1_000;

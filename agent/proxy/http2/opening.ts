@@ -20,7 +20,10 @@ import {
 import { type HeaderBlock, HeaderReader } from "./header_reader.ts";
 import { authorityOf } from "./passthrough_router.ts";
 
-/** Maximum amount of data that a client may send before its first request can be routed, bytes. */
+/**
+ * Maximum amount of data that a client may send before its first request can be routed, bytes. With more, the connection is
+ * closed.
+ */
 export const MAX_OPENING_BYTES = 128 * 1024;
 
 const ACKNOWLEDGEMENT = encodeFrame({

@@ -1,7 +1,10 @@
 import type { Conn } from "../io/conn.ts";
 import { Flag, FrameType, HEADER_BYTES, PREFACE, readUint32 } from "./frames.ts";
 
-/** Maximum number of tracked requests. More than any server accepts; one that shuts down ignores requests instead of ending them. */
+/**
+ * Maximum number of tracked requests. More than any server accepts; one that shuts down ignores requests instead of ending
+ * them. Further ones are not tracked.
+ */
 export const MAX_TRACKED = 1_024;
 
 /** Type, flags and stream of a frame. */

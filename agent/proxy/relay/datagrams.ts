@@ -1,7 +1,7 @@
 import { closeQuietly } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 
-/** Idle timeout of a datagram relay, milliseconds. */
+/** Idle timeout of a datagram relay, milliseconds. The client is then forgotten. */
 export const DATAGRAM_IDLE_MS = 60_000;
 /** Maximum size of the pending datagrams on a socket, bytes; further ones are dropped. */
 export const MAX_PENDING_BYTES = 256 * 1024;

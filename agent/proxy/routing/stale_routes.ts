@@ -15,6 +15,7 @@ export interface StaleRoutesOptions {
 
 /** Minimum interval between two reports of the same stale route, node and reason, milliseconds. */
 const REPORT_EVERY_MS = 1_000;
+/** Maximum number of remembered reports. At the limit, all are forgotten. */
 const MAX_REMEMBERED_REPORTS = 1_024;
 
 interface Wait {

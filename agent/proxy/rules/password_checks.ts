@@ -4,9 +4,12 @@ import { latin1 } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 import { type Holder, Shares } from "../io/shares.ts";
 
-/** Maximum number of passwords that wait for their check in one worker. */
+/**
+ * Maximum number of passwords that wait for their check in one worker. Clients share these places; one that is refused gets
+ * 429.
+ */
 export const MAX_WAITING_CHECKS = 64;
-/** Maximum number of accepted passwords that a worker remembers. */
+/** Maximum number of accepted passwords that a worker remembers. Beyond it, the oldest is forgotten, and checked again. */
 export const MAX_REMEMBERED = 4_096;
 /** Credentials of the Basic scheme (RFC 7617). Their length is limited, because the time of apr1 grows with it. */
 const BASIC = /^basic +([+/a-z0-9]{1,1024}={0,2})$/i;

@@ -11,7 +11,10 @@ interface Requested {
   query: string;
 }
 
-/** Maximum length of a URL to which a pattern is applied, bytes. It bounds the time for which a request occupies the worker. */
+/**
+ * Maximum length of a URL to which a pattern is applied, bytes. It bounds the time for which a request occupies the worker. A
+ * longer URL gets 414.
+ */
 export const MAX_MATCHED_URL_BYTES = 4_096;
 /** Maximum number of matches that are replaced in a URL. Each search can read the whole URL. */
 const MAX_REPLACEMENTS = 4;

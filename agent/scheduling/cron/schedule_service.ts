@@ -15,7 +15,7 @@ import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
 import { withTtlConstraint } from "../../spec/ttl.ts";
 import { clientName } from "../../rpc/principal.ts";
 
-/** Maximum number of schedules in the cluster. */
+/** Maximum number of schedules in the cluster. Further ones are refused. */
 export const MAX_SCHEDULES = 256;
 
 export interface ScheduleServiceOptions {

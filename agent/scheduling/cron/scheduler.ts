@@ -17,7 +17,7 @@ import type { CronTimes } from "./cron_times.ts";
 import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";
 import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_records.ts";
 
-/** Maximum number of ended runs that are kept per schedule. */
+/** Maximum number of ended runs that are kept per schedule. Beyond it, the oldest are removed. */
 export const MAX_ENDED_RUNS = 3;
 /** Delay before this node asks the electors again after an objection, in milliseconds. */
 const RETRY_MS = 5_000;

@@ -4,13 +4,13 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /**
- * Maximum size of a command's standard output and standard error together, bytes. Invalid UTF-8 can triple it, and stock gRPC clients
- * accept messages of up to 4 MiB.
+ * Maximum size of a command's standard output and standard error together, bytes. Invalid UTF-8 can triple it, and stock gRPC
+ * clients accept messages of up to 4 MiB. A command that writes more is killed.
  */
 export const MAX_OUTPUT_BYTES = 1 << 20;
 /** Timeout of a command whose request has none, milliseconds. */
 export const DEFAULT_COMMAND_MS = 60_000;
-/** Maximum timeout of a command, milliseconds. */
+/** Maximum timeout of a command, milliseconds. A request beyond the limit gets `invalid_argument`. */
 export const MAX_COMMAND_MS = 3_600_000;
 
 /** Exit code of a process that SIGKILL has ended. */

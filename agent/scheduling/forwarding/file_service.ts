@@ -18,7 +18,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
 
-/** Maximum number of concurrent file transfers from and to the workloads of a node. */
+/** Maximum number of concurrent file transfers from and to the workloads of a node. Further ones get `resource_exhausted`. */
 export const MAX_FILE_COPIES = 16;
 
 type Files = ServiceImpl<typeof FileService>;

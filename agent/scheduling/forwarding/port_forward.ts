@@ -3,7 +3,9 @@ import type { ForwardPortRequest } from "../../../proto/gen/hypercore/v1/workloa
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Workload } from "../../workloads/workload.ts";
 
-/** Maximum number of concurrent connections of `port-forward` to the workloads of a node. */
+/**
+ * Maximum number of concurrent connections of `port-forward` to the workloads of a node. Further ones get `resource_exhausted`.
+ */
 export const MAX_FORWARDED = 128;
 
 type Requests = AsyncIterable<ForwardPortRequest["request"]>;

@@ -36,9 +36,9 @@ import { clusterLogs, type LogSearch } from "./log_search.ts";
 import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
 
-/** Maximum number of concurrent exec and attach sessions. */
+/** Maximum number of concurrent exec and attach sessions. Further ones get `resource_exhausted`. */
 export const MAX_SESSIONS = 128;
-/** Maximum number of concurrent log streams. */
+/** Maximum number of concurrent log streams. Further ones get `resource_exhausted`. */
 export const MAX_LOG_STREAMS = 256;
 /** Maximum length of the user name and of the working directory in an exec request, characters. */
 const MAX_EXEC_FIELD = 4_096;

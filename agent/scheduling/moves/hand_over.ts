@@ -10,7 +10,10 @@ import { decideFailover } from "../../spec/failover.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Mover } from "./mover.ts";
 
-/** Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. */
+/**
+ * Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. The remaining workloads stop with the
+ * machine.
+ */
 export const MAX_HAND_OVER_MS = 60_000;
 /** Interval at which a hand-over checks whether other nodes still accept workloads, milliseconds. */
 const POLL_MS = 100;

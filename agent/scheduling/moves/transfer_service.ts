@@ -16,7 +16,7 @@ import type { Successor } from "../../workloads/workload.ts";
 import { BEING_SENT } from "../../storage/volumes/volume_copies.ts";
 import type { VolumeReceiver } from "./volume_receiver.ts";
 
-/** Maximum number of volumes that this node sends to other nodes concurrently. */
+/** Maximum number of volumes that this node sends to other nodes concurrently. Further ones get `resource_exhausted`. */
 export const MAX_SENT_VOLUMES = 16;
 /**
  * Maximum duration of the lease that keeps a workload stopped during a move (see `WorkloadManager.hold`), in milliseconds. The

@@ -1,16 +1,28 @@
 /** Limits of backups. Each has a test that reaches it. */
 
-/** Maximum size of a file in a repository, bytes. Restic writes files of about 16 MiB. */
+/** Maximum size of a file in a repository, bytes. Restic writes files of about 16 MiB. A larger one is refused. */
 export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
-/** Maximum number of concurrent periodic backups on a node. Its parts of those that other nodes lead do not count. */
+/**
+ * Maximum number of concurrent periodic backups on a node. Its parts of those that other nodes lead do not count. Beyond the
+ * limit, backups are delayed.
+ */
 export const MAX_CONCURRENT_BACKUPS = 2;
-/** Maximum number of a node's volumes in one backup. Each needs its own restic process while the workloads are paused. */
+/**
+ * Maximum number of a node's volumes in one backup. Each needs its own restic process while the workloads are paused. With
+ * more, the backup fails.
+ */
 export const MAX_RESTORE_POINT_VOLUMES = 32;
 /** Time without progress after which a restic process is killed, in milliseconds. */
 export const RESTIC_IDLE_MS = 86_400_000;
-/** Time for which the node with a repository may be silent while a workload is paused for its backup, milliseconds. */
+/**
+ * Time for which the node with a repository may be silent while a workload is paused for its backup, milliseconds. The backup
+ * then fails.
+ */
 export const MAX_PAUSED_SILENCE_MS = 3_000;
-/** Time for which workloads stay paused after their backup, waiting for other nodes to pause theirs, milliseconds. */
+/**
+ * Time for which workloads stay paused after their backup, waiting for other nodes to pause theirs, milliseconds. The backup
+ * then fails.
+ */
 export const MAX_PAUSED_WAIT_MS = 5_000;
 
 /** Grace period before an unreachable node that stores backups is replaced, in milliseconds. */

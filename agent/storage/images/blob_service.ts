@@ -5,9 +5,15 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 
-/** Maximum number of concurrent transfers of image blobs to other nodes. */
+/**
+ * Maximum number of concurrent transfers of image blobs to other nodes. Further nodes get `resource_exhausted`, and use another
+ * source.
+ */
 export const MAX_SENT_BLOBS = 64;
-/** Maximum number of blobs per request: 127 layers of an image, its configuration and its manifest. */
+/**
+ * Maximum number of blobs per request: 127 layers of an image, its configuration and its manifest. A request beyond the limit
+ * gets `invalid_argument`.
+ */
 export const MAX_ASKED_BLOBS = 129;
 /** Maximum size of a blob that is sent within the response, bytes. Larger blobs are sent on a separate stream. */
 const MAX_INLINE_BYTES = 64 << 10;
@@ -77,7 +83,7 @@ function requireDigest(digest: string): void {
  * Maximum number of distribution trees in {@linkcode Fetchers}, one per image. Beyond it, the least recently used tree is evicted.
  */
 export const MAX_FETCHED_IMAGES = 1_024;
-/** Maximum number of nodes in the distribution tree of an image. */
+/** Maximum number of nodes in the distribution tree of an image. Further ones are no source for others. */
 export const MAX_FETCHERS = 4_096;
 /** Fan-out of the distribution tree: number of nodes that download an image from the same node. */
 const FAN_OUT = 4;

@@ -10,7 +10,7 @@ import { imageMessage, pullProgress } from "../../workloads/convert.ts";
 import type { ScopedImages } from "./scoped_images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
-/** Maximum number of concurrent image transfers by clients. */
+/** Maximum number of concurrent image transfers by clients. Further ones get `resource_exhausted`. */
 export const MAX_IMAGE_TRANSFERS = 16;
 
 /** Image operations for clients. */

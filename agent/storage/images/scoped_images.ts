@@ -14,7 +14,10 @@ import { type ImageRecords, MAX_LOADED_IMAGES } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
-/** Maximum number of names of built images in one scope. Nothing deletes the newest image of a name. */
+/**
+ * Maximum number of names of built images in one scope. Nothing deletes the newest image of a name. At the limit, a token with
+ * that scope gets `resource_exhausted` for another name.
+ */
 export const MAX_SCOPE_IMAGES = 128;
 /** Interval at which a load checks the disk, milliseconds. */
 const CHECK_MS = 100;

@@ -10,11 +10,14 @@ import { canFailOver, isConfirmed, isRenewedByWrites, leaseEndMs, workloadEndMs 
 import { majorityOf, type Register, type Voter } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
-/** Duration of a lease, milliseconds. An agent that was killed must be back before it ends, unless heartbeats renew it. */
+/**
+ * Duration of a lease, milliseconds. An agent that was killed must be back before it ends, unless heartbeats renew it.
+ * Otherwise the workloads of the volume stop.
+ */
 export const LEASE_MS = 25_000;
 /**
- * Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. A mirrored
- * volume needs it only if a mirror fails meanwhile.
+ * Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. A
+ * mirrored volume needs it only if a mirror fails meanwhile. Workloads are killed when it ends, unless heartbeats renew it.
  */
 const RESTART_LEASE_MS = 120_000;
 /** Number of attempts to get that lease. Each voter must write it to its disk, which can be slow for a moment. */

@@ -33,7 +33,7 @@ const ANSWER_MS = 4_000;
 const RECOVERY_MS = ANSWER_MS / 2;
 /** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
 const CONFLICT_MS = 50;
-/** Maximum number of attempts of a joint step that other nodes undo. */
+/** Maximum number of attempts of a joint step that other nodes undo. The step then gets `unavailable`. */
 export const MAX_JOINT_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 

@@ -262,7 +262,7 @@ export function notFound(name: string): RuntimeError {
   );
 }
 
-/** Maximum number of volumes that a node exports or imports concurrently. */
+/** Maximum number of volumes that a node exports or imports concurrently. Further ones get `resource_exhausted`. */
 export const MAX_ARCHIVES = 8;
 
 /** Number of bytes received between two checks of the free disk space. */

@@ -21,7 +21,7 @@ export type AttestationType = typeof ATTESTATION_TYPES[number];
 
 /** Length of a challenge's nonce, bytes. */
 export const NONCE_BYTES = 32;
-/** Maximum size of a challenge or response, bytes. Each must fit one packet. */
+/** Maximum size of a challenge or response, bytes. Each must fit one packet. A larger one is refused. */
 export const MAX_ATTESTATION_BYTES = 1_024;
 
 /** A request to a node for a signed statement. */

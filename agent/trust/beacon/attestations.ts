@@ -33,7 +33,7 @@ import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 const ATTEST_WAIT_MS = 3_000;
 /** Maximum number of requests per attestation, including retries. */
 const ATTEST_TRIES = 3;
-/** Maximum number of concurrent attestations requested by clients. */
+/** Maximum number of concurrent attestations requested by clients. Further ones get `resource_exhausted`. */
 export const MAX_ATTEST_CALLS = 16;
 /**
  * Maximum length of a text value in an attestation, in characters. Longer values are truncated, so that the response fits one

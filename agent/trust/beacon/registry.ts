@@ -219,7 +219,7 @@ export function registrationText(identity: NodeIdentity, info: RegistrationInfo)
 
 /** Timeout of a request to the beacon registry, milliseconds. */
 const REGISTRY_CALL_MS = 5_000;
-/** Maximum size of a response of the beacon registry, bytes. */
+/** Maximum size of a response of the beacon registry, bytes. A larger one counts as a failure. */
 export const MAX_REGISTRY_ANSWER_BYTES = 65_536;
 
 /** Client of an external beacon registry. Both methods throw an Error with the reason on failure or abort. */

@@ -1,15 +1,15 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { NetworkRules, PortRange } from "../../../runtime/network/rules.ts";
 
-/** Maximum size of a policy file, bytes. */
+/** Maximum size of a policy file, bytes. A larger one is refused. */
 export const MAX_POLICY_BYTES = 262_144;
 /** Maximum nesting depth of a policy file. */
 export const MAX_POLICY_DEPTH = 12;
 /** Maximum number of reported problems per policy file. */
 export const MAX_PROBLEMS = 20;
-/** Maximum number of cached policies from the policy directory. */
+/** Maximum number of cached policies from the policy directory. A full cache is cleared. */
 export const MAX_CACHED_POLICIES = 64;
-/** Maximum number of nodes for which one request is evaluated. */
+/** Maximum number of nodes for which one request is evaluated. With more, the evaluation fails. */
 export const MAX_CANDIDATES = 10_000;
 /** Maximum number of reasons in an error message. If there are more, the message ends with the number of omitted reasons. */
 export const MAX_REASONS = 16;

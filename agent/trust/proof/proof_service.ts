@@ -13,9 +13,12 @@ import type { Workload } from "../../workloads/workload.ts";
 import { exportText, verifyExport } from "./export.ts";
 import type { AnnouncedProof, ProofVerdict } from "./verifier.ts";
 
-/** Maximum number of concurrent calls that read or verify proofs. */
+/** Maximum number of concurrent calls that read or verify proofs. Further ones get `resource_exhausted`. */
 export const MAX_PROOF_CALLS = 16;
-/** Maximum number of proofs in a response. A workload always has fewer, because the size of its proof log is limited. */
+/**
+ * Maximum number of proofs in a response. A workload always has fewer, because the size of its proof log is limited. Beyond the
+ * limit, only the newest are returned.
+ */
 export const MAX_SHOWN_PROOFS = 4_096;
 
 export interface ProofServiceOptions {

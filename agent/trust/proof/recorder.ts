@@ -16,7 +16,7 @@ import type { ProofLog, ProofLogs } from "./log.ts";
 import { proofMessage } from "./message.ts";
 import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./verifier.ts";
 
-/** Maximum number of workloads whose resource usage is measured concurrently. */
+/** Maximum number of workloads whose resource usage is measured concurrently. Further ones wait. */
 export const MAX_CONCURRENT_PROOFS = 4;
 /** Maximum number of queued operations per proof log. */
 const MAX_QUEUED_PER_LOG = 64;

@@ -23,11 +23,14 @@ import type { Workload } from "../workload.ts";
 import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
 import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
 
-/** Maximum number of tasks that are created concurrently for sleeping workloads. */
+/** Maximum number of tasks that are created concurrently for sleeping workloads. Further ones wait. */
 const MAX_CONCURRENT_PREPARATIONS = 2;
-/** Maximum number of workloads that fall asleep concurrently. */
+/** Maximum number of workloads that fall asleep concurrently. Others stay awake until their turn. */
 const MAX_CONCURRENT_SLEEPS = 16;
-/** Maximum number of workloads that wake concurrently. */
+/**
+ * Maximum number of workloads that wake concurrently. As many virtual machines may wake besides. Requests for further ones
+ * wait.
+ */
 const MAX_CONCURRENT_WAKES = 8;
 /** Delay after a failed preparation of an adopted workload, milliseconds. */
 export const PREPARE_AGAIN_MS = 5_000;

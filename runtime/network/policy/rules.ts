@@ -15,11 +15,17 @@ import { ROUTE_PROTOCOL } from "../tunnel/routes.ts";
 const USUAL_PRIORITY = 900;
 /** wg-quick adds two rules without a priority, which need the two numbers below the first rule's. */
 const LOWEST_PRIORITY = 2;
-/** Maximum number of rules for the subnets of other nodes. The kernel tries one after the other, for each packet. */
+/**
+ * Maximum number of rules for the subnets of other nodes. The kernel tries one after the other, for each packet. For more
+ * subnets, the rules name wider networks.
+ */
 export const MAX_PEER_RULES = 8;
 /** Bits of the packet mark that number the uplinks. No conntrack mark has them, because wg-quick copies that to the packets. */
 const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
-/** Maximum number of uplinks: of different ways in which the machine's rules route source addresses. */
+/**
+ * Maximum number of uplinks: of different ways in which the machine's rules route source addresses. Replies of published ports
+ * on further ones take the main table.
+ */
 export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
 /**
  * Packet mark of the IPv6 packets in the loop of published ports, and the table whose only route leads to that loop. Without them, firewalld

@@ -11,7 +11,7 @@ export const LINGER_MS = 1_000;
 
 /**
  * Maximum amount of data that a server buffers from an unauthenticated client, bytes. Large enough for the longest proof of
- * identity.
+ * identity. Beyond the limit, the connection is closed.
  */
 export const UNPROVED_BYTES = 32_768;
 

@@ -1,16 +1,19 @@
 /** Limits of the record store. Each has a test that reaches it. */
 
-/** Maximum length of a record's key, characters. */
+/** Maximum length of a record's key, characters. A larger one is refused. */
 export const MAX_KEY_LENGTH = 256;
-/** Maximum size of a record's value, bytes. */
+/** Maximum size of a record's value, bytes. A larger one is refused. */
 export const MAX_VALUE_BYTES = 524_288;
-/** Maximum number of records and tombstones in version 0.1.0, which counts only its requests apart. quotas.ts has today's limits. */
+/**
+ * Maximum number of records and tombstones in version 0.1.0, which counts only its requests apart. quotas.ts has today's
+ * limits. While a member has that version, further keys are refused.
+ */
 export const EARLIER_MAX_RECORDS = 16_384;
-/** Maximum total size of the keys and values of those records, bytes. */
+/** Maximum total size of the keys and values of those records, bytes. Records beyond it are refused. */
 export const EARLIER_MAX_BYTES = 33_554_432;
 /**
- * Factor by which the limits of the quotas are higher for records from other members. Concurrently, or during a partition, two nodes
- * can each fill a quota, and the records of both must fit afterwards.
+ * Factor by which the limits of the quotas are higher for records from other members. Concurrently, or during a partition, two
+ * nodes can each fill a quota, and the records of both must fit afterwards. Records beyond that are refused.
  */
 export const MERGE_FACTOR = 2;
 /**
@@ -19,7 +22,10 @@ export const MERGE_FACTOR = 2;
 export const MAX_HISTORY = 256;
 /** Maximum size of the history, bytes; the oldest revisions are evicted. */
 export const MAX_HISTORY_BYTES = 8_388_608;
-/** Maximum number of writers in a record's version vector, which serves to detect concurrent writes. */
+/**
+ * Maximum number of writers in a record's version vector, which serves to detect concurrent writes. Beyond it, the oldest is
+ * omitted.
+ */
 export const MAX_ANCESTORS = 8;
 /**
  * Maximum amount by which the Lamport counter of a received record may exceed the highest known counter. Records with a higher
@@ -51,7 +57,7 @@ export const PARTS = 32;
 export const MAX_DIFFERING = 4_096;
 /** Maximum number of its earlier digests that a node remembers. The oldest is evicted. */
 export const MAX_FORMER_DIGESTS = 1_024;
-/** Maximum number of concurrent transfers of records from other members. */
+/** Maximum number of concurrent transfers of records from other members. Further ones wait. */
 export const MAX_PULLS = 4;
 /** Time after which a running transfer counts as slow, in milliseconds. Another transfer may then run concurrently. */
 export const SLOW_PULL_MS = 1_000;

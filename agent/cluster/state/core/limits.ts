@@ -26,9 +26,12 @@ export const HEARTBEAT_LATE_MS = 500;
 export const MACHINE_PROBE_MS = 2_000;
 /** The part of that time after which a watcher gossips its doubt, so that all nodes probe the machine for the rest; milliseconds. */
 export const DOUBT_AFTER_MS = 700;
-/** Maximum number of machines that a node probes at a time. */
+/** Maximum number of machines that a node probes at a time. Further ones wait. */
 export const MAX_MACHINE_PROBES = 256;
-/** Number of doubts that a node may gossip without receiving a direct message. It keeps a deaf node from doubting all others. */
+/**
+ * Number of doubts that a node may gossip without receiving a direct message. It keeps a deaf node from doubting all others.
+ * The node keeps further doubts to itself.
+ */
 export const MAX_DOUBTS = 32;
 /** Minimum interval between the heartbeats with which a node refutes doubts, milliseconds. */
 export const REFUTE_MS = 1_000;
@@ -64,15 +67,15 @@ export const MAX_DELTAS = 8;
 /** Refill interval of the token bucket for events, milliseconds per token. Its capacity is {@linkcode MAX_DELTAS}. */
 export const DELTA_REFILL_MS = 100;
 
-/** Maximum number of workloads in a node's state. */
+/** Maximum number of workloads in a node's state. A state with more is refused. */
 export const MAX_STATE_WORKLOADS = 4_096;
 /** Maximum size of a workload in a node's published state, bytes. If a workload exceeds it, its spawn request is truncated. */
 export const MAX_WORKLOAD_BYTES = 4_096;
 /** Maximum length of a workload's status reason, and of the error of its last backup, characters. */
 export const MAX_REASON_LENGTH = 512;
-/** Maximum size of a node's state, bytes: its workloads, and 1 MiB for everything else. */
+/** Maximum size of a node's state, bytes: its workloads, and 1 MiB for everything else. A larger one is refused. */
 export const MAX_STATE_BYTES = MAX_STATE_WORKLOADS * MAX_WORKLOAD_BYTES + 1_048_576;
-/** Maximum number of nodes whose state is stored. */
+/** Maximum number of nodes whose state is stored. Further ones are ignored. */
 export const MAX_STATES = 16_384;
 /** Maximum number of entries in each table of interned (deduplicated) strings, lists and port maps. A full table is cleared. */
 export const MAX_SHARED = 4_096;
@@ -91,8 +94,8 @@ export const QUIET_CHANGE_MS = 60_000;
 /** Mean time by which each node beyond the third extends that interval, so that the cluster's total rate is constant; milliseconds. */
 export const QUIET_CHANGE_PER_NODE_MS = 60_000;
 /**
- * Maximum number of proofs in such a change if there are more than {@linkcode MANY_NODES}. It then fits into gossip, so that they do
- * not all connect to the node to fetch it.
+ * Maximum number of proofs in such a change if there are more than {@linkcode MANY_NODES}. It then fits into gossip, so that
+ * they do not all connect to the node to fetch it. Further proofs follow later.
  */
 export const MAX_QUIET_PROOFS = 4;
 export const MANY_NODES = 50;
@@ -109,7 +112,7 @@ export const TOMBSTONE_MS = 25 * 3_600_000;
  */
 export const MISSED_TOMBSTONE_MS = 30 * 24 * 3_600_000;
 
-/** Maximum number of states fetched concurrently. */
+/** Maximum number of states fetched concurrently. Further ones wait. */
 export const MAX_FETCHES = 16;
 /** Timeout for fetching a node's state, milliseconds. */
 export const FETCH_TIMEOUT_MS = 30_000;
@@ -168,7 +171,9 @@ export const TOMBSTONE_CONFLICT_MS = 5_000;
  * does.
  */
 export const TAKEOVER_MS = 5_000;
-/** Longest time by which the progress of higher-ranked nodes extends that delay, milliseconds. */
+/**
+ * Longest time by which the progress of higher-ranked nodes extends that delay, milliseconds. The next candidate then joins in.
+ */
 export const MAX_STANDBY_MS = 60_000;
 /** Number of highest-ranked nodes that may reschedule a workload. */
 export const MAX_RESCHEDULERS = 3;
@@ -194,7 +199,7 @@ export const QUORUM_REGAINED_MS = MISSED_HEARTBEATS * HEARTBEAT_MS;
  * time to detect the failure as well.
  */
 export const DEATH_SETTLE_MS = 500;
-/** Maximum number of concurrent reschedulings per node. */
+/** Maximum number of concurrent reschedulings per node. Further ones wait. */
 export const MAX_RESCHEDULES = 4;
 /** Timeout of a rescheduling, milliseconds. */
 export const RESCHEDULE_TIMEOUT_MS = 15 * 60_000;
@@ -219,11 +224,14 @@ export const REQUEST_SWEEP_MS = 5_000;
  * this machine was suspended.
  */
 export const MAX_CLOCK_STEP_MS = 5_000;
-/** Maximum number of placement constraints per spawn request. */
+/** Maximum number of placement constraints per spawn request. A request beyond the limit gets `invalid_argument`. */
 export const MAX_CONSTRAINTS = 64;
-/** Maximum length of a placement constraint, characters. */
+/** Maximum length of a placement constraint, characters. A request beyond the limit gets `invalid_argument`. */
 export const MAX_CONSTRAINT_LENGTH = 512;
-/** Maximum length of a regular expression in a placement constraint, characters. */
+/**
+ * Maximum length of a regular expression in a placement constraint, characters. A request beyond the limit gets
+ * `invalid_argument`.
+ */
 export const MAX_EXPRESSION_LENGTH = 256;
 /** Maximum number of nodes that are asked for offers in one round of a placement. */
 export const MAX_ASKED = 32;

@@ -153,7 +153,7 @@ export const FRAGMENT_BYTES = MAX_EVENT_BYTES - EVENT_OVERHEAD_BYTES - GOSSIP.st
 export const REASSEMBLY_MS = 30_000;
 /** Maximum number of broadcasts per node that are reassembled at the same time; beyond it the oldest is dropped. */
 export const MAX_BROADCASTS_PER_NODE = 2;
-/** Maximum number of nodes whose broadcasts are reassembled at the same time. */
+/** Maximum number of nodes whose broadcasts are reassembled at the same time. Further ones are refused. */
 export const MAX_BROADCASTING_NODES = 1_024;
 /** Maximum number of fragments per broadcast. */
 export const MAX_FRAGMENTS = MAX_STATE_WORKLOADS;

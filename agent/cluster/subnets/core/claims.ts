@@ -5,7 +5,10 @@ import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 import { type MachineRoutes, POOLS } from "./ranges.ts";
 
-/** Maximum number of subnets of a node besides its first. Those of the default size then have room for `MAX_WORKLOADS`. */
+/**
+ * Maximum number of subnets of a node besides its first. Those of the default size then have room for `MAX_WORKLOADS`. Beyond
+ * the limit, a spawn is refused.
+ */
 export const MAX_FURTHER_SUBNETS = 16;
 
 /** A claim to one subnet. */

@@ -1,7 +1,7 @@
 import { overlaps } from "./cidr.ts";
 import { type Claims, describeOverlap, virtualNetworkOf } from "./claims.ts";
 
-/** Maximum number of clashes that a node reports. */
+/** Maximum number of clashes that a node reports. Further ones are omitted. */
 export const MAX_CLASHES = 16;
 
 /** Addresses of workloads that a node's machine, or another node, uses differently. `text` lacks its subject, the node. */

@@ -4,9 +4,9 @@ import type { AccountKey, ExternalAccount } from "./account_key.ts";
 
 /** Timeout of a request, milliseconds. */
 const REQUEST_MS = 30_000;
-/** Maximum number of attempts for a request whose nonce is rejected. */
+/** Maximum number of attempts for a request whose nonce is rejected. The order then fails. */
 export const MAX_NONCE_ATTEMPTS = 8;
-/** Maximum size of a certificate authority's response, bytes. */
+/** Maximum size of a certificate authority's response, bytes. A larger one fails the order. */
 export const MAX_RESPONSE_BYTES = 262_144;
 /** Maximum number of unused nonces that are cached for later requests. */
 const MAX_NONCES = 16;

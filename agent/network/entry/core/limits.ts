@@ -1,6 +1,6 @@
 /** Limits, intervals and timeouts of the way in. */
 
-/** Maximum number of floating addresses of a node. */
+/** Maximum number of floating addresses of a node. Further ones are refused, and ignored in a state. */
 export const MAX_FLOATING_ADDRESSES = 8;
 /** Maximum length of a problem in a node's state, characters. */
 export const MAX_PROBLEM_LENGTH = 300;

@@ -17,7 +17,7 @@ import {
 import { MuxStream, SessionLost, type StreamCarrier } from "./stream.ts";
 import { ReceiveWindow, type WindowBudget } from "./windows.ts";
 
-/** Maximum number of concurrent streams per session. */
+/** Maximum number of concurrent streams per session. Further ones are reset. */
 export const MAX_STREAMS = 256;
 /**
  * Timeouts that are fractions of the ping timeout `silenceMs`, given as divisors:

@@ -2,7 +2,7 @@ import { INITIAL_WINDOW_BYTES } from "./frames.ts";
 
 /** Maximum flow-control window of a stream, in bytes. It limits how much data the peer may send before the receiver has read it. */
 export const MAX_WINDOW_BYTES = 4 * 1024 * 1024;
-/** Maximum total growth of all windows of a worker beyond their initial size, bytes. */
+/** Maximum total growth of all windows of a worker beyond their initial size, bytes. At the limit, they stop growing. */
 export const MAX_GROWTH_BYTES = 64 * 1024 * 1024;
 /** Growth threshold of a window, in round trips. A window grows if half of it is consumed in less than this time. */
 const TIGHT_ROUND_TRIPS = 2;

@@ -1,14 +1,19 @@
 /** Limits and delays of applications. Each limit has a test that reaches it. */
 
-/** Maximum number of applications in the cluster. Each has up to a dozen records, plus one per config, secret or folder. */
+/**
+ * Maximum number of applications in the cluster. Each has up to a dozen records, plus one per config, secret or folder. Further
+ * ones are refused.
+ */
 export const MAX_APPLICATIONS = 1_024;
-/** Maximum number of services of an application. */
+/** Maximum number of services of an application. Further ones are refused. */
 export const MAX_SERVICES = 128;
-/** Maximum number of replicas of an application, over all services. */
+/** Maximum number of replicas of an application, over all services. Further ones are refused. */
 export const MAX_APP_REPLICAS = 1_024;
-/** Maximum number of configs, secrets and folders that an application includes from its Compose file. */
+/**
+ * Maximum number of configs, secrets and folders that an application includes from its Compose file. Further ones are refused.
+ */
 export const MAX_CONTENTS = 256;
-/** Number of revisions that are kept per application. */
+/** Number of revisions that are kept per application. Beyond it, or if their quota is nearly full, the oldest are removed. */
 export const MAX_REVISIONS = 10;
 /** Share of the quotas for revisions and contents beyond which old revisions are removed early. Below that at which `check` warns. */
 export const EVICTION_START = 0.75;

@@ -2,7 +2,7 @@ import type { Usage } from "../../../workloads/admission.ts";
 
 /** What the replicas on a node compete for. */
 export const RESOURCES = ["memoryBytes", "milliCpus", "workloads", "addresses"] as const;
-/** Maximum number of assignments that one search tries. */
+/** Maximum number of assignments that one search tries. The change is then refused. */
 export const MAX_PACKING_TRIES = 5_000;
 
 /** Replicas that must start on one node. */

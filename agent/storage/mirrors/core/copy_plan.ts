@@ -7,7 +7,10 @@ import { MAX_COPIES } from "../../../spec/mounts.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import { removeCopy } from "./steps.ts";
 
-/** Maximum number of copies that a register lists, with those that are being replaced. */
+/**
+ * Maximum number of copies that a register lists, with those that are being replaced. At the limit, one that stays away is
+ * given up first.
+ */
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;
 
 /** A live node, as a candidate for a copy. */

@@ -4,7 +4,7 @@
  * @module
  */
 
-/** Maximum number of groups whose volumes a node takes over at once. */
+/** Maximum number of groups whose volumes a node takes over at once. Further ones wait. */
 export const MAX_TAKEOVERS = 4;
 /** Time after which a takeover no longer holds up other groups, milliseconds. It continues. */
 export const TURN_MS = 30_000;

@@ -11,7 +11,10 @@
 import { compareTexts } from "../../../../runtime/lib/text.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
-/** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
+/**
+ * Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. The operation then gets
+ * `unavailable`.
+ */
 export const MAX_ROUNDS = 16;
 
 /** A Paxos acceptor, identified by its durable store of votes. */

@@ -3,7 +3,7 @@ import type { Voter } from "./register.ts";
 /** Numbers of voters that a register can have, the largest first. An even number would tolerate no more failures. */
 const SIZES = [5, 3, 1];
 
-/** Maximum number of voters of a register. */
+/** Maximum number of voters of a register. Other members do not vote. */
 export const MAX_VOTERS = SIZES[0];
 
 /**

@@ -3,7 +3,10 @@
 import { digestOfFiles, type FolderFile } from "../../../../agent/storage/volumes/core/folder_files.ts";
 import type { FolderPart } from "../../../../proto/gen/hypercore/v1/folder_pb.ts";
 
-/** Maximum size of a summary, which all members store, and of the paths in a request, bytes. */
+/**
+ * Maximum size of a summary, which all members store, and of the paths in a request, bytes. To stay below it, deeper trees
+ * count as one file.
+ */
 export const MAX_SUMMARY_BYTES = 131_072;
 /** Size of a part without its path, bytes. */
 const PART_BYTES = 64;
