@@ -27,6 +27,8 @@ const OF_NODES = [
   "InstanceService",
   "MetricsService",
   "JointService",
+  "LogService",
+  "NodeLogService",
   "OffsiteNodeService",
   "PeerService",
   "RecordService",

@@ -276,6 +276,7 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       rules(ForwardPortStartSchema, { id: ownWorkload, port: "free" }),
       rules(StreamLogsRequestSchema, {
         id: ownWorkload,
+        removedMs: "refused",
         ...all("free", "follow tail after sinceMs untilMs timestamps"),
       }),
       rules(WatchEventsRequestSchema, { id: ownWorkload }),
