@@ -30,7 +30,9 @@ interface Tutorial {
   after?: string;
 }
 
-const COMPOSE_FILE = codeBlocks("README.md").find(({ language }) => language === "yaml")!.text;
+const composeFileOf = (page: string) => codeBlocks(page).find(({ language }) => language === "yaml")!.text;
+const COMPOSE_FILE = composeFileOf("README.md");
+const IN_GUESTBOOK = "export COMPOSE_FILE=examples/guestbook/compose.yaml";
 const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
 const SPAWN_DATABASE = commandsOf("docs/guides/postgresql.md").find((command) => command.includes("spawn"));
 
@@ -58,19 +60,27 @@ const TUTORIALS: Record<string, Tutorial> = {
     prints: { "curl ": /Welcome to nginx/ },
     after: "hypercore stop db; hypercore volume remove pgdata",
   },
-  "docs/guides/cluster.md": {
-    // The last one shows an error.
-    omitted: /install|node add|…|--name big/,
-    before: { "move web": "hypercore cordon n3; hypercore spawn nginx:1 --name web; hypercore uncordon n3" },
-  },
+  "docs/guides/cluster.md": { omitted: /node add/, prints: { "members": /^n3 .* alive/m } },
   "docs/guides/applications.md": {
-    omitted: /--at 2027/,
-    before: {
-      "hypercore deploy": "export COMPOSE_FILE=examples/guestbook/compose.yaml",
-      "acknowledge": "hypercore restore guestbook",
-    },
+    before: { "hypercore deploy": IN_GUESTBOOK },
     prints: { "apps guestbook": /guestbook: running/ },
     after: "hypercore remove guestbook --volumes",
+  },
+  "docs/guides/backups.md": {
+    before: { "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}` },
+    prints: { "volume restore": /old-data/ },
+    after: "hypercore remove guestbook --volumes",
+  },
+  "docs/guides/single-container.md": {
+    before: { "curl ": "until curl http://127.0.0.1:8080/; do sleep 1; done" },
+    prints: { "curl ": /Welcome to nginx/ },
+  },
+  "docs/guides/jobs.md": { prints: { "list": /report/ } },
+  "docs/guides/secrets.md": {
+    before: { "secret set": "echo s3cret >password.txt" },
+    prints: { "secret list": /^shop_password .*web/m },
+    after: `echo '${composeFileOf("docs/guides/secrets.md")}' >compose.yaml; hypercore up
+      hypercore exec db cat /run/secrets/shop_password | grep s3cret; hypercore down -v; rm compose.yaml`,
   },
   "docs/guides/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
   "docs/guides/postgresql.md": {
@@ -81,20 +91,25 @@ const TUTORIALS: Record<string, Tutorial> = {
     },
     prints: { "count(*)": /1000/ },
   },
-  "docs/guides/operations.md": {
-    omitted: /upgrade|^ctr /,
+  // The exit code of `check` depends on this machine's disk.
+  "docs/guides/monitoring.md": { omitted: /check/, prints: { "info": /3 alive/ } },
+  "docs/guides/maintenance.md": {
     before: {
+      "move web": "hypercore cordon n3; hypercore spawn nginx:1 --name web; hypercore uncordon n3",
       "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,
     },
   },
+  // It revokes n3, so it is the last page.
+  "docs/guides/secure.md": {},
 };
 
 Deno.test("the commands of the README and the tutorials succeed", async (t) => {
   await using cluster = await LiveCluster.start(3);
   const [n1] = cluster.agents;
-  const postgres = await postgresImage();
+  const nginx = await nginxImage(), postgres = await postgresImage();
   const images = {
-    "nginx:1": await nginxImage(),
+    "nginx:1": nginx,
+    "nginx:2": nginx,
     "busybox:1": busyboxImage(),
     "postgres:15": postgres,
     "postgres:17": postgres,
