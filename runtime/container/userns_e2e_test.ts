@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { pack } from "tar-stream";
+import { until } from "../../tests/support/until.ts";
 import { checkSingleFiles } from "../testing/single_file_contract.ts";
 import { snapshotKey } from "./context.ts";
 import { assertClean, EngineBench } from "./testing.ts";
@@ -71,6 +72,43 @@ async function archiveOf(files: Record<string, string>): Promise<Uint8Array> {
   archive.finalize();
   return Buffer.concat(await Array.fromAsync(archive as AsyncIterable<Buffer>));
 }
+
+Deno.test("files that are copied into a tmpfs count as the container's memory", async () => {
+  await using bench = await EngineBench.start();
+  const { files } = bench.engine;
+  const id = bench.id();
+  const mounts = [{ type: "tmpfs", target: "/ram", isReadOnly: false }] as const;
+  const { pid } = await bench.engine.create(bench.spec(id, { memoryBytes: 32 << 20, mounts }));
+  const put = (path: string, mib: number) =>
+    files.put(id, path, { sizeBytes: mib << 20, data: ReadableStream.from([new Uint8Array(mib << 20)]) });
+  const archive = await archiveOf({ copied: "x".repeat(12 << 20) });
+  await files.write(id, "/ram", { archive: ReadableStream.from([archive]) });
+  await put("/ram/put", 12);
+  await assert.rejects(put("/ram/more", 12), {
+    code: "exhausted",
+    message: /in memory, of which \d MiB/,
+  });
+  assert.equal(await shell(bench, id, "busybox ls -A /ram"), "copied\nput\n");
+  await put("/tmp/on-disk", 40);
+  assert.equal((await bench.engine.get(id)).pid, pid);
+
+  // Uploads that stall do not keep the container's cgroup.
+  async function* stalling() {
+    yield archive.subarray(0, 20_480);
+    await new Promise(() => {});
+  }
+  const uploads = [
+    files.put(id, "/tmp/stalled", { sizeBytes: archive.length, data: stalling() }),
+    files.write(id, "/tmp", { archive: stalling() }),
+  ].map((upload) => assert.rejects(upload, { code: "precondition", message: /it has ended meanwhile$/ }));
+  await until(
+    "both have begun",
+    async () => /upload.*copied/s.test(await shell(bench, id, "busybox ls -A /tmp")),
+  );
+  await bench.engine.remove(id, { graceMs: 0 });
+  await Promise.all(uploads);
+  await assertClean(bench, "the container is removed during uploads");
+});
 
 Deno.test("files are copied to and from a container, whatever links it makes meanwhile", async () => {
   await using bench = await EngineBench.start();

@@ -30,7 +30,7 @@ export interface FileAccess {
   /**
    * Creates or replaces a regular file in an existing directory, atomically and durably. A new file belongs to the container's user and
    * has the mode 644; a replaced one keeps its owner and permissions. Throws `invalid` for a path with `..`, `not-found`, `exhausted` if
-   * the file does not fit, and `precondition` for a symbolic link, a mount point, another kind of file, or a read-only file system.
+   * the file does not fit on its disk or into the memory, and `precondition` for a symbolic link, a mount point, another kind of file, or a read-only file system.
    */
   put(id: string, path: string, upload: FileUpload): Promise<void>;
 }
@@ -59,6 +59,8 @@ export interface Script {
   /** Name of the directory's entry that it replaces, which must not be a mount point. */
   replaces: string;
   input: AsyncIterable<Uint8Array>;
+  /** How much it writes. */
+  sizeBytes: number;
   signal: AbortSignal;
 }
 

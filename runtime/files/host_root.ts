@@ -1,8 +1,9 @@
 import { isProcessOf } from "../container/processes.ts";
-import { AbortScope } from "../lib/async.ts";
+import { AbortScope, untilAborted } from "../lib/async.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
+import { memoryCgroupOf, requireRoom } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
 import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
 
@@ -24,10 +25,11 @@ export async function openHostRoot(
     const root = stack.use(trees.openRoot(`/proc/${pid}/root`));
     const users = stack.use(trees.openRoot(`/proc/${pid}/ns/user`));
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
+    const cgroup = await memoryCgroupOf(pid);
     // Checked after opening, because the process may have ended and its pid may have been reused.
     if (await isProcessOf(id, pid)) {
       const userNamespace = isOwn ? undefined : users.path;
-      return hostRoot((path) => root.openInRoot(path), { userNamespace, opened: stack.move() });
+      return hostRoot((path) => root.openInRoot(path), { userNamespace, cgroup, opened: stack.move() });
     }
   } catch {
     // There is no such process any more.
@@ -35,10 +37,10 @@ export async function openHostRoot(
   throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has ended`);
 }
 
-/** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. */
+/** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. Programs that write run in `cgroup`. */
 export function hostRoot(
   open: (path: string) => ForeignFile,
-  { userNamespace, opened }: { userNamespace?: string; opened: Disposable },
+  { userNamespace, cgroup, opened }: { userNamespace?: string; cgroup?: string; opened: Disposable },
 ): ContainerRoot {
   return {
     async stat(path) {
@@ -61,19 +63,26 @@ export function hostRoot(
       await using tar = new ConfinedProgram([TAR, ...args], {
         userNamespace,
         directory: directory.path,
+        cgroup,
         umask,
         signal,
       });
-      await tar.feed(archive);
+      await untilAborted(tar.feed(archive), signal);
       checkTar(TAR, await tar.ended());
       // Not file by file, because the container can change the tree meanwhile.
       await syncFileSystem(directory.path, signal);
     },
-    async run(path, { script, args, replaces, input, signal }) {
+    async run(path, { script, args, replaces, input, sizeBytes, signal }) {
       using directory = open(`${path}/.`);
       refuseMountPoint(directory, replaces);
+      if (cgroup !== undefined) await requireRoom(directory.path, { cgroup, sizeBytes });
       const command = ["/bin/sh", "-c", `PATH=/bin; ${script}`, "sh", ...args];
-      await using shell = new ConfinedProgram(command, { userNamespace, directory: directory.path, signal });
+      await using shell = new ConfinedProgram(command, {
+        userNamespace,
+        cgroup,
+        directory: directory.path,
+        signal,
+      });
       // A script may end without reading its input. Other failures also end the script.
       shell.feed(input).catch(() => {});
       return await shell.ended();
@@ -103,6 +112,8 @@ function refuseMountPoint(directory: ForeignFile, name: string): void {
  */
 const CONFINE =
   'mount --bind /usr /usr && mount -o remount,bind,ro /usr && umask "$0" && exec nsenter --root=/usr "$@"';
+/** Shell script that runs a command in the cgroup $0, as the process that the kernel kills first if that lacks memory. */
+const CHARGE = 'echo 1000 >/proc/self/oom_score_adj && echo $$ >"$0/cgroup.procs" && exec "$@"';
 /**
  * Capability bounding set of `tar`. With these capabilities, `tar` can access all files of the container, but cannot create devices
  * or exceed a quota.
@@ -115,6 +126,8 @@ interface Place {
   directory: string;
   /** Path of the user namespace in which the program runs. By default, it runs in the namespace of this process. */
   userNamespace?: string;
+  /** Directory of the cgroup whose memory it uses. By default, that of this process. */
+  cgroup?: string;
   /** The umask, in octal; 022 by default. */
   umask?: string;
   signal?: AbortSignal;
@@ -126,13 +139,17 @@ class ConfinedProgram implements AsyncDisposable {
   readonly #scope: AbortScope;
   readonly #errors: Promise<string>;
 
-  constructor(command: readonly string[], { directory, userNamespace, umask = "022", signal }: Place) {
+  constructor(
+    command: readonly string[],
+    { directory, userNamespace, cgroup, umask = "022", signal }: Place,
+  ) {
     this.#scope = new AbortScope([signal]);
     // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
     const namespace = userNamespace === undefined ? "--mount=/proc/self/ns/mnt" : `--user=${userNamespace}`;
     this.#child = new Deno.Command("unshare", {
       args: [
-        ...["--mount", "--", "sh", "-c", CONFINE, umask],
+        ...["--mount", "--", ...cgroup === undefined ? [] : ["sh", "-c", CHARGE, cgroup]],
+        ...["sh", "-c", CONFINE, umask],
         ...[namespace, `--wd=${directory}`, "--"],
         ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, ...command],
       ],

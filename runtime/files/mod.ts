@@ -8,7 +8,10 @@ import { type EngineContext, findContainer, findTask, isAlive } from "../contain
 import { decodeJson, decodeRecord, type EngineRecord } from "../container/record.ts";
 import { findSnapshot } from "../container/snapshot.ts";
 import { originalSpec } from "../container/task_namespace.ts";
+import { NO_TIMEOUT } from "../containerd/client.ts";
+import { isNotFound } from "../containerd/errors.ts";
 import type { ProcessSpec } from "../io/process_spec.ts";
+import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
 import { openEndedRoot } from "./ended_root.ts";
@@ -81,13 +84,19 @@ export class ContainerFiles implements FileAccess, Disposable {
     { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal?: AbortSignal },
   ): Promise<void> {
     using root = await this.#enter(id, path);
+    using running = this.#whileRunning(id, signal);
     try {
       const args = ["--extract", "--file=-", "--numeric-owner", "--same-owner"];
       // The first option omits the setuid, setgid and sticky bits, and with the umask 0 no others.
       args.push(root.writesToNode ? "--no-same-permissions" : "--same-permissions");
       // Existing directories keep their owner and mode, and links to directories are followed within the container.
       args.push("--no-overwrite-dir", "--keep-directory-symlink");
-      await root.unpack(path, { args, archive, umask: root.writesToNode ? "0" : "022", signal });
+      await root.unpack(path, {
+        args,
+        archive,
+        umask: root.writesToNode ? "0" : "022",
+        signal: running.signal,
+      });
     } catch (error) {
       throw failure("write to", id, { path, error, signal });
     }
@@ -106,8 +115,9 @@ export class ContainerFiles implements FileAccess, Disposable {
   async put(id: string, path: string, upload: FileUpload): Promise<void> {
     checkFilePath(path);
     using root = await this.#enter(id, path);
+    using running = this.#whileRunning(id, upload.signal);
     try {
-      await putFile(root, { ...upload, path, owner: root.owner });
+      await putFile(root, { ...upload, path, owner: root.owner, signal: running.signal });
     } catch (error) {
       throw failure("write to", id, { path, error, signal: upload.signal });
     }
@@ -115,6 +125,25 @@ export class ContainerFiles implements FileAccess, Disposable {
 
   [Symbol.dispose](): void {
     this.#trees[Symbol.dispose]();
+  }
+
+  /**
+   * Returns a signal that aborts with `signal`, or when the container ends. A writer must not outlive it, because the OCI runtime can
+   * neither remove nor use again a cgroup that has a process.
+   */
+  #whileRunning(id: string, signal: AbortSignal | undefined): Disposable & { signal: AbortSignal } {
+    const ended = new AbortController(), watch = new AbortController();
+    const scope = new AbortScope([signal, ended.signal]);
+    const end = () => ended.abort(new RuntimeError("precondition", "it has ended meanwhile"));
+    this.#context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal: watch.signal })
+      .then(end, (error) => isNotFound(error) ? end() : ended.abort(error));
+    return {
+      signal: scope.signal,
+      [Symbol.dispose]() {
+        scope[Symbol.dispose]();
+        watch.abort();
+      },
+    };
   }
 
   /** Checks a path and the state of the container, and opens the container's root directory. Throws RuntimeError. */

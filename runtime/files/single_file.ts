@@ -131,6 +131,7 @@ export async function putFile(
       args,
       replaces: name,
       input: input(),
+      sizeBytes,
       signal: overdue.signal,
     });
     if (code === 0) return;
