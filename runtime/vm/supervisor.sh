@@ -130,8 +130,9 @@ start_machine() {
   (
     run_machine "$@" 2>&1 3>&- 4>&- 5>&- 6>&- | keep_console
     code=${PIPESTATUS[0]}
-    [[ -z $can_suspend ]] || echo ended >&6
     [[ -e /run/parked ]] || echo "died $code" >&4
+    # In the background, because unread events of the monitor may have filled its pipe.
+    [[ -z $can_suspend ]] || echo ended >&6 &
   ) &
   machine=$!
 }
