@@ -147,6 +147,7 @@ export interface ListedWorkload {
   name: string;
   node: string;
   status: string;
+  health?: string;
   image: string;
   imageDigest: string;
   url: string;

@@ -64,10 +64,8 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
   );
   let node = n1;
   const file = () => `${node.dataDir}/vm-memory/${id}/memory.age`;
-  const redis = async (command: string) => {
-    const script = `exec 3<>/dev/tcp/${
-      TestLan.address(0)
-    }/6379 && printf '%s\\r\\nQUIT\\r\\n' "$0" >&3 && cat <&3`;
+  const redis = async (command: string, address = `${TestLan.address(0)}/6379`) => {
+    const script = `exec 3<>/dev/tcp/${address} && printf '%s\\r\\nQUIT\\r\\n' "$0" >&3 && cat <&3`;
     const { stdout } = await n2.host.run("bash", "-c", script, command);
     return stdout.split("\r\n").at(-3);
   };
@@ -130,6 +128,25 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
     assert.ok(processes.split("\n").length < 10, processes);
   });
 
+  await step(t, "attach and port-forward wake it", async () => {
+    await using commands = new AsyncDisposableStack();
+    const begin = (...args: string[]) =>
+      commands.adopt(n2.spawnCli(args, { stdout: "null", stderr: "null" }), async (child) => {
+        child.kill();
+        await child.status;
+      });
+    await sleeps();
+    begin("port-forward", id, "16379:6379");
+    await cluster.until(
+      "it answers",
+      async () => await redis("GET count", "127.0.0.1/16379") === `${SLEEPS}`,
+    );
+    await sleeps();
+    begin("attach", id, "--no-stdin", "--no-sig-proxy");
+    await cluster.until("it is awake", async () => (await findOn(n2, id))?.status === "running");
+    assert.equal(await redis("GET count"), `${SLEEPS}`);
+  });
+
   await step(t, "a damaged file leads to a boot and an event, and the volume keeps its data", async () => {
     await sleeps();
     using damaged = await Deno.open(file(), { write: true });
@@ -175,6 +192,11 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
         await sleeps();
         await n2.ok(...args);
         assert.equal(await read("/data/note"), "kept");
+        // As for a container, the port is closed until the first health check has passed.
+        await cluster.until("it is ready", async () => {
+          const workload = await findOn(n1, id);
+          return workload?.health === "healthy" || workload?.status === "sleeping";
+        });
         assert.equal(await redis("GET count"), `${count}`);
       }
       node = n2;
