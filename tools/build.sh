@@ -130,6 +130,7 @@ pack() {
   chmod 400 "$dir"/*
   install -m 500 "$deno_binary" "$dir/hypercore"
   (cd "$dir" && tar --format=ustar --owner=0 --group=0 --numeric-owner --mtime=@0 --sort=name -cf "$work/tar" -- *)
+  # xz would double the time of the first start, and minimal systems lack zstd.
   gzip -6 -n -c "$work/tar" >"$work/payload"
   id=$(sha256sum <"$work/tar" | cut -c1-32)
   sha256=$(sha256sum <"$work/payload" | cut -c1-64)

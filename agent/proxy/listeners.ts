@@ -295,6 +295,9 @@ const INSTRUCTION_BYTES = 8;
  * in which they were opened. This program always returns `count`, the index of the first additional listener. If there is none, the
  * kernel distributes the connections among all listeners.
  *
+ * A random new listener would not do, because the indexes change while the old ones close. Nor would `tcp_migrate_req` alone: on
+ * Linux 6.18, a client whose handshake completes just as its listener closes is reset.
+ *
  * Until the old listeners are closed, for `replacedListenerMs` of the limits, one worker therefore accepts all new
  * connections of the port.
  */

@@ -12,7 +12,7 @@ import { hasRole, type Principal } from "../rpc/principal.ts";
 
 /**
  * Returns what a node must allow to run a request. Only administrators may ask for any of it. Takes requests that are not validated
- * yet. See docs/explanations/applications.md.
+ * yet. See docs/explanations/security.md.
  */
 export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
   const {

@@ -1,6 +1,7 @@
 /**
  * Aliases of the volumes that a service's image declares. Their stored names are hashes (`slot-…`), so the CLI shows and accepts
- * `APP/SERVICE.N:/PATH` instead, with `@YYYYMMDD-HHMMSS` for older data that was set aside. See docs/explanations/storage.md.
+ * `APP/SERVICE.N:/PATH` instead, with `@YYYYMMDD-HHMMSS` for older data that was set aside.
+ * The stored names cannot change: they are directories, and parts of records and backups that older versions read too.
  */
 
 import { parseServiceName } from "./replica_name.ts";

@@ -38,7 +38,7 @@ export interface OwnDisk {
 /**
  * File systems of the containers that have a disk limit: an ext4 image of that size each, on a loop device. The image is in the
  * container's snapshot, so containerd removes or keeps it with that. It has the overlay's upper directory in `layer/fs`, and the
- * container's files such as /etc/hosts in `etc`. See docs/explanations/mirrors.md.
+ * container's files such as /etc/hosts in `etc`. See docs/explanations/containers.md.
  */
 export class OwnDisks {
   readonly #dir: string;

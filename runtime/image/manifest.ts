@@ -229,6 +229,7 @@ function healthcheck(config: Record<string, unknown>, what: string): ImageHealth
   };
 }
 
+/** Leaves out the `urls` of non-distributable layers, because whoever can push a manifest chooses them. */
 function descriptor(value: unknown, what: string): Descriptor {
   if (typeof value !== "object" || value === null) return bad(what, "a descriptor is not an object");
   const { mediaType = "", digest, size, platform, annotations, artifactType } = value as Record<

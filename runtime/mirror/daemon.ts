@@ -60,7 +60,8 @@ interface StartOptions {
  * A process of the data path that outlives the agent. All its state is in its working directory, so any later agent finds it.
  *
  * A daemon with `stopsOnError` never answers an NBD request with an error, for which QEMU has no option: it logs the error to a pipe
- * first, and that makes the kernel stop it. See docs/explanations/mirrors.md.
+ * first, and that makes the kernel stop it. If a later QEMU renames that trace event, the workload gets an I/O error, but no false
+ * confirmation.
  */
 export class Daemon {
   readonly dir: string;

@@ -21,10 +21,11 @@ const ENOSYS = 38;
 const SHORT_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
 /**
  * After one refused flush, the kernel confirms all others by itself. Holes arrive as `write-zeroes`; only
- * {@linkcode FrontEnd.refuseDiscards} asks for one in the first sector.
+ * {@linkcode FrontEnd.refuseDiscards} asks for one in the first sector. `write through` on the loop device would also end the flushes,
+ * but it outlives the mount, and the device's next user would lose its own.
  */
 const FAST_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, { iotype: "write-zeroes", sector: 0 }];
-/** Number of requests that QEMU's NBD client sends at a time. */
+/** Number of requests that QEMU's NBD client sends at a time. QEMU 10 answers a FUSE request only after all later ones, so this bounds its wait. */
 const PARALLEL_REQUESTS = 16;
 /** Timeout of a session with the daemon, milliseconds. */
 const TIMEOUT_MS = 60_000;

@@ -8,6 +8,7 @@ import { bootId, Daemon } from "./daemon.ts";
  *
  * - The write is a zero to the first byte, which ext4 leaves empty for a boot loader. FUSE returns from it when all served copies have
  *   answered. It is durable once the file is closed.
+ * - It does not advance the stamp. That would need a lock, which a stalled agent could hold.
  * - Descriptor 3 ties it to this front end. After an unmount the path is an empty file, which would accept any write.
  * - The record is overwritten in place, which needs no free space.
  * - Nothing writes to the pipe `errors`, so reading it is a sleep.

@@ -47,7 +47,10 @@ export type BlockImage = Pick<
   "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "read" | "write" | "punch" | "listData" | "checksums"
 >;
 
-/** The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. */
+/**
+ * The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. The daemons must not use
+ * O_DIRECT, because the agent's small writes could then put stale pages back.
+ */
 export class Image {
   readonly #calls: SystemCalls;
   readonly #hashing: Semaphore;

@@ -1,6 +1,7 @@
 /**
  * The stamp is the version of a copy's data. It is stored in the last sector of the image, so that a disk snapshot rolls it back
- * together with the data. See docs/explanations/mirrors.md.
+ * together with the data. The boot sector would not do: it shares a block with the superblock, so ext4 would write old stamps back.
+ * See docs/explanations/mirrors.md.
  *
  * @module
  */

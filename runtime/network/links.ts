@@ -33,6 +33,8 @@ export interface LinkListing {
 /**
  * Creates, removes and repairs the veth pairs between the node and its containers. The node's end of each pair has the gateway's
  * address and a route to the container; the container sends everything to the gateway. Every method throws `failed`.
+ *
+ * CNI's `ptp` names its interfaces `veth…`, and network managers see them before they can be renamed to something that they leave alone.
  */
 export class VethLinks {
   /** Whether links have IPv6. Once it is set, {@linkcode restore} adds IPv6 to the existing ones. */

@@ -98,6 +98,9 @@ interface PortForwardingOptions {
  *
  * Firewalls of hosts filter the hook input, which forwarded packets do not pass. So the first packet of an outside client is not
  * translated at once. If it gets to the end of that hook, it is sent through the loop, a veth pair, and translated when it arrives again.
+ *
+ * Connections on loopback are left to the proxy. DNAT for them would need `route_localnet` on the node's end of every link, which would leave
+ * only a firewall rule between containers and the host's loopback services.
  */
 export class PortForwarding {
   readonly #lock = new Mutex();

@@ -170,7 +170,7 @@ export const DRIVERS: Readonly<Record<VmProvider, VmDriver>> = {
   firecracker,
 };
 
-/** Steps of the kernel's start for tracing, debugging and self-tests. They are slow, and take 9 MiB; see docs/explanations/microvms.md. */
+/** Steps of the kernel's start for tracing, debugging and self-tests. They are slow, and take 9 MiB. Without them, ftrace does not work. */
 const SKIPPED_INITCALLS = [
   "tracer_init_tracefs",
   "trace_eval_init",

@@ -24,6 +24,7 @@ readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FRE
 # Exit code for a failure of the machine, as Docker has it for one of its daemon.
 readonly FAILED=125
 readonly KILLED=137
+# OpenSSH's client, because with `-e none` a terminal can pass every key.
 readonly SSH=(ssh -F none -q -e none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o TCPKeepAlive=no
   -o KexAlgorithms=curve25519-sha256 -c chacha20-poly1305@openssh.com "root@$guest")
 

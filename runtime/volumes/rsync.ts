@@ -16,7 +16,7 @@ const SENDER = ["--server", "--sender", "-lHogDtpXrSe.LsfxCIvu", ...COMMON];
 const RECEIVER = [
   "--blocking-io",
   "-aHXS",
-  // ACLs are copied as the attributes that they are. With `--acls`, the group of a new sticky directory can lose its permissions.
+  // ACLs are copied as the attributes that they are. With `--acls` of rsync 3.5.0, the group of a new sticky directory can lose its permissions.
   "--filter=+x system.posix_acl_*",
   "--filter=-x system.*",
   "--no-inc-recursive",
@@ -195,6 +195,9 @@ async function* listChanges(
  * rsync skips a file if its size and modification time are the same on both sides. But programs set these times, rename files that
  * have the same, or write to memory-mapped pages. So the sender lists its changes by the inode change time (ctime), which no program
  * can set. Renaming a directory does not change the ctime of its files, so the inode numbers of directories are compared too.
+ *
+ * One sequence is not noticed: during a pass a directory is exchanged with another that has the same file names, and before the next
+ * pass it is exchanged back and gains or loses an entry. Only a snapshot of the file system could exclude that.
  *
  * Paths are Latin-1 strings, because file names can contain any bytes.
  */

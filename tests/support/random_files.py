@@ -102,7 +102,7 @@ def remove():
 
 
 def move(source, target):
-    # A directory does not return to a path between the start of one pass and the next: see docs/explanations/compose.md.
+    # A directory does not return to a path between the start of one pass and the next: a move can miss that (runtime/volumes/rsync.ts).
     if former_places is not None and is_a(stat.S_ISDIR, source):
         inode = os.lstat(source).st_ino
         if (inode, target) in former_places:

@@ -716,7 +716,8 @@ export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined
 
 /**
  * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
- * workloads, where a digest would let anyone test guesses of a password. See docs/explanations/compose.md.
+ * workloads, where a digest would let anyone test guesses of a password. The key belongs to the application: one derived from the
+ * cluster's secret would change with each revocation, and the next deploy would replace all replicas.
  */
 export function withKeyedNames(
   { services, contents }: Files,

@@ -67,7 +67,7 @@ interface Turnover {
   yielding: ListedInstance[];
 }
 
-/** Finds out whether the new replicas of a revision can start, before anything changes. See docs/explanations/containers.md. */
+/** Finds out whether the new replicas of a revision can start, before anything changes. See docs/explanations/applications.md. */
 export class Preflight {
   readonly #options: PreflightOptions;
 

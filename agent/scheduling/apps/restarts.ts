@@ -44,7 +44,7 @@ interface Run extends RestartOptions {
 
 type ReplicaStep = Exclude<RestartStep, { kind: "rerun" }>;
 
-/** Restarts the replicas of services in place, one at a time. See docs/explanations/containers.md. */
+/** Restarts the replicas of services in place, one at a time. See docs/explanations/applications.md. */
 export class Restarts {
   readonly #options: RestartsOptions;
 

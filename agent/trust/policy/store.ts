@@ -5,7 +5,7 @@ import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES, PolicyError } from "./policy.ts"
 import type { PolicyObservation } from "./observation.ts";
 import type { ParsedPolicy, PolicyParser } from "./parse.ts";
 
-/** Interval for checking the cluster's policy file, milliseconds. */
+/** Interval for checking the cluster's policy file, milliseconds. inotify would miss changes on network file systems and behind symbolic links. */
 export const POLICY_POLL_MS = 1_000;
 
 export interface PolicyStoreOptions {

@@ -25,7 +25,10 @@ export function hasProxy(settings: string): boolean {
   );
 }
 
-/** Returns the text of the agent's settings with a proxy, unless it has one. */
+/**
+ * Returns the text of the agent's settings with a proxy, unless it has one. Its URL can contain a password, so it must not be in the unit,
+ * whose variables `systemctl show` prints to every user.
+ */
 export function withProxy(settings: string, proxy: ProxySettings | undefined): string {
   if (proxy === undefined || hasProxy(settings)) return settings;
   const comment =

@@ -1,6 +1,9 @@
 /**
  * Finds the blocks in which two copies differ. Its cost depends on their data, not on their size. See docs/explanations/mirrors.md.
  *
+ * QEMU's own records cannot replace this after a crash: its persistent bitmaps need qcow2 and a clean close, and `blklogwrites` logs
+ * only after the write.
+ *
  * @module
  */
 import { allDone } from "../../lib/async.ts";

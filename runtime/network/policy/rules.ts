@@ -1,5 +1,5 @@
 /**
- * The agent's rules in the routing policy database, see ip-rule(8) and docs/explanations/proxy.md. They do two things:
+ * The agent's rules in the routing policy database, see ip-rule(8) and docs/explanations/network.md. They do two things:
  *
  * - Packets to the subnets of workloads are routed by the main table, before a VPN's rule can send them to its own.
  * - The replies of a published port follow the rules for the address that their client has called. They are routed while they still

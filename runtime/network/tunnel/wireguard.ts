@@ -88,7 +88,7 @@ export class WireGuard implements TunnelDriver {
     const [, , endpoint, allowed, handshakeS, , , presentKeepalive] = row;
     const wanted = endpointOf(peer);
     const hasMoved = (this.#announced.get(peer.publicKey) ?? wanted) !== wanted;
-    // WireGuard learns where a peer's packets come from, which behind NAT is not what the peer announces.
+    // WireGuard learns where a peer's packets come from, which behind NAT is not what the peer announces. `wg syncconf` would undo that.
     const keepsEndpoint = endpoint === wanted ||
       (!hasMoved && Date.now() / 1_000 - Number(handshakeS) < SESSION_S);
     const subnets = subnetsOf(peer).sort().join();

@@ -61,7 +61,7 @@ if [ "$vm_root" = disk ]; then
   mount -t ext4 /dev/vda /share/rootfs
 else
   mount -t virtiofs share /share
-  # The first access mounts each of these. They must stay mounted; see docs/explanations/microvms.md.
+  # The first access mounts each of these. They must stay mounted: otherwise Debian's kernel 6.1.176 is unstable with virtiofs.
   for folder in /share/rootfs /share/mounts/*; do test -d "$folder/." || true; done
   limit_cached_files &
 fi

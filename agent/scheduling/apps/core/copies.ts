@@ -1,6 +1,6 @@
 /**
- * The `--copies` of an application: the number of copies for the volumes of all services that declare none. See
- * docs/explanations/storage.md.
+ * The `--copies` of an application: the number of copies for the volumes of all services that declare none. A revision stores it and the
+ * next one inherits it, because a forgotten flag must neither replace the services nor leave new volumes without a mirror.
  *
  * @module
  */

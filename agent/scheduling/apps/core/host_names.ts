@@ -1,4 +1,4 @@
-/** The default host names of replicas, which outlast their containers. See docs/explanations/proxy.md. */
+/** The default host names of replicas, which outlast their containers. See docs/explanations/applications.md. */
 
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasOwnNetwork } from "../../../spec/namespaces.ts";

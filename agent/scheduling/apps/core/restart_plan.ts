@@ -1,4 +1,4 @@
-/** The order in which `restart` takes replicas, and when it goes on. See docs/explanations/containers.md. */
+/** The order in which `restart` takes replicas, and when it goes on. See docs/explanations/applications.md. */
 
 import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/instances.ts";

@@ -1107,7 +1107,7 @@ export const PeerService: GenService<{
   },
   /**
    * Fails with FAILED_PRECONDITION if a replica on the callee must not stop, because the callee could not start its
-   * successor. Changes nothing. The name is from 0.1.0; see docs/explanations/applications.md.
+   * successor. Changes nothing. The name must stay: a controller of 0.1.0 would take an unknown call for a refusal.
    *
    * @generated from rpc hypercore.v1.PeerService.StandBy
    */
