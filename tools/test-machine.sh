@@ -7,7 +7,14 @@ cd "$root"
 tools/setup.sh test machine guestbook
 
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+# Each machine saves its journal and console here before it is destroyed. They are kept if a test has failed.
+VM_LOGS=$(mktemp -d -t hypercore-machine-logs-XXXXXX)
+export VM_LOGS
+clean_up() {
+  if [ $? = 0 ] || [ -z "$(ls -A "$VM_LOGS")" ]; then rm -rf "$VM_LOGS"; else echo "The logs of the machines are in $VM_LOGS."; fi
+  rm -rf "$work"
+}
+trap clean_up EXIT
 trap 'exit 130' INT TERM HUP
 
 export HYPERCORE_ARCHS=amd64 HYPERCORE_BUILDS=$work NO_COLOR=1

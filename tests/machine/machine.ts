@@ -14,7 +14,11 @@ export const LAN_ADDRESS = "10.77.0.1";
 /** Timeout of a command or a wait, long enough for software emulation on a busy host, milliseconds. */
 const TIMEOUT_MS = 1_200_000;
 
+const CONTAINERD_LOG = "/var/lib/hypercore/containerd/containerd.log";
+
 const VM_DIR = Deno.env.get("VM_DIR") ?? `${ROOT}/.tools/machine`;
+/** Directory that gets a folder with the logs of each machine. tools/test-machine.sh deletes it if all tests have passed. */
+const VM_LOGS = Deno.env.get("VM_LOGS") ?? `${VM_DIR}/logs`;
 
 /** A Debian machine in QEMU, with a package mirror in its network; see vm.sh. */
 export class Machine implements AsyncDisposable {
@@ -107,7 +111,33 @@ export class Machine implements AsyncDisposable {
     return [`--net=/run/netns/hcvm-${this.env.VM_LAN}`, "--", program, ...args];
   }
 
+  /**
+   * Saves the serial console, the journal of all boots and containerd's log. If the machine does not answer, takes the journal's files
+   * from its disk. Prints what it cannot save, because an error would hide that of the test.
+   */
+  async #saveLogs(): Promise<void> {
+    const { VM_LAN, VM_NODE } = this.env;
+    const own = `${VM_DIR}/${VM_LAN}${VM_NODE === "1" ? "" : `/node${VM_NODE}`}`;
+    const to = `${VM_LOGS}/${VM_LAN}-${VM_NODE}-${new Date().toISOString()}`;
+    const report = (error: unknown) => console.log(`cannot save all logs to ${to}: ${error}`);
+    const save = async (name: string, script: string) =>
+      Deno.writeTextFile(`${to}/${name}`, await this.run(script));
+    await Deno.mkdir(to, { recursive: true }).catch(report);
+    await Deno.copyFile(`${own}/console`, `${to}/console`).catch(report);
+    try {
+      await save("journal.txt", "timeout 600 journalctl --output short-precise");
+      await save("containerd.log", `cat ${CONTAINERD_LOG} 2>&1 || true`);
+    } catch (error) {
+      report(error);
+      // With -c, debugfs also reads a file system that was not unmounted. `journalctl --directory` reads the result.
+      await this.onHost("debugfs", ["-c", "-R", `rdump /var/log/journal "${to}"`, `${own}/disk`]).catch(
+        report,
+      );
+    }
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
+    await this.#saveLogs();
     for (const server of this.#servers) await server[Symbol.asyncDispose]();
     if (!Deno.env.get("VM_KEEP")) await this.control("destroy");
   }
