@@ -5,9 +5,9 @@ import { entryLine, peekLine, signBody } from "../../agent/trust/proof/entry.ts"
 import { exportText } from "../../agent/trust/proof/export.ts";
 import { followingBody, testLog } from "../../agent/trust/proof/testing.ts";
 
-const GUIDE = new URL("../../docs/trust.md", import.meta.url).pathname;
+const GUIDE = new URL("../../docs/reference/proofs.md", import.meta.url).pathname;
 
-/** Runs the verification script of docs/trust.md on an exported log. */
+/** Runs the verification script of docs/reference/proofs.md on an exported log. */
 async function byHand(text: string): Promise<{ code: number; out: string }> {
   const script = /^## Verify with standard tools$[\s\S]*?^```sh\n([\s\S]*?)^```$/m.exec(
     await Deno.readTextFile(GUIDE),

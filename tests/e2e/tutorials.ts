@@ -44,15 +44,11 @@ const TUTORIALS: Record<string, Tutorial> = {
     after: "curl -f http://10.77.0.2/ http://10.77.0.3:8080/; hypercore down -v; rm compose.yaml",
   },
   "docs/reference/api.md": {
-    omitted: /n1:800|hypercore agent/,
+    omitted: /n1:800/,
     prints: { "/Spawn": /"id"/, "token list": /^ci /m },
   },
   "docs/reference/workloads.md": {
-    // These need a terminal, a registry, devices, folders, or an image of the reader's.
-    omitted:
-      /-it |logs -f|ANY-NODE|login|docker |device|nvidia|\/mnt\/media|(greeter|web|tools|shop|backup|wiki|vpn):\d/,
     before: {
-      "secret set": "echo secret >password.txt",
       "gzip": "date >access.log",
       "cp web:": "hypercore spawn nginx:1 --name web; hypercore exec web mkdir /srv; mkdir html",
       "--volume pgdata": "! hypercore inspect db || hypercore stop db",

@@ -140,7 +140,7 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   count: number;
 
   /**
-   * Proof that the node gave the command: time (milliseconds since the epoch), generation of the workload, and its signature. See docs/trust.md.
+   * Proof that the node gave the command: time (milliseconds since the epoch), generation of the workload, and its signature. See docs/reference/proofs.md.
    *
    * @generated from field: string signed = 10;
    */

@@ -276,7 +276,7 @@ export const ProofService: GenService<{
     output: typeof VerifyProofResponseSchema;
   },
   /**
-   * The complete log, preceded by the node's identity, for verification by other programs: see docs/trust.md.
+   * The complete log, preceded by the node's identity, for verification by other programs: see docs/reference/proofs.md.
    *
    * @generated from rpc hypercore.v1.ProofService.Export
    */
