@@ -1,7 +1,7 @@
 /**
  * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
  * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/guides/offsite.md.
- * `HYPERCORE_STEPS=networks` selects a page.
+ * `HYPERCORE_STEPS=networks,jobs` selects pages.
  *
  * @module
  */
@@ -70,6 +70,8 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/single-container.md": {
     before: { "curl ": "until curl http://127.0.0.1:8080/; do sleep 1; done" },
     prints: { "curl ": /Welcome to nginx/ },
+    // n1 can learn of the removal a moment after the command has ended.
+    after: `until [ -z "$(hypercore list --quiet)" ]; do sleep 1; done`,
   },
   "docs/guides/jobs.md": { prints: { "list": /report/ } },
   "docs/guides/secrets.md": {
@@ -83,7 +85,8 @@ const TUTORIALS: Record<string, Tutorial> = {
     before: {
       "spawn": "hypercore cordon n3",
       "create table": `hypercore uncordon n3; ${DATABASE_IS_UP}`,
-      "count(*)": `${SPAWN_DATABASE}; ${DATABASE_IS_UP}`,
+      "move db": `${SPAWN_DATABASE}; ${DATABASE_IS_UP}`,
+      "count(*)": DATABASE_IS_UP,
     },
     prints: { "count(*)": /1000/ },
   },
@@ -113,7 +116,7 @@ Deno.test("the commands of the README and the tutorials succeed", async (t) => {
   for (const [name, image] of Object.entries(images)) await n1.load(image, name);
   const shell = await readerShell(n1);
   for (const [page, { omitted, before = {}, prints = {}, after = "" }] of Object.entries(TUTORIALS)) {
-    if (!page.includes(Deno.env.get("HYPERCORE_STEPS") ?? "")) continue;
+    if (!(Deno.env.get("HYPERCORE_STEPS") ?? "").split(",").some((part) => page.includes(part))) continue;
     await step(t, page, async () => {
       const commands = commandsOf(page).filter((command) => !omitted?.test(command));
       for (const part of Object.keys({ ...before, ...prints })) {
