@@ -128,7 +128,7 @@ function addIfLink(path: string, { value, project }: { value: Value; project: Pr
 }
 
 function withoutEffect(value: Value, { notes }: Pick<Project, "notes">): string[] {
-  notes.add(value, "it has no effect");
+  notes.detail(value, "it has no effect");
   return [];
 }
 

@@ -24,7 +24,7 @@ volumes:
 `;
 
 Deno.test("a Compose file becomes spawn requests of an application", async () => {
-  const { application, notes } = await readFiles({ "compose.yaml": SHOP, ".env": "TAG=1.27" });
+  const { application, noteTexts: notes } = await readFiles({ "compose.yaml": SHOP, ".env": "TAG=1.27" });
   assert.equal(application.name, "shop");
   const [web, db] = application.services.map(({ template }) => template!);
   assert.equal(web.imageRef, "nginx:1.27");
@@ -69,7 +69,9 @@ Deno.test("errors in Compose files name file, line, column and key", async () =>
 /** Reads a service with these lines. */
 async function serviceOf(...lines: string[]) {
   const text = `services:\n  web:\n    image: x\n    ${lines.join("\n    ")}\n  db: {image: x}\n`;
-  const { application: { services: [service] }, notes } = await readFiles({ "compose.yaml": text });
+  const { application: { services: [service] }, noteTexts: notes } = await readFiles({
+    "compose.yaml": text,
+  });
   return {
     service,
     template: service.template!,
@@ -196,7 +198,7 @@ Deno.test("a port of the nodes belongs to one service", async () => {
     await errorOf(read("ports: [3000], x-hypercore: {domains: [example.org]}")),
     /its domains need port 80, which is published by the service web$/,
   );
-  const { application, notes } = await readFiles({ "compose.yaml": read("ports: [3000]") });
+  const { application, noteTexts: notes } = await readFiles({ "compose.yaml": read("ports: [3000]") });
   assert.deepEqual(application.services[1].template!.ports, { 443: 3000 });
   assert.match(
     notes[1],
@@ -297,7 +299,7 @@ services:
 });
 
 Deno.test("a command ends at an operator of a shell, with a note", async () => {
-  const { application, notes } = await readFiles({
+  const { application, noteTexts: notes } = await readFiles({
     "compose.yaml": "services: {web: {image: web, command: sleep 999 > /dev/null 2>&1}}",
   });
   assert.deepEqual(application.services[0].template!.args, ["sleep", "999"]);
@@ -307,7 +309,7 @@ Deno.test("a command ends at an operator of a shell, with a note", async () => {
 Deno.test("an empty text counts as not given where it does in Docker Compose", async () => {
   const read = async (keys: string[]) => {
     const empty = keys.map((key) => `${key}: "\${UNSET:-}"`);
-    const { application, notes } = await readFiles({
+    const { application, noteTexts: notes } = await readFiles({
       "compose.yaml": `services: {web: {image: web, ${empty}}}`,
     });
     return { application, notes };
@@ -328,7 +330,7 @@ Deno.test("an empty text counts as not given where it does in Docker Compose", a
 
 Deno.test("a service with the runtime vm takes its provider and kernel from x-hypercore", async () => {
   const file = (keys: string) => `services: {web: {image: web, ${keys}}}`;
-  const { application, notes } = await readFiles({
+  const { application, noteTexts: notes } = await readFiles({
     "compose.yaml": file("x-hypercore: {provider: firecracker, kernel: /boot/k}, runtime: vm"),
   });
   assert.deepEqual(application.services[0].template!.runtime!.options, {

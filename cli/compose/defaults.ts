@@ -2,15 +2,16 @@ import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB } from "../../agent/spec/li
 import { isVm } from "../../agent/spec/vm.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
-import type { Notes } from "./value.ts";
+import type { Notes } from "./notes.ts";
 
 /** Adds notes about defaults that differ from those of Docker Compose. tests/docker/differences.ts requires them. */
 export function noteDefaults(services: readonly ReadService[], notes: Notes): void {
+  const detail = (text: string) => notes.add({ kind: "detail", text });
   const add = (text: string, isConcerned: (template: VmSpawnRequest) => boolean) => {
     const names = services.filter(({ service }) => isConcerned(service.template!)).map(({ service }) =>
       service.name
     );
-    if (names.length > 0) notes.addText(`${text}: ${names.join(", ")}`);
+    if (names.length > 0) detail(`${text}: ${names.join(", ")}`);
   };
   add(
     "without a restart policy, a service is restarted if it fails, and completed if it ends with exit code 0",
@@ -36,13 +37,13 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
   const jobs = services.flatMap(({ service }) => service.dependsOn)
     .filter(({ condition }) => condition === "completed").map(({ service }) => service);
   if (jobs.length > 0) {
-    notes.addText(
+    detail(
       `a completed service runs again only when it changes, or with "hypercore restart": ${
         [...new Set(jobs)].join(", ")
       }`,
     );
   }
-  notes.addText(
+  detail(
     "unlike in Docker, by default setuid programs such as sudo have no effect, root lacks MKNOD, AUDIT_WRITE and SETFCAP, " +
       "processes are limited to a share of the node's, and anonymous volumes are used again after down",
   );

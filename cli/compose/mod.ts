@@ -33,17 +33,8 @@ import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild, ProjectOutline } from "./types.ts";
-import {
-  entriesOf,
-  entryOf,
-  invalid,
-  type Mapping,
-  Notes,
-  parsedBy,
-  plain,
-  textsOf,
-  type Value,
-} from "./value.ts";
+import { Notes } from "./notes.ts";
+import { entriesOf, entryOf, invalid, type Mapping, parsedBy, plain, textsOf, type Value } from "./value.ts";
 import { shareCopies } from "./volume_copies.ts";
 
 /** Keys at the root of a Compose file. */
@@ -107,9 +98,10 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   settlePorts(services, notes);
   noteDefaults(services, notes);
   for (const name of variables.withheld) {
-    notes.addText(
-      `${printable(name)} is treated as unset, because Compose files cannot read HYPERCORE_* variables`,
-    );
+    notes.add({
+      kind: "action",
+      text: `${printable(name)} is treated as unset, because Compose files cannot read HYPERCORE_* variables`,
+    });
   }
   const ownIfNew = addServiceReaches(services, { name, isNamedByFiles, reaches });
   return {
@@ -118,8 +110,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       services: services.map(({ service }) => service),
       contents: contents.all,
     }),
-    notes: notes.texts,
-    warnings: notes.warnings,
+    notes: notes.all,
     folderVolumes: project.folderVolumes,
     excludedFolders: project.excludedFolders,
     seeds: [...project.seeds.values()],

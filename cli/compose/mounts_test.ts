@@ -8,7 +8,7 @@ const withVolumes = (...volumes: string[]) =>
   `services: {web: {image: x, volumes: ${JSON.stringify(volumes)}}}`;
 
 async function mountsOf(files: TestFiles) {
-  const { application, notes, seeds, folder } = await readFiles(files);
+  const { application, noteTexts: notes, seeds, folder } = await readFiles(files);
   const { mounts, files: contents, devices } = application.services[0].template!;
   return {
     application,
@@ -189,7 +189,7 @@ volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m
 });
 
 Deno.test("a file that one replica can write is in a volume, which its readers share", async () => {
-  const { application: { services }, notes } = await readFiles({
+  const { application: { services }, noteTexts: notes } = await readFiles({
     "compose.yaml": `services:
       writer: {image: x, volumes: ["./db:/db"]}
       reader: {image: x, volumes: ["./db:/db:ro"]}
@@ -263,7 +263,7 @@ configs:
 });
 
 Deno.test("folders of the node are pinned for their writers and readers, unless they are shared", async () => {
-  const { application, notes } = await readFiles({
+  const { application, noteTexts: notes } = await readFiles({
     "compose.yaml": `services:
       db: {image: x, volumes: ["/srv/db:/data"], deploy: {update_config: {order: start-first}}}
       backup: {image: x, volumes: ["/srv/db/dumps:/dumps:ro", "/srv/www:/www:ro", "/mnt/nfs:/nfs:ro"]}

@@ -259,7 +259,9 @@ Deno.test("the variables of Hypercore reach no service and no build", async () =
       ".env": `A=$${name}\n${name}=marker\nB=$${name}`,
       vars: `${name}=marker\nC=$${name}`,
     };
-    const { application, builds, notes } = await readFiles(files, { environment: { [name]: "marker" } });
+    const { application, builds, noteTexts: notes } = await readFiles(files, {
+      environment: { [name]: "marker" },
+    });
     const { args, env } = application.services[0].template!;
     return { args, env, isInBuild: builds[0].arguments.includes(name), notes: notes.join("\n") };
   };

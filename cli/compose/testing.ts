@@ -6,11 +6,11 @@ import type { ComposeApplication, ComposeInput } from "./types.ts";
 /** Files that a test creates in a new folder, by path; `null` creates a subfolder, `link` a symbolic link. */
 export type TestFiles = Readonly<Record<string, string | Uint8Array | null | { link: string }>>;
 
-/** Reads an application from files in a new folder named `shop`, which is removed afterwards. */
+/** Reads an application from files in a new folder named `shop`, which is removed afterwards. Also returns the texts of its notes. */
 export async function readFiles(
   files: TestFiles,
   input: Partial<ComposeInput> = {},
-): Promise<ComposeApplication> {
+): Promise<ComposeApplication & { noteTexts: string[] }> {
   const root = await Deno.realPath(await Deno.makeTempDir());
   const folder = join(root, "shop");
   try {
@@ -22,7 +22,8 @@ export async function readFiles(
       else if (content !== null) await Deno.symlink(content.link, file);
     }
     const defaults = { files: [], profiles: [], envFiles: [], environment: {}, cwd: folder };
-    return await readApplication({ ...defaults, ...input });
+    const project = await readApplication({ ...defaults, ...input });
+    return { ...project, noteTexts: project.notes.map(({ text }) => text) };
   } finally {
     await Deno.remove(root, { recursive: true });
   }

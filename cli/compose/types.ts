@@ -1,4 +1,5 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Note } from "../output/notes.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
 export interface ComposeInput {
@@ -25,9 +26,7 @@ export interface ComposeInput {
 export interface ComposeApplication {
   application: Application;
   /** Notes for the user about differences from Docker Compose, in the order of the files. */
-  notes: readonly string[];
-  /** What the files ask for and do not get, although the deployment succeeds. */
-  warnings: readonly string[];
+  notes: readonly Note[];
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
   folderVolumes: readonly FolderVolume[];

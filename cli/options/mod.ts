@@ -79,6 +79,11 @@ export function jsonOption() {
   return new Option("--json", "print JSON");
 }
 
+/** Returns the flag of the commands that change an application. */
+export function verboseOption() {
+  return new Option("--verbose", "print every note, also those that need no action");
+}
+
 /** Options of all client commands: address and credentials of the agent's API. */
 export interface ClientOptions {
   grpcBindAddr: string;

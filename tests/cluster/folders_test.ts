@@ -12,12 +12,12 @@ import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const HEALTH = { test: ["CMD", "true"] };
 
-/** Reads a stream of events. Returns the notes and warnings of its plan, and its outcome. */
+/** Reads a stream of events. Returns the details and warnings of its plan, and its outcome. */
 async function follow(stream: AsyncIterable<RolloutEvent>) {
   const events = (await Array.fromAsync(stream)).map(({ event }) => event);
-  const { notes, warnings } = events.find((event) => event.case === "plan")!.value;
+  const { details, warnings } = events.find((event) => event.case === "plan")!.value;
   const { problem = "", volumes = [] } = events.find((event) => event.case === "outcome")?.value ?? {};
-  return { notes, warnings, problem, volumes };
+  return { details, warnings, problem, volumes };
 }
 
 async function succeeds(stream: AsyncIterable<RolloutEvent>) {
@@ -108,8 +108,8 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   });
 
   await t.step("in an update, a restart and a rollback, as the plan says", async () => {
-    const { notes } = await follow(apps.deploy({ ...shop(db("2")), dryRun: true }));
-    assert.deepEqual(notes, [
+    const { details } = await follow(apps.deploy({ ...shop(db("2")), dryRun: true }));
+    assert.deepEqual(details, [
       `db stays on ${home}, where its data in ${dir}/db is; it stops before its new version starts`,
     ]);
     await succeeds(apps.deploy(shop(db("2"))));
@@ -189,8 +189,8 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
       follow(apps.deploy(shop(db("7")))),
       /is cordoned.*to use the folder of another node/,
     );
-    const { notes } = await succeeds(apps.deploy(shop(db("8", { constraints: [`node.name=${away}`] }))));
-    assert.match(notes[0], new RegExp(`of ${away}; what it wrote on ${home} is not copied`));
+    const { warnings } = await succeeds(apps.deploy(shop(db("8", { constraints: [`node.name=${away}`] }))));
+    assert.match(warnings[0], new RegExp(`of ${away}; what it wrote on ${home} is not copied`));
     await admin.cordon({ node: home, cordoned: false });
     await succeeds(apps.deploy(shop(db("9"))));
     await succeeds(apps.remove({ application: "shop" }));

@@ -36,9 +36,9 @@ Deno.test("--copies stays with an application until --copies 1", async ({ step }
   await step("check recommends it, and it replaces only the services with volumes", async () => {
     await up([web, db]);
     assert.match(await remedy(), /"hypercore up --copies 2"/);
-    const { changed, notes } = await up([web, db], { copies: 2, services: ["web"] });
+    const { changed, details } = await up([web, db], { copies: 2, services: ["web"] });
     assert.deepEqual([changed, copiesOf("pg"), await shown()], [["update db"], 2, 2]);
-    assert.match(notes.join(), /blog keeps 2 copies/);
+    assert.match(details.join(), /blog keeps 2 copies/);
     assert.doesNotMatch(await remedy(), /--copies/);
   });
 

@@ -189,7 +189,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     assert.equal((await deploy(services)).code, 0);
     const worker = { image: "broken:1", depends_on: { queue: { condition: "service_healthy" } } };
     const { code, err } = await deploy({ ...services, worker }, "--copies", "2");
-    assert.match(err, /queue\.1: healthy(.*\n)*note: jobs keeps .*jobs in the volume/);
+    assert.match(err, /queue\.1: healthy(.*\n)*warning: jobs keeps .*jobs in the volume/);
     assert.deepEqual([code, mountsOf("queue", "jobs")], [1, ["/jobs volume"]]);
   });
 

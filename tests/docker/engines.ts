@@ -48,7 +48,7 @@ export async function startHypercore(owned: AsyncDisposableStack): Promise<Engin
     registry: await registryOn(agent.host, owned),
     dir,
     cgroup: agent.namespace,
-    run: (args, cwd) => agent.cli(args[0] === "up" ? [...args, "--yes"] : args, { cwd }),
+    run: (args, cwd) => agent.cli(args[0] === "up" ? [...args, "--yes", "--verbose"] : args, { cwd }),
   };
 }
 

@@ -459,7 +459,7 @@ export class AppChanges {
         before: baseOf(current),
         given: wanted.copies,
       });
-      plan.notes.push(...copies.notes);
+      plan.details.push(...copies.details);
       plan.warnings.push(...images.warnings, ...copies.warnings);
       if (options.isDryRun) {
         plan.warnings.push(
@@ -750,30 +750,35 @@ interface DataNotesOptions {
 function dataNotes(
   services: readonly Service[],
   options: DataNotesOptions,
-): Pick<Plan, "notes" | "warnings"> {
+): Pick<Plan, "details" | "notes" | "warnings"> {
   const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
   const changed = services.filter((service) =>
     replicaCount(service) > 0 && !service.isGlobal &&
     !["keep", "configure"].includes(actions.get(service.name)!)
   );
+  const folders = changed.flatMap((service) =>
+    folderNote(service, { ...options, action: actions.get(service.name)! })
+  );
+  const textsOf = (isRisk: boolean) =>
+    folders.filter((each) => each.isRisk === isRisk).map(({ text }) => text);
   return {
-    notes: [
-      ...changed.flatMap((service) =>
-        folderNote(service, { ...options, action: actions.get(service.name)! })
-      ),
-      ...changed.length > 0 ? tiedGroups(services) : [],
+    details: textsOf(false),
+    notes: changed.length > 0 ? tiedGroups(services) : [],
+    warnings: [
+      ...textsOf(true),
+      ...changed.flatMap((service) => [
+        ...sharingWarning(service),
+        ...partingWarnings(service, { services, uses: options.uses }),
+      ]),
     ],
-    warnings: changed.flatMap((service) => [
-      ...sharingWarning(service),
-      ...partingWarnings(service, { services, uses: options.uses }),
-    ]),
   };
 }
 
+/** Says on which node a service finds its folders. `isRisk` means that its data is on another node, or on an unreachable one. */
 function folderNote(
   { name, template }: Service,
   { uses, isReachable, action }: DataNotesOptions & { action: string },
-): string[] {
+): { text: string; isRisk: boolean }[] {
   const paths = pinnedFolders(template!);
   if (paths.length === 0) return [];
   const own = uses.filter(({ service }) => service === name);
@@ -792,7 +797,11 @@ function folderNote(
     ? `will stay on the node on which it first uses ${folders}`
     : `stays on ${[...nodes].join(" and ")}, where its data in ${folders} is`;
   const stopsFirst = ["update", "recreate"].includes(action) && writtenFolders(template!).length > 0;
-  return [`${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`];
+  const isRisk = named === undefined ? known.some(({ nodeId }) => !isReachable(nodeId)) : left !== undefined;
+  return [{
+    text: `${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`,
+    isRisk,
+  }];
 }
 
 function sharingWarning(service: Service): string[] {

@@ -69,7 +69,7 @@ export class AppCopies {
   explain(
     revision: AppRevision,
     { before, given }: { before: AppRevision | undefined; given: number | undefined },
-  ): { notes: string[]; warnings: string[] } {
+  ): { details: string[]; warnings: string[] } {
     const { copies = 0 } = revision, application = this.#application;
     const overridden = new Set<string>(), reduced = new Set<string>();
     for (const replica of desiredReplicas(revision)) {
@@ -84,16 +84,21 @@ export class AppCopies {
       }
     }
     const isChanged = copies !== (before?.copies ?? 0);
-    const note = copies > 0
-      ? `${application} keeps ${copies} copies of its volumes, also in later deployments, until --copies 1`
-      : `${application} no longer has --copies, so its new volumes get the cluster's default`;
-    const losses = Array.from(
-      reduced,
-      (name) => `volume ${name} keeps its data only on the node of its service; its other copies are deleted`,
-    );
+    const kept =
+      `${application} keeps ${copies} copies of its volumes, also in later deployments, until --copies 1`;
+    const dropped = `${application} no longer has --copies, so its new volumes get the cluster's default`;
+    const names = [...reduced].join(", ");
+    const loss = reduced.size === 1
+      ? `volume ${names} keeps its data only on the node of its service; its other copies are deleted`
+      : `the volumes ${names} keep their data only on the nodes of their services; their other copies are deleted`;
     return {
-      notes: isChanged ? [note] : [],
-      warnings: [...overridden, ...losses, ...this.#lackOfPorts(revision)],
+      details: isChanged && copies > 0 ? [kept] : [],
+      warnings: [
+        ...overridden,
+        ...reduced.size > 0 ? [loss] : [],
+        ...isChanged && copies === 0 ? [dropped] : [],
+        ...this.#lackOfPorts(revision),
+      ],
     };
   }
 

@@ -1,5 +1,7 @@
 import { join } from "node:path";
 import type { ImageBuild } from "../../compose/types.ts";
+import { printable } from "../../output/mod.ts";
+import type { Note } from "../../output/notes.ts";
 
 /** Names under which buildah looks for the Dockerfile of a context. */
 const DEFAULT_FILES = ["Containerfile", "Dockerfile"];
@@ -10,8 +12,10 @@ const REPOSITORY = /^(?:type=registry,ref=)?((?:[\w.-]+:\d+\/)?[\w./-]+)$/;
  * Adapts the arguments of `docker build` to buildah, with which podman builds too. Returns them with a note for the user about each
  * difference.
  */
-export async function buildahArguments(build: ImageBuild): Promise<{ args: string[]; notes: string[] }> {
-  const args: string[] = [], notes: string[] = [];
+export async function buildahArguments(build: ImageBuild): Promise<{ args: string[]; notes: Note[] }> {
+  const args: string[] = [], notes: Note[] = [];
+  const note = (text: string) =>
+    notes.push({ kind: "detail", text: printable(`${build.image}: ${text}`, Infinity) });
   for (const rest = [...build.arguments]; rest.length > 0;) {
     const flag = rest.shift()!;
     if (flag !== "--cache-from" && flag !== "--cache-to") {
@@ -21,14 +25,14 @@ export async function buildahArguments(build: ImageBuild): Promise<{ args: strin
     // The Compose specification requires that a builder ignores the caches that it does not support.
     const cache = rest.shift()!, repository = REPOSITORY.exec(cache)?.[1];
     if (repository !== undefined) args.push(flag, repository);
-    else {notes.push(
+    else {note(
         `${flag} ${cache} is ignored: buildah and podman accept only a repository without a tag as a cache`,
       );}
   }
   const reason = args.includes("--no-cache") ? undefined : await whyUncached(build);
   if (reason !== undefined) {
     args.unshift("--no-cache");
-    notes.push(
+    note(
       `it is built without the layer cache, because ${reason} RUN --mount=type=bind, whose changes buildah and podman can miss`,
     );
   }

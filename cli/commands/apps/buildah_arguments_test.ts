@@ -1,5 +1,8 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import type { ImageBuild } from "../../compose/types.ts";
+import type { Io } from "../../io.ts";
+import { NotePrinter } from "./notes.ts";
 import { buildImage } from "./prepare.ts";
 
 const BIND = "RUN --mount=type=bind,source=a,target=/a make";
@@ -11,6 +14,7 @@ async function printed(build: Partial<ImageBuild>, isBuildah = true): Promise<st
     Promise.resolve(void (text += typeof data === "string" ? data : new TextDecoder().decode(data)));
   await buildImage({ image: "web", arguments: ["/src"], ...build }, {
     builder: { program: "/bin/echo", isBuildah },
+    notes: new NotePrinter({ io: fake<Io>({ err }), isVerbose: true }),
     io: { err, environment: () => ({}) },
     signal: new AbortController().signal,
   });

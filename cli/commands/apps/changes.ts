@@ -5,10 +5,11 @@ import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
-import { followRollout } from "./rollout.ts";
+import { NotePrinter } from "./notes.ts";
+import { followRollout, type Rollout } from "./rollout.ts";
 import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
 
-type Options = ClientOptions & { json?: true };
+type Options = ClientOptions & { verbose?: true; json?: true };
 
 /** Runs `hypercore rollback [APP] [REVISION]`. */
 export async function rollback(
@@ -23,13 +24,12 @@ export async function rollback(
   const application = await resolveApplication(isRevision ? undefined : given, { options, io });
   const api = connectApi(options, io);
   const request = { application, revision: BigInt(revision ?? 0) };
-  return await followRollout({
+  return await follow({
     api,
     application,
     action: `Cannot roll back "${application}"`,
     call: (callOptions) => api.client(AppService).rollback(request, callOptions),
-    json: options.json,
-  }, io);
+  }, { options, io });
 }
 
 /** Runs `hypercore scale [APP/]SERVICE=N…`. */
@@ -44,13 +44,12 @@ export async function scale(words: readonly string[], options: Options, io: Io):
   }
   const api = connectApi(options, io);
   const replicas = Object.fromEntries(services.map(({ service, replicas }) => [service, replicas]));
-  return await followRollout({
+  return await follow({
     api,
     application,
     action: `Cannot scale "${application}"`,
     call: (callOptions) => api.client(AppService).scale({ application, replicas }, callOptions),
-    json: options.json,
-  }, io);
+  }, { options, io });
 }
 
 async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {
@@ -71,11 +70,18 @@ export async function update(
 ): Promise<number> {
   const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
-  return await followRollout({
+  return await follow({
     api,
     application: parseServiceName(id)?.application ?? id,
     action: `Cannot update "${id}"`,
     call: (callOptions) => api.client(AppService).update({ id, imageRef: options.image }, callOptions),
-    json: options.json,
-  }, io);
+  }, { options, io });
+}
+
+/** Follows a rollout as `--json` and `--verbose` say. Returns the exit code. */
+async function follow(rollout: Rollout, { options, io }: { options: Options; io: Io }): Promise<number> {
+  const notes = new NotePrinter({ io, isVerbose: options.verbose });
+  const code = await followRollout({ ...rollout, json: options.json, notes }, io);
+  await notes.summarize();
+  return code;
 }

@@ -1,4 +1,7 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
+import type { Io } from "../../io.ts";
+import { NotePrinter } from "./notes.ts";
 import { buildImage } from "./prepare.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { type CliWorld, runCli } from "../../testing/run_cli.ts";
@@ -108,6 +111,7 @@ Deno.test("the builder gets the environment without the variables of Hypercore",
   };
   await buildImage({ image: "x", arguments: [] }, {
     builder: { program: builder, isBuildah: false },
+    notes: new NotePrinter({ io: fake<Io>({}) }),
     io,
     signal: new AbortController().signal,
   });

@@ -9,15 +9,16 @@ import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
+import type { Note } from "../../output/notes.ts";
 import { serviceNameOf } from "../../parse/values.ts";
 import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
 import { awaitCopies } from "./await_copies.ts";
-import { Consent } from "./consent.ts";
+import { Consent, statePath } from "./consent.ts";
 import type { DeployFields, Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { DockerEngine } from "./docker/engine.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
-import { ProjectNotes } from "./notes.ts";
+import { NotePrinter } from "./notes.ts";
 import { ask } from "./question.ts";
 import { adaptToOldAgent } from "./protection.ts";
 import { followRollout } from "./rollout.ts";
@@ -47,9 +48,18 @@ export async function deployProject(
   io: Io,
 ): Promise<number> {
   const { name } = project.application, isDryRun = options.dryRun === true, api = connectApi(options, io);
-  const deployment = { project, services, options, isDryRun, action: `Cannot deploy "${name}"`, api, io };
-  const notes = new ProjectNotes(project, { io, printsAll: isDryRun });
-  const tasks = await plan(deployment, notes);
+  const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
+  const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
+  const action = `Cannot deploy "${name}"`;
+  const code = await carryOut({ project, services, options, isDryRun, action, notes, api, io }, recreated);
+  await notes.summarize();
+  return code;
+}
+
+/** Takes all steps of a deployment, from its plan to the forecast. Returns the exit code. */
+async function carryOut(deployment: Deployment, recreated: string[] | undefined): Promise<number> {
+  const { project: { application: { name } }, isDryRun, notes, api, io } = deployment;
+  const tasks = await plan(deployment);
   await adaptToOldAgent(deployment);
   await confirm(tasks, deployment);
   if (isDryRun) {
@@ -77,15 +87,21 @@ export async function deployProject(
 }
 
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
-async function plan(deployment: Deployment, notes: ProjectNotes): Promise<DeployTask[]> {
-  const { project, options, api, io } = deployment, { application } = project;
+async function plan(deployment: Deployment): Promise<DeployTask[]> {
+  const { project, options, notes, api, io } = deployment, { application } = project;
   overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
-  const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
+  const kept = declaring.map(({ name }): Note => ({
+    kind: "warning",
+    text: `${name} ignores --backup, because it sets x-hypercore.backup`,
+    merging: {
+      subject: name,
+      sentence: (names) => `${names} ignore --backup, because they set x-hypercore.backup`,
+    },
+  }));
   if (options.fromDocker) (await import("./docker/mod.ts")).checkMove(deployment);
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
-  for (const warning of project.warnings) await io.err(`warning: ${warning}\n`);
   const move = await planDocker(deployment);
   const consent = await Consent.of(project, { api, io });
   return [
@@ -119,10 +135,12 @@ async function confirm(tasks: readonly DeployTask[], deployment: Deployment): Pr
 
 /** Has the agent validate the application, builds the images, stops what writes the data, and fills the volumes. */
 async function prepareData(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
-  const { project, services, options, isDryRun, io } = deployment;
+  const { project, services, options, isDryRun, notes, io } = deployment;
   const { seeds, folderVolumes, builds } = neededBy(services, project);
   if (isDryRun) {
-    await io.err(builds.map(({ image }) => `note: the image ${image} will be built here\n`).join(""));
+    await notes.print(
+      builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
+    );
   }
   const changesData = seeds.length + builds.length > 0 || tasks.some(({ stop, fill }) => stop ?? fill);
   const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
@@ -154,7 +172,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
 /** Calls `AppService.Deploy`, and follows the rollout. Returns the exit code. */
 function rollOut(
   tasks: readonly DeployTask[],
-  { project: { application }, services, recreated, options, isDryRun, action, api, io }: Deployment & {
+  { project: { application }, services, recreated, options, isDryRun, action, notes, api, io }: Deployment & {
     recreated?: string[];
   },
 ): Promise<number> {
@@ -175,6 +193,7 @@ function rollOut(
     action,
     call: (callOptions) => api.client(AppService).deploy(request, callOptions),
     json,
+    notes,
     isDryRun,
     isUndone: request.takeOver !== undefined,
     fields: Object.assign({}, ...tasks.map(({ json }) => json)),

@@ -5,6 +5,7 @@ import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
+import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
 import type { Room } from "./room.ts";
 
@@ -22,6 +23,7 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   pull?: string;
   dryRun?: true;
   yes?: true;
+  verbose?: true;
   json?: true;
 }
 
@@ -35,6 +37,7 @@ export interface Deployment {
   isDryRun: boolean;
   /** Prefix of error messages, such as `Cannot deploy "shop"`. */
   action: string;
+  notes: NotePrinter;
   api: Api;
   io: Io;
 }

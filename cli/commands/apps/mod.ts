@@ -16,6 +16,7 @@ import {
   impliedOption,
   jsonOption,
   parsed,
+  verboseOption,
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseAppBackup, parseTime } from "../../parse/backup.ts";
@@ -86,6 +87,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     )
     .addOption(onlyFlag(collected("--include-folder <path>", "undo an earlier --exclude-folder", String)))
     .option("--dry-run", "print the changes, and change nothing")
+    .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (services, options) => {
       const { deploy } = await import("./deploy.ts");
@@ -114,6 +116,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
       ),
     )
+    .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (app, revision, options) => {
       const { rollback } = await import("./changes.ts");
@@ -121,6 +124,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     });
   clientCommand(program, "scale").description("change the number of replicas of services")
     .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
+    .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (services, options) => {
       const { scale } = await import("./changes.ts");
@@ -130,6 +134,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     "change the image of a workload or service, by a rollout",
   )
     .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
+    .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (id, options) => {
       const { update } = await import("./changes.ts");

@@ -1,52 +1,91 @@
 import { createHash } from "node:crypto";
-import type { ComposeApplication } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import { statePath } from "./consent.ts";
+import { isWarning, MAX_ACTIONS, mergeNotes, type Note } from "../../output/notes.ts";
 
-/** Prints the notes about a project that its last successful deployment from this machine did not have. */
-export class ProjectNotes {
-  readonly #io: Io;
-  readonly #path: string | undefined;
-  /** JSON array with the digests of the earlier notes. */
+export interface NotePrinterOptions {
+  io: Pick<Io, "err" | "readTextFile" | "writePrivateFile">;
+  /** Whether every note is printed, each on its own line. */
+  isVerbose?: boolean;
+  /** File with the notes that the user has seen in earlier deployments. Without one, all notes are new. */
+  memoryFile?: string;
+}
+
+/** Prints the notes of one command to standard error, as their kinds demand, and counts those that it leaves for `--verbose`. */
+export class NotePrinter {
+  readonly #options: NotePrinterOptions;
+  /** JSON array with the digests of the notes that the last successful deployment has printed or counted. */
   readonly #before: string;
-  readonly #now = new Set<string>();
+  readonly #all: Note[] = [];
+  /** Actions that the limit has left out. They stay new, so a later deployment prints them. */
+  readonly #deferred = new Set<Note>();
+  #printedActions = 0;
+  /** Numbers of the notes that were left out since the last summary. */
+  #omitted = { actions: 0, details: 0 };
 
-  /** With `printsAll`, nothing is omitted or stored. */
-  constructor(
-    project: Pick<ComposeApplication, "application" | "folder">,
-    { io, printsAll }: { io: Io; printsAll: boolean },
-  ) {
-    this.#io = io;
-    this.#path = printsAll ? undefined : statePath(project, { kind: "notes", io });
+  constructor(options: NotePrinterOptions) {
+    this.#options = options;
     try {
-      this.#before = this.#path === undefined ? "[]" : io.readTextFile(this.#path);
+      this.#before = options.memoryFile === undefined ? "[]" : options.io.readTextFile(options.memoryFile);
     } catch {
-      this.#before = "[]"; // all notes are printed then
+      this.#before = "[]"; // all notes are new then
     }
   }
 
-  async print(notes: readonly string[]): Promise<void> {
-    for (const note of notes) {
-      // An edit further up in the file changes the line, but not the note.
-      const digest = createHash("sha256").update(note.replace(/:\d+:\d+/, "")).digest("hex");
-      this.#now.add(digest);
-      if (!this.#before.includes(digest)) await this.#io.err(`note: ${note}\n`);
-    }
+  /** Every note that was given to {@linkcode print}. */
+  get all(): readonly Note[] {
+    return this.#all;
   }
 
-  /** Stores which notes were given to {@linkcode print}. If that fails, prints a note. */
+  async print(notes: readonly Note[]): Promise<void> {
+    this.#all.push(...notes);
+    const shown = this.#options.isVerbose ? notes : this.#select(notes);
+    const lines = shown.map(({ kind, text }) => `${isWarning(kind) ? "warning" : "note"}: ${text}\n`);
+    if (lines.length > 0) await this.#options.io.err(lines.join(""));
+  }
+
+  /** Prints one line about the new notes that were left out since the last call, if there are any. */
+  async summarize(): Promise<void> {
+    const { actions, details } = this.#omitted;
+    this.#omitted = { actions: 0, details: 0 };
+    const count = (number: number) => number === 1 ? "1 note that needs" : `${number} notes that need`;
+    const parts = [
+      actions > 0 && `${count(actions)} attention`,
+      details > 0 && `${count(details)} no action`,
+    ].filter(Boolean);
+    if (parts.length > 0) await this.#options.io.err(`--verbose also shows ${parts.join(", and ")}\n`);
+  }
+
+  /** Stores which notes the user has seen. If that fails, says so. */
   async remember(): Promise<void> {
-    const text = JSON.stringify([...this.#now]);
-    if (this.#path === undefined || text === this.#before) return;
+    const { io, memoryFile } = this.#options;
+    const text = JSON.stringify([
+      ...new Set(this.#all.filter((note) => !this.#deferred.has(note)).map(digestOf)),
+    ]);
+    if (memoryFile === undefined || text === this.#before) return;
     try {
-      await this.#io.writePrivateFile(this.#path, text);
+      await io.writePrivateFile(memoryFile, text);
     } catch (error) {
-      await this.#io.err(
-        `note: cannot save these notes, so the next deploy repeats them: ${
-          printable((error as Error).message)
-        }\n`,
-      );
+      const reason = printable((error as Error).message);
+      await io.err(`warning: cannot save these notes, so the next deploy repeats them: ${reason}\n`);
     }
   }
+
+  /** Returns the lines to print without `--verbose`, the warnings last, and counts the other notes. */
+  #select(notes: readonly Note[]): Note[] {
+    const due = notes.filter((note) => note.kind === "warning" || !this.#before.includes(digestOf(note)));
+    const merged = mergeNotes(due.filter(({ kind }) => kind !== "detail"));
+    const actions = merged.filter(({ kind }) => kind === "action");
+    const deferred = actions.splice(MAX_ACTIONS - this.#printedActions).flatMap(({ notes }) => notes);
+    this.#printedActions += actions.length;
+    for (const note of deferred) this.#deferred.add(note);
+    this.#omitted.actions += deferred.length;
+    this.#omitted.details += due.filter(({ kind }) => kind === "detail").length;
+    return [...actions, ...merged.filter(({ kind }) => isWarning(kind))];
+  }
+}
+
+function digestOf({ text }: Note): string {
+  // An edit further up in the file changes the line, but not the note.
+  return createHash("sha256").update(text.replace(/:\d+:\d+/, "")).digest("hex");
 }

@@ -4,12 +4,13 @@ import type { ComposeApplication, ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { isOwnVariable } from "../../options/settings.ts";
-import { formatLines, printable } from "../../output/mod.ts";
+import { printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
 import type { DeployFields } from "./deployment.ts";
 import { sendFolders } from "./folders/mod.ts";
 import type { FolderOptions } from "./folders/send_edits.ts";
+import type { NotePrinter } from "./notes.ts";
 
 /** Parameters for preparing an application's rollout. */
 export interface Preparation extends FolderOptions, DeployFields {
@@ -18,6 +19,7 @@ export interface Preparation extends FolderOptions, DeployFields {
   /** Names of the services that are deployed; none for all. */
   services?: string[];
   copies?: number;
+  notes: NotePrinter;
   io: Io;
 }
 
@@ -58,13 +60,13 @@ export async function validate(preparation: Preparation): Promise<Record<string,
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
 export async function build(
   builds: readonly ImageBuild[],
-  { api, action, application, interrupt, io }: Preparation,
+  { api, action, application, interrupt, notes, io }: Preparation,
 ): Promise<void> {
   const { signal } = interrupt;
   try {
     const builder = await findBuilder(signal);
     for (const each of builds) {
-      await buildImage(each, { builder, io, signal });
+      await buildImage(each, { builder, notes, io, signal });
       const [image] = await pushImage(each.image, { api, interrupt, io });
       for (const { template } of application.services) {
         if (template!.imageRef === each.image) template!.imageDigest = image.digest;
@@ -113,13 +115,18 @@ async function findBuilder(signal: AbortSignal): Promise<Builder> {
 /** Builds an image. Prints the builder's output to standard error. Throws CommandError if the build fails. */
 export async function buildImage(
   build: ImageBuild,
-  { builder, io, signal }: { builder: Builder; io: Pick<Io, "err" | "environment">; signal: AbortSignal },
+  { builder, notes, io, signal }: {
+    builder: Builder;
+    notes: NotePrinter;
+    io: Pick<Io, "err" | "environment">;
+    signal: AbortSignal;
+  },
 ): Promise<void> {
   const { image, dockerfile } = build;
-  const { args, notes } = builder.isBuildah
+  const { args, notes: differences } = builder.isBuildah
     ? await buildahArguments(build)
     : { args: build.arguments, notes: [] };
-  for (const note of notes) await io.err(formatLines([`note: ${image}: ${note}`]));
+  await notes.print(differences);
   const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
   const child = new Deno.Command(builder.program, {
     args: ["build", ...args],

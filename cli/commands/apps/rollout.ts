@@ -11,7 +11,9 @@ import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
+import { isWarning, type Note, type NoteKind } from "../../output/notes.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
+import { NotePrinter } from "./notes.ts";
 
 /** Maximum length of a printed problem or log line. */
 const MAX_LINE_LENGTH = 2_000;
@@ -24,6 +26,8 @@ export interface Rollout {
   action: string;
   call: (options: { signal: AbortSignal; timeoutMs: number }) => AsyncIterable<RolloutEvent>;
   json?: true;
+  /** Printer of the command, whose caller prints its summary. By default, all notes are printed. */
+  notes?: NotePrinter;
   /** Whether the agent only returns its plan, and changes nothing. */
   isDryRun?: boolean;
   /** Whether the caller ends a rollout that it can no longer follow. */
@@ -37,7 +41,7 @@ export interface Rollout {
  * command, but not the rollout.
  */
 export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
-  const { api, action, application } = rollout;
+  const { api, action, application, notes = new NotePrinter({ io, isVerbose: true }) } = rollout;
   using interrupt = untilInterrupted(io);
   const view = new RolloutView(io);
   let plan: Plan | undefined;
@@ -51,7 +55,11 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
         if (!rollout.json) {
           await io.out(planText(plan, { hasColors: io.stdoutIsTerminal && !io.env("NO_COLOR") }));
         }
-        await io.err(labeled("note", plan.notes) + labeled("warning", plan.warnings));
+        await notes.print([
+          ...notesOf("detail", plan.details),
+          ...notesOf("action", plan.notes),
+          ...notesOf("warning", plan.warnings),
+        ]);
       }
     }
   } catch (error) {
@@ -60,9 +68,14 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     const text = `${failure.message}. The rollout continues; see "hypercore apps ${application}"`;
     throw new CommandError(text, failure.code, { cause: error });
   }
-  await io.err(labeled("warning", outcome?.warnings ?? []));
-  if (rollout.json) await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome }), null, 2)}\n`);
-  if (outcome !== undefined && outcome.problem !== "") return await reportFailure(rollout, outcome, io);
+  await notes.print(notesOf("warning", outcome?.warnings ?? []));
+  if (rollout.json) {
+    await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome, notes: notes.all }), null, 2)}\n`);
+  }
+  if (outcome !== undefined && outcome.problem !== "") {
+    await notes.summarize(); // so that the error comes last
+    return await reportFailure(rollout, outcome, io);
+  }
   if (outcome === undefined && !rollout.isDryRun) {
     throw new CommandError(`${action}: the agent did not report a result`);
   }
@@ -72,8 +85,8 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   return exitCode.ok;
 }
 
-function labeled(label: string, texts: readonly string[]): string {
-  return texts.map((text) => `${label}: ${printable(text, MAX_LINE_LENGTH)}\n`).join("");
+function notesOf(kind: NoteKind, texts: readonly string[]): Note[] {
+  return texts.map((text) => ({ kind, text: printable(text, MAX_LINE_LENGTH) }));
 }
 
 async function reportFailure(
@@ -91,15 +104,16 @@ async function reportFailure(
 
 function resultJson(
   { application, fields }: Rollout,
-  { plan, outcome }: { plan?: Plan; outcome?: RolloutOutcome },
+  { plan, outcome, notes: all }: { plan?: Plan; outcome?: RolloutOutcome; notes: readonly Note[] },
 ) {
-  const warnings = [...plan?.warnings ?? [], ...outcome?.warnings ?? []];
+  const notes = all.filter(({ kind }) => !isWarning(kind)).map(({ text }) => text);
+  const warnings = all.filter(({ kind }) => isWarning(kind)).map(({ text }) => text);
   return {
     application,
     revision: Number(outcome?.revision || plan?.revision || 0n),
     changes: changesJson(plan?.changes ?? []),
     ...fields,
-    notes: plan?.notes.length ? plan.notes : undefined,
+    notes: notes.length > 0 ? notes : undefined,
     warnings: warnings.length > 0 ? warnings : undefined,
     problem: outcome?.problem || undefined,
     logs: outcome?.logs || undefined,

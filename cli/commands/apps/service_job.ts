@@ -19,6 +19,7 @@ import { Consent } from "./consent.ts";
 import { deployProject, neededBy, readProject, selectServices } from "./deploy.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { useDeployedFolders } from "./node_folders/known_folders.ts";
+import { NotePrinter } from "./notes.ts";
 import { prepare } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
 
@@ -58,6 +59,7 @@ export async function startServiceJob(
   using interrupt = untilInterrupted(io);
   const needed = neededBy([name], project);
   if (needed.builds.length + needed.seeds.length + needed.folderVolumes.length > 0) {
+    const notes = new NotePrinter({ io, isVerbose: options.verbose });
     await prepare(needed, {
       overwritten: [],
       isDryRun: false,
@@ -66,8 +68,10 @@ export async function startServiceJob(
       application,
       services: [name],
       interrupt,
+      notes,
       io,
     });
+    await notes.summarize();
   }
   const services = [{ ...service, template: withFlags(service.template!, flags) }];
   const job = await api.client(AppService)

@@ -4,7 +4,7 @@ import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
-import type { ProjectNotes } from "../apps/notes.ts";
+import type { NotePrinter } from "../apps/notes.ts";
 
 /** Maximum number of lines with the same status and topic, unless `--all` is given. */
 const MAX_SIMILAR = 10;
@@ -35,11 +35,11 @@ export async function check(
 
 /**
  * Prints to standard error what happens to an application if a node dies, and which firewalls are in its way. If that fails, prints only a
- * note. After a deployment that `hasFailed`, prints nothing but the firewalls, which may be the cause.
+ * warning. After a deployment that `hasFailed`, prints nothing but the firewalls, which may be the cause.
  */
 export async function printForecast(
   application: string,
-  { api, io, notes, hasFailed }: { api: Api; io: Io; notes: Pick<ProjectNotes, "print">; hasFailed: boolean },
+  { api, io, notes, hasFailed }: { api: Api; io: Io; notes: Pick<NotePrinter, "print">; hasFailed: boolean },
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
@@ -47,11 +47,13 @@ export async function printForecast(
       if (finding.topic === "firewall") {
         await io.err(`warning: the firewall of ${printable(finding.subject)}: ${textOf(finding)}\n`);
       } else if (hasFailed) continue;
-      else if (finding.status === "ok") await notes.print([textOf(finding)]);
+      else if (finding.status === "ok") await notes.print([{ kind: "detail", text: textOf(finding) }]);
       else await io.err(`warning: ${textOf(finding)}\n`);
     }
   } catch (error) {
-    if (!hasFailed) await io.err(`note: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
+    if (!hasFailed) {
+      await io.err(`warning: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
+    }
   }
 }
 

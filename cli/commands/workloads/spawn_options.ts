@@ -16,6 +16,7 @@ import {
   jsonOption,
   type OptionsOf,
   parsed,
+  verboseOption,
 } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
@@ -68,7 +69,7 @@ export type RunOptions =
     & OptionsOf<typeof addPlacementOptions>
     & OptionsOf<typeof addResourceOptions>
   >
-  & { rm?: true; deps: boolean; yes?: true; detachKeys: string };
+  & { rm?: true; deps: boolean; yes?: true; verbose?: true; detachKeys: string };
 
 /** Request to start a workload. */
 export type SpawnMessage = MessageInitShape<typeof VmSpawnRequestSchema> & { imageRef: string };
@@ -191,6 +192,7 @@ export function addRunOptions(command: Command): () => RunOptions {
   );
   const whole = command.option("--rm", "remove the container when it exits")
     .option("--no-deps", "do not start the services that a service depends on")
+    .addOption(verboseOption())
     .addOption(onlyFlag(new Option("-y, --yes", "allow access outside the project without asking")))
     .addOption(impliedOption("--build"))
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");

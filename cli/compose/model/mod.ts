@@ -11,6 +11,7 @@ import { canonicalService, completed, mergeFiles, mergeServices } from "./merge.
 import { interpolate, type Variables } from "./variables.ts";
 import { MAX_EXPANDED_LENGTH, MAX_EXTENSIONS, MAX_FILE_BYTES, MAX_FILES } from "../limits.ts";
 import { readText, statOf } from "../local_files.ts";
+import type { Notes } from "../notes.ts";
 import {
   entriesOf,
   entryOf,
@@ -18,7 +19,6 @@ import {
   isNull,
   itemsOf,
   type Mapping,
-  type Notes,
   plain,
   requiredEntry,
   type Source,
@@ -83,7 +83,11 @@ export class ModelReader {
         throw new Error(`the variables make the files longer than ${MAX_EXPANDED_LENGTH} characters`);
       }
       for (const name of missing) {
-        this.options.notes.add(value, `the variable ${name} is not set, and defaults to an empty string`);
+        this.options.notes.action(value, {
+          text: `the variable ${name} is not set, and defaults to an empty string`,
+          subject: name,
+          sentence: (names) => `the variables ${names} are not set, and default to empty strings`,
+        });
       }
       return result;
     });

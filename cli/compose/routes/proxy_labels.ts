@@ -3,7 +3,8 @@ import { claimOf, openRule, type PathRule } from "../../../agent/proxy/rules/pat
 import { MAX_DOMAINS, MAX_ROUTES } from "../../../agent/spec/limits.ts";
 import type { ReadService } from "../dependencies.ts";
 import { ownsUrlPort, URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
-import { entryOf, invalid, itemsOf, type Notes, textOf, type Value } from "../value.ts";
+import type { Notes } from "../notes.ts";
+import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 import { caddyRoutes } from "./caddy_sites.ts";
 import { type LabelRoute, labelsOf, portOf, text } from "./labels.ts";
 import { settleRoutes } from "./precedence.ts";
@@ -30,9 +31,12 @@ export function readProxyLabels(
       ? "no domain is created from this label"
       : `${claimOf(rule)} is not served`;
     const hasWayOut = target !== undefined && obstacleOf(target, owner) === undefined;
-    const reason = `${what}, because ${obstacle}${hasWayOut ? `; ${WAY_OUT}` : ""}`;
-    if (hasWayOut && restriction === "protection") notes.warn(label, reason);
-    else notes.add(label, reason);
+    const reason = `because ${obstacle}${hasWayOut ? `; ${WAY_OUT}` : ""}`;
+    notes[hasWayOut && restriction === "protection" ? "warning" : "action"](label, {
+      text: `${what}, ${reason}`,
+      subject: rule.domain === "" ? label.path : claimOf(rule),
+      sentence: (routes) => `the routes ${routes} are not served, ${reason}`,
+    });
   }
   for (const read of services) {
     const isRestricted = own.some(({ target, restriction }) => target === read && restriction !== undefined);
@@ -41,7 +45,7 @@ export function readProxyLabels(
     else if (isRestricted) closeUrl(read, notes);
     const [first] = labelsOf(read.section).values();
     if (first) {
-      notes.add(first, "only HTTP routes and their protections are taken from Traefik and Caddy labels");
+      notes.detail(first, "only HTTP routes and their protections are taken from Traefik and Caddy labels");
     }
   }
 }
@@ -57,7 +61,7 @@ function isReplaced({ target, label, restriction }: LabelRoute, notes: Notes): b
       "x-hypercore.domains would serve the service without this restriction; remove one of them, or add x-hypercore.routes",
     );
   }
-  notes.add(label, `no domain is created from this label, because x-hypercore names the service's ${key}`);
+  notes.detail(label, `no domain is created from this label, because x-hypercore names the service's ${key}`);
   return true;
 }
 
@@ -96,20 +100,30 @@ function serve(
   const target = `port ${port ?? `${DEFAULT_PORT} (name another in expose)`}`;
   for (const [label, group] of Map.groupBy(routes, (route) => route.label)) {
     const places = group.map(({ rule }) => claimOf(rule)).join(", ");
-    notes.add(label, describe(group[0].rule, { target, places }));
+    const [{ rule }] = group, text = describe(rule, { target, places });
+    if (rule.isRefused) notes.detail(label, text);
+    else {
+      notes.exposure(label, {
+        text,
+        subject: `${read.key} at ${places} (${limitsOf(rule).join(" ") || "public"})`,
+        sentence: (services) => `labels make these services reachable: ${services}`,
+      });
+    }
   }
 }
 
-function describe(
-  { users, allow, isRefused, redirects }: PathRule,
-  { target, places }: { target: string; places: string },
-): string {
-  if (isRefused) return `${places} ${redirects.length > 0 ? "only redirects" : "answers 403"}`;
-  const limits = [allow.length > 0 && `from ${allow.join(", ")}`, users.length > 0 && "with a password"]
-    .filter(Boolean);
-  return `${target} is ${limits.length === 0 ? "publicly " : ""}reachable at ${
-    [places, ...limits].join(" ")
+function describe(rule: PathRule, { target, places }: { target: string; places: string }): string {
+  if (rule.isRefused) return `${places} ${rule.redirects.length > 0 ? "only redirects" : "answers 403"}`;
+  return `${target} is ${limitsOf(rule).length === 0 ? "publicly " : ""}reachable at ${
+    [places, ...limitsOf(rule)].join(" ")
   }`;
+}
+
+function limitsOf({ users, allow }: PathRule): string[] {
+  return [
+    ...allow.length > 0 ? [`from ${allow.join(", ")}`] : [],
+    ...users.length > 0 ? ["with a password"] : [],
+  ];
 }
 
 /** Takes a service's URL from it, because that would lack the restrictions of its labels. */
@@ -118,7 +132,7 @@ function closeUrl({ service, section }: ReadService, notes: Notes): void {
   for (const port of URL_PORTS.filter((each) => each in ports && !ownPorts.includes(each))) {
     delete ports[port];
     withdrawUrlNote(section, notes);
-    notes.add(
+    notes.action(
       entryOf(section, "ports") ?? section,
       "the service gets no URL, which would lack the restrictions of its labels",
     );

@@ -21,13 +21,13 @@ import { parseDomainName } from "../../parse/values.ts";
 import type { ReadService } from "../dependencies.ts";
 import { ownsUrlPort, servePortAtDomains, URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
 import type { ServiceDraft } from "../service/service_draft.ts";
+import type { Notes } from "../notes.ts";
 import {
   booleanOf,
   entriesOf,
   entryOf,
   invalid,
   itemsOf,
-  type Notes,
   parsedBy,
   textOf,
   textsOf,
@@ -191,7 +191,7 @@ function noteBypasses({ service, section }: ReadService, notes: Notes): void {
   for (const { protocol, hostAddress, hostPort, port, count } of publish) {
     const offset = routing!.port - port;
     if (protocol !== "tcp" || isLoopback(hostAddress) || offset < 0 || offset >= (count || 1)) continue;
-    notes.add(
+    notes.exposure(
       entryOf(section, "ports") ?? section,
       `host port ${
         hostPort + offset

@@ -5,7 +5,7 @@ export async function readServices(given: Record<string, object>) {
   const services = Object.fromEntries(
     Object.entries(given).map(([name, keys]) => [name, { image: name, ...keys }]),
   );
-  const { application, notes, warnings } = await readFiles({
+  const { application, noteTexts } = await readFiles({
     "compose.yaml": JSON.stringify({ services }).split("$").join("$$"),
   });
   const routes = application.services.flatMap(({ name, template }) =>
@@ -26,6 +26,6 @@ export async function readServices(given: Record<string, object>) {
   return {
     templates: application.services.map(({ template }) => template!),
     routes,
-    notes: [...notes, ...warnings].join("\n"),
+    notes: noteTexts.join("\n"),
   };
 }

@@ -7,7 +7,7 @@ const PUBLIC_ENTRY_POINTS = ["web", "websecure", "web-secure", "http", "https"];
 /** What the owner of a Compose file must do about Traefik's own service. */
 export const WITHOUT_TRAEFIK =
   "every node does Traefik's work, so add `profiles: [traefik]` to this service and remove it from any depends_on. " +
-  "It then does not start, and its labels and flags still count; protections in its configuration files do not, so read the notes of --dry-run";
+  "It then does not start, and its labels and flags still count; protections in its configuration files do not, so read the warnings of --dry-run";
 
 /** Reports whether a service of a Compose file is Traefik itself. */
 export function isTraefik(section: Value): boolean {

@@ -8,7 +8,7 @@ const fileOf = (line: string, rest = "") => `services:\n  web:\n    image: x\n  
 
 /** Returns the spawn request of a service with one more line, and the notes about that line. */
 async function read(line: string, rest?: string) {
-  const { application, notes } = await readFiles({ "compose.yaml": fileOf(line, rest) });
+  const { application, noteTexts: notes } = await readFiles({ "compose.yaml": fileOf(line, rest) });
   const own = notes.filter((note) => note.startsWith("compose.yaml:4:"));
   return { template: application.services[0].template!, note: own.join("\n") };
 }

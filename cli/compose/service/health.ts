@@ -53,7 +53,9 @@ function testOf(value: Value): HealthCheck["test"] {
 
 function retriesOf(value: Value, { notes }: ServiceDraft["project"]): number {
   const count = parsedBy(value, (text) => parseInteger(text, 0, 2 ** 31));
-  if (count > MAX_HEALTH_RETRIES) notes.add(value, `it is lowered to the maximum of ${MAX_HEALTH_RETRIES}`);
+  if (count > MAX_HEALTH_RETRIES) {
+    notes.detail(value, `it is lowered to the maximum of ${MAX_HEALTH_RETRIES}`);
+  }
   return Math.min(count, MAX_HEALTH_RETRIES);
 }
 
@@ -64,10 +66,10 @@ function retriesOf(value: Value, { notes }: ServiceDraft["project"]): number {
 function timeOf(value: Value, { notes }: ServiceDraft["project"]): number {
   const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: 366 * 86_400_000 }));
   if (ms > MAX_HEALTH_MS) {
-    notes.add(value, `it is lowered to the maximum of ${MAX_HEALTH_MS / 3_600_000} h`);
+    notes.detail(value, `it is lowered to the maximum of ${MAX_HEALTH_MS / 3_600_000} h`);
     return MAX_HEALTH_MS;
   }
   if (ms === 0 || ms >= MIN_HEALTH_MS) return ms;
-  notes.add(value, `it is raised to the minimum of ${MIN_HEALTH_MS / 1000} s`);
+  notes.detail(value, `it is raised to the minimum of ${MIN_HEALTH_MS / 1000} s`);
   return MIN_HEALTH_MS;
 }

@@ -20,6 +20,8 @@ import { MAX_FILE_BYTES } from "../limits.ts";
 import { readText, statOf } from "../local_files.ts";
 import { type Lookup, parseRawVariableFile, parseVariableFile } from "../model/variables.ts";
 import type { Reaches } from "../reaches.ts";
+import type { NoteKind } from "../../output/notes.ts";
+import type { Notes } from "../notes.ts";
 import {
   booleanOf,
   entriesOf,
@@ -27,7 +29,6 @@ import {
   invalid,
   isNull,
   itemsOf,
-  type Notes,
   parsedBy,
   requiredEntry,
   textOf,
@@ -84,7 +85,7 @@ export const PROCESS_KEYS: KeyReaders = {
     // Unset variables in "${UID}:${GID}" leave empty parts.
     template.user = text.replace(/^:/, "0:").replace(/^([^:]+):$/, "$1");
     if (text.startsWith(":")) {
-      project.notes.add(value, "the user is empty, so the service runs as root, as in Docker");
+      project.notes.action(value, "the user is empty, so the service runs as root, as in Docker");
     }
   },
   working_dir(value, { template }) {
@@ -92,7 +93,7 @@ export const PROCESS_KEYS: KeyReaders = {
   },
   hostname(value, { project, template }) {
     template.hostname = textOf(value).replace(/^\.|\.$/g, "");
-    if (template.hostname !== textOf(value)) project.notes.add(value, "a dot at either end is left out");
+    if (template.hostname !== textOf(value)) project.notes.detail(value, "a dot at either end is left out");
   },
   init(value, { template }) {
     template.init = booleanOf(value);
@@ -110,7 +111,7 @@ export const PROCESS_KEYS: KeyReaders = {
     const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: 366 * 86_400_000 }));
     template.stopGraceMs = Math.min(ms, MAX_GRACE_MS);
     if (ms > MAX_GRACE_MS) {
-      project.notes.add(value, `a service gets at most ${MAX_GRACE_MS / 60_000} minutes to stop`);
+      project.notes.detail(value, `a service gets at most ${MAX_GRACE_MS / 60_000} minutes to stop`);
     }
   },
   restart(value, { section, template }) {
@@ -155,7 +156,7 @@ export const SECURITY_KEYS: KeyReaders = {
   security_opt(value, { project, template }) {
     const options = itemsOf(value).filter((item) => {
       const isLabel = /^label[:=]/.test(textOf(item));
-      if (isLabel) project.notes.add(item, "SELinux labels have no effect");
+      if (isLabel) project.notes.detail(item, "SELinux labels have no effect");
       return !isLabel;
     });
     const readTextFile = (path: string) =>
@@ -246,7 +247,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     if (mode === undefined) throw invalid(value, "it must be replicated or global");
     service.isGlobal = mode === "global";
     if (job !== undefined) {
-      project.notes.add(
+      project.notes.action(
         value,
         `it is treated as ${mode}; the restart policy decides whether a replica completes`,
       );
@@ -254,7 +255,7 @@ export const DEPLOY_KEYS: KeyReaders = {
   },
   endpoint_mode() {},
   labels(value, { project }) {
-    project.notes.add(value, "policies ignore deploy.labels; they match the service's labels");
+    project.notes.detail(value, "policies ignore deploy.labels; they match the service's labels");
   },
   resources(value, draft) {
     for (const [key, entry] of entriesOf(entryOf(value, "limits"))) {
@@ -266,7 +267,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     for (const [key, entry] of entriesOf(entryOf(value, "reservations"))) {
       if (key === "memory") readReservation(entry, draft);
       else if (key === "devices") draft.template.devices.push(...itemsOf(entry).flatMap(gpusOf));
-      else draft.project.notes.add(entry, "only memory and devices can be reserved");
+      else draft.project.notes.detail(entry, "only memory and devices can be reserved");
     }
   },
   restart_policy(value, { project, template }) {
@@ -284,7 +285,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     for (const key of ["delay", "window"]) {
       const entry = entryOf(value, key);
       if (entry !== undefined) {
-        project.notes.add(entry, "it has no effect; the time between restarts grows from 1 s to 1 min");
+        project.notes.detail(entry, "it has no effect; the time between restarts grows from 1 s to 1 min");
       }
     }
   },
@@ -292,7 +293,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     for (const item of itemsOf(entryOf(value, "constraints"))) {
       const constraint = constraintOf(item);
       if (constraint === undefined) {
-        project.notes.add(item, "it has no effect: all nodes run Linux, and none is a manager or worker");
+        project.notes.detail(item, "it has no effect: all nodes run Linux, and none is a manager or worker");
       } else template.constraints.push(constraint);
     }
     for (const item of itemsOf(entryOf(value, "preferences"))) {
@@ -313,7 +314,7 @@ export const DEPLOY_KEYS: KeyReaders = {
           (text) => parseDuration(text, { minMs: 0, maxMs: 24 * 3_600_000 }),
         );
       } else if (key !== "failure_action" || textOf(entry) !== "rollback") {
-        project.notes.add(
+        project.notes.detail(
           entry,
           "it has no effect; an update is rolled back as soon as one new replica fails",
         );
@@ -321,8 +322,21 @@ export const DEPLOY_KEYS: KeyReaders = {
     }
   },
   rollback_config(value, { project }) {
-    project.notes.add(value, "it has no effect; a failed update returns to the earlier version by itself");
+    project.notes.detail(value, "it has no effect; a failed update returns to the earlier version by itself");
   },
+};
+
+/** Ignored keys that a service may depend on, each with a note for the user. */
+const MISSED: Readonly<Record<string, string>> = {
+  cpu_count: "it has no effect; use cpus to limit CPU time",
+  cpu_percent: "it has no effect; use cpus to limit CPU time",
+  cpu_quota: "it has no effect; use cpus to limit CPU time",
+  cpuset: "it has no effect; use cpus to limit CPU time",
+  device_cgroup_rules: "they have no effect; use devices instead",
+  dns_search: "it has no effect; give the service fully qualified names",
+  external_links: "they have no effect; services reach others by name in a common network",
+  group_add: "it has no effect; set the group with user: UID:GID",
+  label_file: "it has no effect; use labels instead",
 };
 
 /** Ignored keys, each with a note for the user. Services work without them. */
@@ -331,22 +345,13 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   attach: "it has no effect; `hypercore logs -f` follows the output",
   blkio_config: "it has no effect",
   cgroup_parent: "it has no effect",
-  cpu_count: "it has no effect; use cpus to limit CPU time",
-  cpu_percent: "it has no effect; use cpus to limit CPU time",
   cpu_period: "it has no effect; use cpus to limit CPU time",
-  cpu_quota: "it has no effect; use cpus to limit CPU time",
   cpu_rt_period: "it has no effect",
   cpu_rt_runtime: "it has no effect",
   cpu_shares: "it has no effect; use cpus to limit CPU time",
-  cpuset: "it has no effect; use cpus to limit CPU time",
   develop: "it has no effect",
-  device_cgroup_rules: "they have no effect; use devices instead",
   dns_opt: "they have no effect",
-  dns_search: "it has no effect",
   domainname: "it has no effect",
-  external_links: "they have no effect; services reach others by name in a common network",
-  group_add: "it has no effect; set the group with user: UID:GID",
-  label_file: "it has no effect; use labels instead",
   mac_address: "it has no effect",
   mem_swappiness: "it has no effect; services do not swap",
   memswap_limit: "it has no effect; services do not swap",
@@ -368,11 +373,8 @@ const REFUSED: Readonly<Record<string, string>> = {
 
 /** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */
 export const OTHER_KEYS: KeyReaders = {
-  ...Object.fromEntries(
-    Object.entries(WITHOUT_EFFECT).map((
-      [key, text],
-    ): [string, KeyReaders[string]] => [key, (value, { project }) => project.notes.add(value, text)]),
-  ),
+  ...ignoredKeys("action", MISSED),
+  ...ignoredKeys("detail", WITHOUT_EFFECT),
   ...Object.fromEntries(
     Object.entries(REFUSED).map(([key, reason]): [string, KeyReaders[string]] => [key, (value) => {
       throw invalid(value, reason);
@@ -380,12 +382,21 @@ export const OTHER_KEYS: KeyReaders = {
   ),
 };
 
+function ignoredKeys(kind: NoteKind, texts: Readonly<Record<string, string>>): KeyReaders {
+  return Object.fromEntries(
+    Object.entries(texts).map(([key, text]): [string, KeyReaders[string]] => [
+      key,
+      (value, { project }) => project.notes[kind](value, text),
+    ]),
+  );
+}
+
 /** Returns the words of a command. A string is split as Docker Compose does; a list is used unchanged. */
 function wordsOf(value: Value, notes: Notes): string[] {
   if (value.kind === "list") return value.items.map(textOf);
   const { words, operator } = parsedBy(value, shellWords);
   if (operator !== undefined) {
-    notes.add(
+    notes.action(
       value,
       `the command is cut off at the first "${operator}", as in Docker Compose; quote that, or run a shell: sh -c '…'`,
     );
@@ -408,14 +419,14 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
   }
   for (const [name, value] of own) {
     if (/\s/.test(name)) {
-      project.notes.add(value, "the variable is left out, because its name has a space; write NAME=VALUE");
+      project.notes.action(value, "the variable is left out, because its name has a space; write NAME=VALUE");
       continue;
     }
     const text = isNull(value) ? project.variables.get(name, value.path) : textOf(value);
     if (text !== undefined) variables.set(name, text);
     else {
       variables.delete(name);
-      project.notes.add(value, "a variable without a value keeps the image's value, if there is one");
+      project.notes.detail(value, "a variable without a value keeps the image's value, if there is one");
     }
     try {
       parseEnvEntry(`${name}=${text ?? ""}`);
@@ -463,7 +474,7 @@ function readLabels(value: Value, { project, template }: ServiceDraft): void {
     try {
       parseLabels({ ...template.labels, ...label });
     } catch (error) {
-      project.notes.add(entry, `the label is left out: ${(error as Error).message}`);
+      project.notes.detail(entry, `the label is left out: ${(error as Error).message}`);
       continue;
     }
     Object.assign(template.labels, label);

@@ -11,10 +11,10 @@ export function readLogging(value: Value, { project: { notes }, template }: Serv
   const options = entriesOf(entryOf(value, "options"));
   const isFile = driver === undefined || ["", "json-file", "local"].includes(textOf(driver));
   if (!isFile) {
-    notes.add(value, `the nodes keep the log instead of ${textOf(driver!)}; \`hypercore logs\` prints it`);
+    notes.action(value, `the nodes keep the log instead of ${textOf(driver!)}; \`hypercore logs\` prints it`);
   }
   const others = [...options.keys()].filter((key) => !LIMITS.includes(key));
-  if (isFile && others.length > 0) notes.add(value, `${others.join(" and ")} have no effect`);
+  if (isFile && others.length > 0) notes.detail(value, `${others.join(" and ")} have no effect`);
   // Without max-size Docker ignores max-file.
   const size = options.get("max-size");
   if (size === undefined) return;
@@ -23,9 +23,9 @@ export function readLogging(value: Value, { project: { notes }, template }: Serv
   template.logMaxFiles = logMaxFiles;
   template.logMaxBytes = Math.max(MIN_LOG_PART_BYTES, Math.min(logMaxBytes, mostBytes));
   if (logMaxBytes > mostBytes) {
-    notes.add(size, `the files of a log together keep at most ${MAX_LOG_LIMIT_BYTES / 2 ** 30} GiB`);
+    notes.detail(size, `the files of a log together keep at most ${MAX_LOG_LIMIT_BYTES / 2 ** 30} GiB`);
   } else if (logMaxBytes < MIN_LOG_PART_BYTES) {
-    notes.add(size, `it is raised to the minimum of ${MIN_LOG_PART_BYTES / 1024} KiB`);
+    notes.detail(size, `it is raised to the minimum of ${MIN_LOG_PART_BYTES / 1024} KiB`);
   }
 }
 

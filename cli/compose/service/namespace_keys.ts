@@ -39,7 +39,7 @@ export function completeNamespaces(draft: ServiceDraft): void {
   const drop = (key: string, { fields, reason }: { fields: Partial<typeof template>; reason: string }) => {
     const value = entryOf(section, key);
     if (value === undefined) return;
-    notes.add(value, `it has no effect: ${reason}`);
+    notes.detail(value, `it has no effect: ${reason}`);
     Object.assign(template, fields);
   };
   const { networkMode } = template;
@@ -56,13 +56,17 @@ export function completeNamespaces(draft: ServiceDraft): void {
   }
   const opening = "only after you run this on that node: sudo hypercore node allow port:NUMBER";
   if (networkMode === "host") {
-    notes.add(entryOf(section, "network_mode")!, `other services on its node can reach its ports ${opening}`);
+    const kind = draft.project.sections.length > 1 ? "action" : "detail";
+    notes[kind](
+      entryOf(section, "network_mode")!,
+      `other services on its node can reach its ports ${opening}`,
+    );
   } else if (template.extraHosts.some((entry) => entry.endsWith("=host-gateway"))) {
-    notes.add(entryOf(section, "extra_hosts")!, `the service can reach a port of its host ${opening}`);
+    notes.action(entryOf(section, "extra_hosts")!, `the service can reach a port of its host ${opening}`);
   }
   for (const [name, entry] of entriesOf(entryOf(section, "sysctls"))) {
     if (isOwnSysctl(name, template)) continue;
-    notes.add(
+    notes.action(
       entry,
       "it is ignored, because it would affect the whole node; set it on the node, in /etc/sysctl.d",
     );
@@ -80,7 +84,7 @@ function leaveToNode({ section, project: { notes }, template }: ServiceDraft): v
   for (const item of itemsOf(entryOf(section, "cap_add"))) {
     const instead = LEFT_TO_NODE.get(nameOf(textOf(item)));
     if (instead === undefined) continue;
-    notes.add(
+    notes.action(
       item,
       `this capability controls the node, and is granted only with userns_mode: host; ${instead}`,
     );
@@ -88,7 +92,7 @@ function leaveToNode({ section, project: { notes }, template }: ServiceDraft): v
   const modules = template.mounts.find(({ type, source }) => type === "bind" && KERNEL_MODULES.test(source));
   if (modules !== undefined && template.capAdd.some((each) => nameOf(each) === "SYS_MODULE")) {
     template.mounts = template.mounts.filter((each) => each !== modules);
-    notes.add(
+    notes.detail(
       entryOf(section, "volumes") ?? section,
       `${modules.source} is not mounted after all, because it needs SYS_MODULE`,
     );
@@ -105,7 +109,7 @@ function needsNodeUsers({ devices }: ServiceDraft["template"]): boolean {
 function settleUsers({ section, project: { notes }, template }: ServiceDraft): void {
   if (needsNodeUsers(template)) {
     template.userns = "host";
-    notes.add(
+    notes.exposure(
       entryOf(section, "devices") ?? section,
       "to open these devices, the service runs without a user namespace: its root is root on the node (userns_mode: host)",
     );
@@ -113,7 +117,7 @@ function settleUsers({ section, project: { notes }, template }: ServiceDraft): v
   }
   const idle = idleCapabilities(template);
   for (const item of itemsOf(entryOf(section, "cap_add")).filter((each) => idle.includes(textOf(each)))) {
-    notes.add(item, "this capability is granted only with userns_mode: host");
+    notes.action(item, "this capability is granted only with userns_mode: host");
   }
   template.capAdd = template.capAdd.filter((name) => !idle.includes(name));
 }

@@ -21,7 +21,7 @@ services:
 });
 
 Deno.test("in the node's network, ports and its sysctls are left out with a note", async () => {
-  const { notes, application: { services: [{ template, isGlobal }] } } = await readFiles({
+  const { noteTexts: notes, application: { services: [{ template, isGlobal }] } } = await readFiles({
     "compose.yaml": `
 services:
   agent: {image: x, network_mode: host, ports: ["91:91"], sysctls: [net.ipv4.ip_forward=1, kernel.shmmax=9], deploy: {mode: global}}
@@ -38,7 +38,7 @@ Deno.test("a global service cannot write to a folder of the project", async () =
 
 Deno.test("a note says how services reach the ports of their node", async () => {
   for (const key of ["network_mode: host", 'extra_hosts: ["node:host-gateway"]']) {
-    const { notes } = await readFiles({ "compose.yaml": `services: {a: {image: x, ${key}}}` });
+    const { noteTexts: notes } = await readFiles({ "compose.yaml": `services: {a: {image: x, ${key}}}` });
     assert.match(notes.join(), /node allow port:NUMBER/);
   }
 });
@@ -47,7 +47,7 @@ Deno.test("modules and the clock are left to the node, unless a service has more
   const read = async (more: string) => {
     const keys =
       `cap_add: [NET_ADMIN, SYS_MODULE, cap_sys_time], volumes: ["/lib/modules:/lib/modules"], ${more}`;
-    const { application, notes } = await readFiles({
+    const { application, noteTexts: notes } = await readFiles({
       "compose.yaml": `services: {vpn: {image: x, ${keys}}}`,
     });
     const { capAdd, mounts } = application.services[0].template!;

@@ -4,6 +4,7 @@ import { parseNetworkName } from "../../parse/values.ts";
 import { externalName } from "./external.ts";
 import { readPorts } from "./ports.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import type { Wording } from "../notes.ts";
 import {
   booleanOf,
   entriesOf,
@@ -24,20 +25,20 @@ export const NETWORK_KEYS: KeyReaders = {
   expose(value, { project }) {
     for (const item of itemsOf(value).filter((each) => !isNull(each))) {
       if (/^[0-9]+:[0-9]+(\/(tcp|udp))?$/i.test(textOf(item))) {
-        project.notes.add(item, "it opens no host port, as in Docker; list it in ports for that");
+        project.notes.detail(item, "it opens no host port, as in Docker; list it in ports for that");
       } else if (!/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/i.test(textOf(item))) {
         throw invalid(item, "it is not a port");
       }
     }
   },
-  networks(value, { project, template }) {
+  networks(value, { project, service, template }) {
     for (const [key, options] of entriesOf(value)) {
       template.networks.push(networkOf(options, key, project));
       for (const [name, entry] of entriesOf(options)) {
         if (name === "aliases") addAliases(template.aliases, textsOf(entry));
-        else if (!isNull(entry) && !name.startsWith("x-")) {
-          project.notes.add(entry, "it has no effect; services reach each other by name");
-        }
+        else if (isNull(entry) || name.startsWith("x-")) continue;
+        else if (name === "ipv4_address") project.notes.action(entry, withoutFixedAddress(service.name));
+        else project.notes.detail(entry, "it has no effect; services reach each other by name");
       }
     }
   },
@@ -48,7 +49,7 @@ export const NETWORK_KEYS: KeyReaders = {
   dns(value, { project, template }) {
     for (const item of itemsOf(value)) {
       if (isIPv4(textOf(item)) && template.dns.length < 3) template.dns.push(textOf(item));
-      else {project.notes.add(
+      else {project.notes.detail(
           item,
           "it has no effect: a service has up to 3 name servers, given by their IPv4 addresses",
         );}
@@ -93,6 +94,15 @@ function isInternal(key: string, { model }: Project): boolean {
   return value !== undefined && booleanOf(value);
 }
 
+function withoutFixedAddress(service: string): Wording {
+  return {
+    text: `it has no effect; wherever this address is configured, write the name ${service} instead`,
+    subject: service,
+    sentence: (services) =>
+      `ipv4_address has no effect; wherever the addresses of ${services} are configured, write their names instead`,
+  };
+}
+
 /** Returns the cluster-wide name of a network that the Compose file defines. */
 function networkOf(value: Value, key: string, { name, model, notes }: Project): string {
   const definition = entriesOf(entryOf(model, "networks")).get(key);
@@ -108,7 +118,10 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
       option.startsWith("x-")
     ) continue;
     if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
-    notes.add(entry, "it has no effect; services of a network reach each other by name");
+    notes[option === "driver" ? "action" : "detail"](
+      entry,
+      "it has no effect; services of a network reach each other by name",
+    );
   }
   if (given !== undefined) return networkNameOf(given, textOf(given));
   return networkNameOf(definition, externalName(definition, key) ?? own);

@@ -36,14 +36,14 @@ export function completeFolders({ section, project, template }: ServiceDraft): v
   const deploy = entryOf(section, "deploy");
   const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
   template.onePerNode = maximum !== undefined && textOf(maximum) === "1" && template.mounts.some(isPinned);
-  if (maximum !== undefined && !template.onePerNode) project.notes.add(maximum, "it has no effect");
+  if (maximum !== undefined && !template.onePerNode) project.notes.action(maximum, "it has no effect");
   const order = entryOf(entryOf(deploy, "update_config"), "order");
   if (order === undefined || textOf(order) !== "start-first") return;
   const [folder] = writtenFolders(template);
   if (template.mounts.some(({ type }) => type === "volume")) {
-    project.notes.add(order, "it has no effect: a service with volumes stops first");
+    project.notes.detail(order, "it has no effect: a service with volumes stops first");
   } else if (folder !== undefined) {
-    project.notes.add(
+    project.notes.action(
       order,
       `it has no effect: the service writes to ${
         printable(folder)

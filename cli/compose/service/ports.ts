@@ -20,13 +20,13 @@ import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { printable } from "../../output/mod.ts";
 import { parsePortRange } from "../../parse/host_port.ts";
 import type { ReadService } from "../dependencies.ts";
+import type { Notes } from "../notes.ts";
 import {
   booleanOf,
   entriesOf,
   entryOf,
   invalid,
   itemsOf,
-  type Notes,
   requiredEntry,
   textOf,
   type Value,
@@ -35,6 +35,7 @@ import type { ServiceDraft } from "./service_draft.ts";
 
 /** Host ports for HTTP and HTTPS. Several services can share them, because the proxies route by host name. */
 export const URL_PORTS = [80, 443];
+const NOT_OPENED = "the port is not opened, because no host port is given";
 const SERVED_AT_URL = "no host port is given, so it is served at the service's URL, for HTTP only";
 /** Values of `app_protocol` with which a port goes through the HTTP proxy. */
 const HTTP_PROTOCOLS = ["http", "h2c", "http2", "grpc"];
@@ -65,7 +66,7 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     // With 0, Docker chooses a host port, as without one.
     if (entry.published !== "" && entry.published !== "0") publish(item, entry, draft);
     else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
-      notes.add(item, "the port is not opened, because no host port is given");
+      notes.action(item, NOT_OPENED);
     } else served.push([item, entry]);
   }
   // Last, because the service's URL only gets the ports 80 and 443 if no other entry publishes them.
@@ -76,7 +77,7 @@ function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
   const { address: hostAddress, protocol, application, proxyProtocol } = entry,
     { template, project: { notes } } = draft;
   const host = rangeOf(item, entry.published), { first, count } = rangeOf(item, entry.target);
-  if (count === 1 && host.count > 1) notes.add(item, `port ${host.first} is used, the first of the range`);
+  if (count === 1 && host.count > 1) notes.detail(item, `port ${host.first} is used, the first of the range`);
   else if (count !== host.count) throw invalid(item, "the two ranges have different lengths");
   const port = create(PublishedPortSchema, {
     ...{ hostAddress, protocol, proxyProtocol },
@@ -92,12 +93,12 @@ function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
     );
   }
   if (hostAddress !== "" && !isLoopback(hostAddress)) {
-    notes.add(item, `the port is open only on a node that has the address ${hostAddress}`);
+    notes.action(item, `the port is open only on a node that has the address ${hostAddress}`);
   }
   if (!HTTP_PROTOCOLS.includes(application)) template.publish.push(port);
   else if (fitsHttpProxy(port)) serveAsHttp(template, { ...port, isHttp2: application !== "http" });
   else {
-    notes.add(
+    notes.action(
       item,
       "the port is forwarded unchanged, because the HTTP proxy serves only plain TCP ports on all addresses",
     );
@@ -146,10 +147,8 @@ function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: S
   const { first: port, count } = rangeOf(item, target);
   const free = freeUrlPorts(template);
   for (const hostPort of free) template.ports[hostPort] = port;
-  project.notes.add(
-    item,
-    free.length === 0 || count > 1 ? "the port is not opened, because no host port is given" : SERVED_AT_URL,
-  );
+  if (free.length > 0 && count === 1) project.notes.detail(item, SERVED_AT_URL);
+  else project.notes.action(item, NOT_OPENED);
 }
 
 /** Withdraws the note that a port is served at the URL of a service, which has none after all. */
@@ -186,7 +185,7 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
         );
       }
       delete ports[port];
-      notes.add(
+      notes.action(
         portsOf(each),
         `it is not served on port ${port}, which is published by the service ${owner.key}`,
       );
@@ -198,22 +197,25 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
     )
   );
   if (masked.length === 0) return;
-  notes.addText(
-    "clients of published ports keep their IPv4 address only on a node with a replica; elsewhere they get that node's private " +
+  notes.add({
+    kind: "detail",
+    text:
+      "clients of published ports keep their IPv4 address only on a node with a replica; elsewhere they get that node's private " +
       `address: ${masked.map(({ key }) => key).join(", ")}`,
-  );
+  });
 }
 
 /** Notes what a service's ports rule out. */
 function notePorts(read: ReadService, notes: Notes): void {
-  const template = read.service.template!, note = (text: string) => notes.add(portsOf(read), text);
+  const template = read.service.template!;
   if (ownsUrlPort(template)) {
-    note(
+    notes.detail(
+      portsOf(read),
       "no other application can have URLs or domains on the ports 80 and 443; to share them, give the container's port alone",
     );
   }
   if (read.service.sticky && Object.keys(httpPortsOf(template)).length === 0) {
-    note("sticky has no effect without a domain or a port with app_protocol: http");
+    notes.action(portsOf(read), "sticky has no effect without a domain or a port with app_protocol: http");
   }
 }
 

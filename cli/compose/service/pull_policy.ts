@@ -20,7 +20,7 @@ export const PULL_KEYS: KeyReaders = {
   pull_refresh_after(value, { project, section }) {
     const policy = entryOf(section, "pull_policy");
     if (policy === undefined || textOf(policy) !== "refresh") {
-      project.notes.add(value, "it has no effect without pull_policy: refresh");
+      project.notes.detail(value, "it has no effect without pull_policy: refresh");
     }
   },
 };

@@ -1,7 +1,8 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Contents } from "../contents.ts";
-import { invalid, type Mapping, type Notes, type Value } from "../value.ts";
+import type { Notes } from "../notes.ts";
+import { invalid, type Mapping, type Value } from "../value.ts";
 import type { Reaches } from "../reaches.ts";
 import type { FolderVolume, VolumeSeed } from "../types.ts";
 import type { Variables } from "../model/variables.ts";

@@ -45,7 +45,7 @@ export async function mountEntry(
   { draft, owner }: { draft: ServiceDraft; owner: string },
 ): Promise<void> {
   for (const option of entry.ignored) {
-    draft.project.notes.add(entry.item, `the option ${option} has no effect`);
+    draft.project.notes.detail(entry.item, `the option ${option} has no effect`);
   }
   switch (entry.type) {
     case "tmpfs":
@@ -102,7 +102,7 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
     throw invalid(options, insteadOfMounting(options));
   }
   const labels = entryOf(definition, "labels");
-  if (labels !== undefined) notes.add(labels, "they have no effect");
+  if (labels !== undefined) notes.detail(labels, "they have no effect");
   return externalName(definition, key) ?? (given && textOf(given) || `${name}_${key}`);
 }
 
@@ -123,12 +123,15 @@ function mountMemory(entry: VolumeEntry, { draft, options }: { draft: ServiceDra
   const { sections, notes, name } = draft.project;
   const entries = sections.flatMap((section) => itemsOf(entryOf(section, "volumes"))).map(volumeEntry);
   if (entries.filter(({ type, source }) => type === "volume" && source === entry.source).length > 1) {
-    notes.add(options, "they have no effect: a volume that is mounted several times is on the node's disk");
+    notes.warning(
+      options,
+      "they have no effect: a volume that is mounted several times is on the node's disk",
+    );
     return addMount(draft, entry, { type: "volume", source: `${name}_${entry.source}`, ...entry.volume });
   }
   const given = entryOf(options, "o");
   const parse = (text: string) => parseTmpfs(`${entry.target}:exec,${text}`);
-  notes.add(options, "the tmpfs begins empty, without the files of the image");
+  notes.detail(options, "the tmpfs begins empty, without the files of the image");
   addMount(draft, entry, given === undefined ? parse("") : parsedBy(given, parse));
 }
 
@@ -181,7 +184,7 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   if (stat?.isFile && stat.size > MAX_CONTENT_BYTES) return keepLargeFile(path, { entry, draft });
   if (stat?.isFile) return sendFile(path, { entry, stat, draft });
   if (TIME_ZONE_FILES.includes(path)) {
-    return draft.project.notes.add(
+    return draft.project.notes.detail(
       item,
       "there is no such file here, so the service has the time zone of its image",
     );
@@ -190,7 +193,7 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
     throw invalid(item, `there is no "${printable(source)}", and create_host_path is false`);
   }
   if (stat === undefined && isFileName(source, entry.target)) {
-    draft.project.notes.add(
+    draft.project.notes.action(
       item,
       `there is no file "${printable(source)}", so the service gets an empty folder, as in Docker`,
     );
@@ -267,7 +270,7 @@ function isDevice(path: string, { section }: ServiceDraft): boolean {
 function mountFromNode(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
   const { item, source, bind } = entry;
   if (!isPublicPath(source)) {
-    draft.project.notes.add(item, nodeMountNote(source));
+    draft.project.notes.detail(item, nodeMountNote(source));
   }
   // A folder in the place of a socket would keep its server from starting.
   const createSource = bind.createSource && !/[._]sock(et)?$/.test(source);
@@ -302,14 +305,11 @@ function sendFile(
   if (isKept) {
     const volume = volumeOf(path, project);
     addMount(draft, entry, { type: "volume", source: volume, subpath: basename(path) });
-    project.notes.add(
-      entry.item,
-      `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime${
-        staleWarning("file")
-      }`,
-    );
+    const text =
+      `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime`;
+    warnOfVolume(text + staleWarning("file"), { path, entry, project });
   } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
-    project.notes.add(entry.item, "the file is sent to each replica; the service cannot change it");
+    project.notes.action(entry.item, "the file is sent to each replica; the service cannot change it");
   }
 }
 
@@ -322,12 +322,9 @@ function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; dra
     { volume, folder: dirname(real), file, services: [], isReadOnly: true };
   const isReadOnly = seed.isReadOnly && entry.isReadOnly;
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name], isReadOnly });
-  project.notes.add(
-    entry.item,
-    `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart${
-      entry.isReadOnly ? "" : staleWarning("file")
-    }`,
-  );
+  const text = `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart`;
+  if (entry.isReadOnly) project.notes.detail(entry.item, text);
+  else warnOfVolume(text + staleWarning("file"), { path, entry, project });
 }
 
 /** Reports whether a service has one replica, so that a volume for a file does not keep others from their nodes. */
@@ -373,10 +370,8 @@ function keepFolder(
   if (root !== undefined) project.folderVolumes.push({ folder: path, volume, candidates: around(path) });
   const part = subpath === "" ? "" : `${printable(subpath)} in `;
   if (statOf(folder) === undefined) {
-    return project.notes.add(
-      entry.item,
-      `it becomes ${part}the new volume ${volume}; nothing is written to the folder here`,
-    );
+    const text = `it becomes ${part}the new volume ${volume}; nothing is written to the folder here`;
+    return warnOfVolume(text, { path, entry, project });
   }
   const mode = entryOf(entryOf(draft.section, "deploy"), "mode");
   if (mode !== undefined && textOf(mode).startsWith("global")) {
@@ -387,12 +382,23 @@ function keepFolder(
   }
   const seed = project.seeds.get(volume) ?? { volume, folder, services: [], isReadOnly: root === undefined };
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
-  project.notes.add(
-    entry.item,
-    `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy${
-      root === undefined ? "" : staleWarning("folder")
-    }`,
-  );
+  const text =
+    `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy`;
+  if (root === undefined) project.notes.detail(entry.item, text);
+  else warnOfVolume(text + staleWarning("folder"), { path, entry, project });
+}
+
+/** Warns that what services write to a local path goes to a volume instead. */
+function warnOfVolume(
+  text: string,
+  { path, entry, project }: { path: string; entry: VolumeEntry; project: Project },
+): void {
+  project.notes.warning(entry.item, {
+    text,
+    subject: relative(project.model.source.folder, path).replace(/^(?!\.\.(\/|$))/, "./"),
+    sentence: (paths) =>
+      `${paths} are kept in volumes; nothing is written to these paths here, so a backup job that reads them would save stale data`,
+  });
 }
 
 function staleWarning(original: "file" | "folder"): string {

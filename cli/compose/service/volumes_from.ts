@@ -50,7 +50,7 @@ export async function inheritVolumes(
   for (const [target, { entry, owner }] of inheritedBy(section)) {
     if (!own.has(target)) await mountEntry(entry, { draft, owner });
   }
-  project.notes.add(
+  project.notes.warning(
     value,
     "a path that only the image declares (VOLUME) is not shared; list it in the other service's volumes",
   );

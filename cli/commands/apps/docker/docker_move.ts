@@ -136,7 +136,7 @@ export class DockerMove {
   async #end(): Promise<void> {
     this.#listeners.dispose();
     await this.#say(
-      `note: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
+      `warning: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
         "change the backup jobs that read them, and disable whatever starts it with docker compose",
     );
   }

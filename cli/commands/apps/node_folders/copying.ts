@@ -91,7 +91,7 @@ export class Copying implements DeployTask {
       const kept = this.#conversions.filter(({ volume }) => used.includes(volume));
       await io.err(formatLines(
         kept.map(({ path, volume }) =>
-          `note: ${name} keeps ${path} in the volume ${volume}, which may have newer data`
+          `warning: ${name} keeps ${path} in the volume ${volume}, which may have newer data`
         ),
       ));
       const isRolling = kept.length > 0 && state!.status === "rolling out";
@@ -121,7 +121,7 @@ export class Copying implements DeployTask {
     if (volumes.length === 0) return;
     if (!mayBeWritten) return void await client.remove({ name }, { timeoutMs: 0 }).catch(fail);
     await io.err(formatLines([
-      `note: no later deployment uses the volume ${name}, which has anything that the failed replicas wrote; ` +
+      `warning: no later deployment uses the volume ${name}, which has anything that the failed replicas wrote; ` +
       `to delete it: hypercore volume remove ${name}`,
     ]));
   }

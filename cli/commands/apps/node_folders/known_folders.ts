@@ -59,5 +59,5 @@ export function forgetUnmounted(project: ComposeApplication): void {
     nodeMountNote,
   );
   project.reaches = project.reaches.filter((reach) => !gone.includes(reach));
-  project.notes = project.notes.filter((note) => !untrue.some((text) => note.endsWith(text)));
+  project.notes = project.notes.filter((note) => !untrue.some((text) => note.text.endsWith(text)));
 }

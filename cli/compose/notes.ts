@@ -1,0 +1,62 @@
+import { printable } from "../output/mod.ts";
+import type { Merging, Note, NoteKind } from "../output/notes.ts";
+import { positionOf, type Value } from "./value.ts";
+
+/** Maximum length of a note about a value. */
+const MAX_LENGTH = 1_000;
+
+/** What a note says about a value. If a plain text repeats, it is printed once, after the keys of all its values. */
+export type Wording = string | Merging & { text: string };
+
+/**
+ * Collects the notes about an application, without duplicates. Each method adds one of the {@linkcode NoteKind} with its name, and puts
+ * the file, line, column and key of the value before it.
+ */
+export class Notes {
+  readonly #notes = new Map<string, Note>();
+
+  warning(value: Value, wording: Wording): void {
+    this.add(noteOf("warning", value, wording));
+  }
+
+  exposure(value: Value, wording: Wording): void {
+    this.add(noteOf("exposure", value, wording));
+  }
+
+  action(value: Value, wording: Wording): void {
+    this.add(noteOf("action", value, wording));
+  }
+
+  detail(value: Value, wording: Wording): void {
+    this.add(noteOf("detail", value, wording));
+  }
+
+  /** Adds a note about the whole application, without a position. */
+  add(note: Note): void {
+    this.#notes.set(note.text, note);
+  }
+
+  /** Removes a note that a later step has made untrue, if there is one. */
+  withdraw(value: Value, text: string): void {
+    this.#notes.delete(lineOf(value, text));
+  }
+
+  get all(): Note[] {
+    return [...this.#notes.values()];
+  }
+}
+
+function noteOf(kind: NoteKind, value: Value, wording: Wording): Note {
+  const { text, subject, sentence } = typeof wording === "string"
+    ? { text: wording, subject: value.path, sentence: (keys: string) => `${keys}: ${wording}` }
+    : wording;
+  const merging = {
+    subject: printable(subject, MAX_LENGTH),
+    sentence: (subjects: string) => printable(sentence(subjects), Infinity),
+  };
+  return { kind, text: lineOf(value, text), merging };
+}
+
+function lineOf(value: Value, text: string): string {
+  return `${positionOf(value)}: ${printable(`${value.path}: ${text}`, MAX_LENGTH)}`;
+}
