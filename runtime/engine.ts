@@ -2,6 +2,7 @@ import type { RuntimeSelection } from "./catalog/mod.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "./disk_level.ts";
 import type { FileAccess } from "./files/file_access.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./image/mod.ts";
+import type { LogOwner } from "./io/log_owner.ts";
 import type { LogLimits } from "./io/log_window.ts";
 import type { NetworkRules } from "./network/rules.ts";
 import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./container_options.ts";
@@ -64,7 +65,7 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   retire(id: string, options?: { signal?: AbortSignal }): Promise<void>;
   /**
-   * Stops a container (stop signal, SIGKILL after `graceMs`) and removes everything except its log, which is kept for up to a day.
+   * Stops a container (stop signal, SIGKILL after `graceMs`) and removes everything except its log, which is kept within the limits of `log_retention.ts`.
    * Idempotent, also for partially created containers. With the label {@linkcode KEEP_DISK_LABEL}, the writable layer is kept
    * for {@linkcode KEPT_DISK_MS}.
    */
@@ -103,14 +104,18 @@ export interface ContainerEngine extends AsyncDisposable {
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
-   * Finds a container's log for {@linkcode logs}, by the container's id. After the container's removal, its
-   * {@linkcode LOG_NAME_LABEL} can be used instead of the id. If several removed containers had the same name, returns the log of
-   * the last one.
+   * Finds a container's log for {@linkcode logs}, by the container's id. After the container's removal, the name of
+   * a {@linkcode LogOwner} that is no replica can be used instead of the id. If several removed containers had the same name, returns the
+   * log of the last one.
    */
   findLog(idOrName: string): Promise<FoundLog | undefined>;
+  /** Returns the logs of all containers, also of removed ones, unordered. Performs no I/O. */
+  listLogs(): ContainerLog[];
+  /** Deletes the logs of removed containers that match. */
+  removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void>;
   /**
-   * Yields the log in chunks of complete lines. Only the last line and very long lines may be split. The log of a removed container
-   * is kept for up to a day.
+   * Yields the log in chunks of complete lines. Only the last line and very long lines may be split. If no container has the id,
+   * reads the log of the last one that had it.
    *
    * With `follow`, waits for new lines until the container is removed or `signal` aborts. After {@linkcode LogOptions.writerEnded}
    * has aborted, waits only until the log stops growing.
@@ -151,9 +156,6 @@ export interface EngineHealth {
  * value is the name of the snapshot.
  */
 export const KEEP_DISK_LABEL = "hypercore.keep-disk-as";
-
-/** Label with a name by which a container's log can be found after the container's removal. */
-export const LOG_NAME_LABEL = "hypercore.log-name";
 
 /** Retention time of the writable layers that {@linkcode KEEP_DISK_LABEL} keeps, milliseconds. */
 export const KEPT_DISK_MS = 24 * 3_600_000;
@@ -323,6 +325,8 @@ export type ContainerEvent =
   | { type: "oom"; id: string };
 
 export interface LogOptions {
+  /** Selects the log of a removed container by {@linkcode ContainerLog.removedMs}. */
+  removedMs?: number;
   follow?: boolean;
   /** Number of last lines to return; all by default. */
   tail?: number;
@@ -349,6 +353,16 @@ export interface LogPart {
    * the engine records write times only at this interval. Set only with `hasTimes`.
    */
   writtenMs?: number;
+}
+
+/** The log of a container. A workload that has left the node and returned has several with the same id. */
+export interface ContainerLog extends LogOwner {
+  /** Id of the container. */
+  id: string;
+  /** Time before which it has no lines, milliseconds since the epoch. */
+  createdMs: number;
+  /** Time of the container's removal, milliseconds since the epoch; absent while it exists. */
+  removedMs?: number;
 }
 
 /** Result of {@linkcode ContainerEngine.findLog}. */

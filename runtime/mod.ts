@@ -159,6 +159,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       client,
       logDir: `${dataDir}/logs`,
       endedLogDir: `${dataDir}/ended-logs`,
+      linkDir: `${dataDir}/named-logs`,
       stateDir: `${stateDir}/io`,
       limits: options.logLimits,
       resolveUser: (id, user, userSignal) =>

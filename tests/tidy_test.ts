@@ -47,7 +47,7 @@ const WINGS: Record<string, readonly string[]> = {
   node: [],
   api: [],
   operations: ["monitoring", "alerts", "removal", "loss", "connectivity", "admin", "offsite"],
-  scheduling: ["apps", "forwarding", "moves", "placement", "cron"],
+  scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
   storage: ["mirrors", "backups", "images", "volumes"],
   network: ["entry", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],

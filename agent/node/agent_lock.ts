@@ -17,6 +17,7 @@ const SWEPT_FOLDERS = {
     "containers",
     "ended-logs",
     "logs",
+    "named-logs",
     "offsite",
     "proofs",
     "vm-disks",

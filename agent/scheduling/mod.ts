@@ -1,6 +1,6 @@
 /**
  * Scheduling: what should run (apps/ for applications, cron/ for scheduled jobs), on which node it starts (placement/), how it gets to
- * another one (moves/), and which node answers a call about it (forwarding/).
+ * another one (moves/), which node answers a call about it (forwarding/), and what it has written (logs/).
  * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed node's workload.
  */
 
@@ -25,6 +25,8 @@ import { openRunVotes, openSchedules } from "./cron/mod.ts";
 import { ScheduleRecords } from "./cron/schedule_records.ts";
 import { type Forwarding, openForwarding } from "./forwarding/mod.ts";
 import { requiredImages, secretUsers } from "./in_use.ts";
+import { logTag } from "./logs/log_tag.ts";
+import { openLogs } from "./logs/mod.ts";
 import { type Moves, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
 
@@ -102,7 +104,10 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     registry,
     log,
   }));
-  const { calls } = forwarding;
+  const { calls, logs: search, localWorkloads: local } = forwarding;
+  stack.add(
+    openLogs({ nodeId, core: cluster.core, enrolled, network, engine, apps: appStore, search, local, log }),
+  );
   stack.add(openSchedules({
     config,
     nodeId,
@@ -184,6 +189,11 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     receiver: transfers.receiver,
     discovery: options.discovery,
     entry: options.entry,
+    logTag: () =>
+      logTag(options.engine.listLogs(), {
+        isStopped: (id) => core.isStopped(id),
+        isAdopted: (workload) => apps.adopted(workload) !== undefined,
+      }),
     volumeFailover,
     log,
   }));

@@ -6,7 +6,9 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
+import { formatLogOwner, LOG_OWNER_LABEL } from "../../runtime/io/log_owner.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
+import { listedName } from "../spec/replica_name.ts";
 import type { Outcome } from "../spec/restart_policy.ts";
 
 /** Key of the container label that contains the spawn request as JSON. The original agent (written in Go) uses the same key. */
@@ -65,10 +67,16 @@ export function pinImage(
   return create(VmSpawnRequestSchema, { ...request, imageDigest });
 }
 
-/** Returns the labels of a new container: its spawn request and its state. */
+/** Returns the labels of a new container: its spawn request, its state and the owner of its log. */
 export function encodeLabels(record: WorkloadRecord): Record<string, string> {
   const payload = toJsonString(VmSpawnRequestSchema, record.request, { useProtoFieldName: true });
-  return { ...encodeState(record), [PAYLOAD_LABEL]: payload };
+  return { ...encodeState(record), ...logOwnerLabels(record.request), [PAYLOAD_LABEL]: payload };
+}
+
+/** Returns the label that says whose log a workload writes; none if it has no name. */
+export function logOwnerLabels(request: VmSpawnRequest): Record<string, string> {
+  const name = listedName(request), applicationId = request.replica?.applicationId ?? "";
+  return name ? { [LOG_OWNER_LABEL]: formatLogOwner({ name, applicationId }) } : {};
 }
 
 /** Returns the labels that contain a workload's state, without its spawn request. */
@@ -132,7 +140,10 @@ function groupLabels(names: readonly string[]): Record<string, string> {
 }
 
 /** Labels that mark a workload whose name was removed after a name conflict. They override the name in the stored request. */
-export const UNNAMED_LABELS: Readonly<Record<string, string>> = { [`${LABEL_PREFIX}unnamed`]: "1" };
+export const UNNAMED_LABELS: Readonly<Record<string, string>> = {
+  [`${LABEL_PREFIX}unnamed`]: "1",
+  [LOG_OWNER_LABEL]: "",
+};
 
 /** Returns the labels for changed backup settings; `policy` is undefined for none. They override those in the stored request. */
 export function backupLabels(policy: BackupPolicy | undefined): Record<string, string> {

@@ -1,4 +1,4 @@
-import { KEEP_DISK_LABEL, KEPT_DISK_MS, LOG_NAME_LABEL } from "../../runtime/engine.ts";
+import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "../spec/restart_policy.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -76,13 +76,12 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
 
 async function markStopping(
   { options }: WorkloadContext,
-  { id, record, spec: { name } }: Workload,
+  { id, record }: Workload,
   disk: string | undefined,
 ): Promise<void> {
   const labels = {
     ...stoppingLabels(record.notice),
     ...(disk !== undefined && { [KEEP_DISK_LABEL]: disk }),
-    ...(name !== undefined && { [LOG_NAME_LABEL]: name }),
   };
   try {
     await options.engine.setLabels(id, labels);

@@ -9,8 +9,8 @@ import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
 const SHORT_STREAMS = ["Spawn", "StreamLogs", "Exec", "Attach"];
 
 /** Reports whether a streaming method is called through {@linkcode localTransport}. */
-export function isShortStream({ name }: DescMethod): boolean {
-  return SHORT_STREAMS.includes(name);
+export function isShortStream({ name, parent }: DescMethod): boolean {
+  return SHORT_STREAMS.includes(name) || parent.name === "LogService";
 }
 
 export interface LocalTransportOptions {

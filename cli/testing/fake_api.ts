@@ -13,6 +13,7 @@ import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { FolderService } from "../../proto/gen/hypercore/v1/folder_pb.ts";
+import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
@@ -30,6 +31,7 @@ export interface FakeApi {
   token?: string;
   cluster?: Partial<ServiceImpl<typeof ClusterService>>;
   workloads?: Partial<ServiceImpl<typeof WorkloadService>>;
+  logs?: Partial<ServiceImpl<typeof LogService>>;
   images?: Partial<ServiceImpl<typeof ImageService>>;
   admin?: Partial<ServiceImpl<typeof ClusterAdminService>>;
   node?: Partial<ServiceImpl<typeof NodeService>>;
@@ -62,6 +64,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
     routes(router) {
       router.service(ClusterService, fake.cluster ?? {});
       router.service(WorkloadService, fake.workloads ?? {});
+      router.service(LogService, fake.logs ?? {});
       router.service(ImageService, fake.images ?? {});
       router.service(ClusterAdminService, fake.admin ?? {});
       router.service(NodeService, fake.node ?? {});

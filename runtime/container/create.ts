@@ -173,15 +173,16 @@ export class Creation {
   }
 
   #openStreams(): Promise<void> {
-    const { id, tty, stdin, isPiped, logLimits } = this.#spec;
-    this.#openingStreams = this.#context.io.prepare(id, { tty, stdin, isPiped, logLimits });
+    const { id, tty, stdin, isPiped, logLimits, labels } = this.#spec;
+    this.#openingStreams = this.#context.io.prepare(id, { tty, stdin, isPiped, logLimits, labels });
     this.#openingStreams.catch(() => {});
     return Promise.resolve();
   }
 
   async #closeStreams(): Promise<void> {
     await Promise.allSettled([this.#openingStreams]);
-    await this.#context.io.release(this.#spec.id);
+    // The output may say why the start has failed.
+    await this.#context.io.release(this.#spec.id, { keepLog: "unless-empty", labels: this.#spec.labels });
   }
 
   /** Starts creating the containerd lease. Does not wait for it, because only the snapshot step needs it. */

@@ -13,6 +13,7 @@ import type {
   ContainerEngine,
   ContainerEvent,
   ContainerInfo,
+  ContainerLog,
   ContainerMetrics,
   ContainerSpec,
   ContainerUsage,
@@ -27,6 +28,7 @@ import type {
   ProcessSession,
   RestartOptions,
 } from "../engine.ts";
+import { LOG_OWNER_LABEL } from "../io/log_owner.ts";
 import { ContainerFiles } from "../files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -301,6 +303,7 @@ export class ContainerdEngine implements ContainerEngine {
       work: async (signal) => {
         const { container } = await this.#find("label", id);
         await updateLabels(this.#context, id, { labels, container, signal });
+        if (LOG_OWNER_LABEL in labels) await this.#context.io.nameLog(id, labels);
       },
     });
   }
@@ -344,6 +347,14 @@ export class ContainerdEngine implements ContainerEngine {
 
   async findLog(idOrName: string): Promise<FoundLog | undefined> {
     return await this.#context.io.findLog(idOrName);
+  }
+
+  listLogs(): ContainerLog[] {
+    return this.#context.io.listLogs();
+  }
+
+  removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
+    return this.#context.io.removeLogs(isUnwanted);
   }
 
   async *logs(id: string, options: LogOptions = {}): AsyncIterable<LogPart> {

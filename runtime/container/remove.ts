@@ -2,7 +2,7 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
-import { KEEP_DISK_LABEL, LOG_NAME_LABEL } from "../engine.ts";
+import { KEEP_DISK_LABEL } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
@@ -85,7 +85,7 @@ export async function removeContainer(
     // If containerd was killed in the meantime, an orphaned shim may still run.
     step("files", () =>
       allDone([
-        io.release(id, { keepLog: true, logName: labels[LOG_NAME_LABEL] }),
+        io.release(id, { keepLog: true, labels }),
         specs.release(id),
         context.vms.release(id),
         endLostProcesses(context, id),

@@ -1,153 +1,185 @@
-import type { FoundLog } from "../engine.ts";
+import { diskLevelOf } from "../disk_level.ts";
+import type { ContainerLog, FoundLog } from "../engine.ts";
 import { ignoreMissing } from "../lib/files.ts";
-import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
-import { basePathOf, LogFile, timesPathOf } from "./log_file.ts";
+import { KeyedLock } from "../lib/locks.ts";
+import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
+import { basePathOf, createdMsOf, LogFile, timesPathOf } from "./log_file.ts";
+import { formatLogOwner, type LogOwner, parseLogOwner } from "./log_owner.ts";
+import { logBudget, MAX_ENDED_LOGS, planRetention, type RetentionLimits } from "./log_retention.ts";
 import type { LogLimits } from "./log_window.ts";
 
-/** Retention period of a removed container's log, in milliseconds. Equal to the lifetime of a workload's tombstone. */
-export const ENDED_LOG_MS = 24 * 3_600_000;
-/** Maximum disk space of all kept logs, bytes; the oldest are deleted first. */
-export const MAX_ENDED_LOG_BYTES = 256 << 20;
-/** Maximum number of kept logs. */
-export const MAX_ENDED_LOGS = 4_096;
-
-const SUFFIX = ".log";
-/**
- * Suffix of a file that maps a log name to a container: `web.name` contains the id of the last container with
- * the log name "web".
- */
-const NAME_SUFFIX = ".name";
+/** Name of a kept log: `ID@REMOVED_MS@OWNER.log`. A rename stores all of it at once, also on a full disk. */
+const FILE_NAME = /^([^@]+)@(\d+)@(.*)\.log$/;
 const BLOCK_BYTES = 512;
+/** A log is trimmed by this much more than it must, because only whole blocks are freed. It is deleted if less would remain. Bytes. */
+const TRIM_MARGIN_BYTES = 32 << 10;
 
-/** Limits of {@linkcode EndedLogs}. */
-export interface EndedLogLimits {
-  maxAgeMs: number;
-  maxBytes: number;
-  maxLogs: number;
+interface KeptLog extends ContainerLog {
+  removedMs: number;
+  /** Disk space of the log with its base offset and its times, bytes. */
+  bytes: number;
+  /** Opened at the first use. Readers share it, so that they notice when it is trimmed. */
+  file?: LogFile;
 }
 
-/**
- * Retains the logs of removed containers, one per container id. Deletes a log at the end of its retention period. Deletes the
- * oldest logs earlier if the logs exceed their maximum number or total size.
- */
+/** Retains the logs of removed containers, within the limits of `log_retention.ts`. Reads its directory only at the start. */
 export class EndedLogs {
   readonly #dir: string;
   readonly #logLimits: LogLimits;
-  readonly #limits: EndedLogLimits;
+  readonly #limits: Partial<RetentionLimits>;
+  readonly #logs = new Set<KeptLog>();
+  /** Serializes the work on the files of a container id. */
+  readonly #locks = new KeyedLock();
 
-  constructor(dir: string, options: { logLimits: LogLimits; limits?: Partial<EndedLogLimits> }) {
+  constructor(dir: string, options: { logLimits: LogLimits; limits?: Partial<RetentionLimits> }) {
     this.#dir = dir;
     this.#logLimits = options.logLimits;
-    this.#limits = {
-      maxAgeMs: ENDED_LOG_MS,
-      maxBytes: MAX_ENDED_LOG_BYTES,
-      maxLogs: MAX_ENDED_LOGS,
-      ...options.limits,
-    };
+    this.#limits = options.limits ?? {};
   }
 
-  /** Creates the directory. Throws RuntimeError. */
+  /** Creates the directory, finds the logs in it, and deletes what belongs to none. Throws RuntimeError. */
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);
-  }
-
-  /**
-   * Retains the log of a removed container: moves it from `path` into the directory, and replaces an earlier log with the same id.
-   * With `name`, the log can also be found by this log name. Ignores a missing log, and an empty one if there is an earlier log.
-   */
-  async keep(id: string, path: string, options: { name?: string } = {}): Promise<void> {
-    const kept = this.#path(id);
     try {
-      // With a full disk, the log is found only by its id. An error would prevent the removal of the container, which frees space.
-      if (options.name !== undefined) {
-        await Deno.writeTextFile(this.#namePath(options.name), id).catch(() => {});
+      await this.#convert();
+      const names = new Set(namesIn(this.#dir));
+      for (const name of names) {
+        const [, id, removedMs, owner] = FILE_NAME.exec(name) ?? [];
+        if (id !== undefined && formatLogOwner(parseLogOwner(owner)) === owner) {
+          this.#add({ id, removedMs: Number(removedMs), ...parseLogOwner(owner) });
+        } else if (!/\.log\.(base|times)$/.test(name) || !names.has(name.replace(/\.\w+$/, ""))) {
+          await Deno.remove(`${this.#dir}/${name}`, { recursive: true });
+        }
       }
-      const { size } = await Deno.stat(path);
-      // An agent that restarts during a removal creates a new log although the real one is kept already.
-      if (size === 0 && await Deno.stat(kept).catch(ignoreMissing) !== undefined) return;
-      await Deno.rename(basePathOf(path), basePathOf(kept)).catch(ignoreMissing);
-      await Deno.remove(timesPathOf(kept)).catch(ignoreMissing);
-      await Deno.rename(timesPathOf(path), timesPathOf(kept)).catch(ignoreMissing);
-      await Deno.rename(path, kept);
-      const now = new Date();
-      await Deno.utime(kept, now, now);
     } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw errorFromIo(error, `keep log "${path}"`);
+      throw errorFromIo(error, `read the logs in "${this.#dir}"`);
     }
   }
 
-  /** Returns the log of a removed container; undefined if none is kept. */
-  async find(id: string): Promise<LogFile | undefined> {
-    const path = this.#path(id);
-    try {
-      await Deno.stat(path);
-    } catch (error) {
-      if (error instanceof Deno.errors.NotFound) return undefined;
-      throw errorFromIo(error, `read log "${path}"`);
-    }
-    const file = new LogFile(path, { limits: this.#logLimits });
-    await file.open();
-    return file;
+  /** All kept logs, unordered. */
+  get all(): ReadonlySet<ContainerLog> {
+    return this.#logs;
   }
 
   /**
-   * Finds the log of a removed container by container id or log name. If several containers had the same log name, returns the log
-   * of the most recent one.
+   * Retains the log of a removed container: moves it from `path` into the directory. Ignores a missing log, and an empty one if there is
+   * an earlier log with the same id.
    */
-  async search(idOrName: string): Promise<FoundLog | undefined> {
-    const named = await Deno.readTextFile(this.#namePath(idOrName)).catch(ignoreMissing);
-    for (const id of [idOrName, named]) {
-      const stat = id && await Deno.stat(this.#path(id)).catch(ignoreMissing);
-      if (stat) return { id: id!, endedMs: stat.mtime?.getTime() ?? 0 };
-    }
+  keep(id: string, path: string, owner: LogOwner): Promise<void> {
+    return this.#locks.run(id, async () => {
+      try {
+        const earlier = this.#newest((log) => log.id === id);
+        // An agent that restarts during a removal creates a new log although the real one is kept already.
+        if ((await Deno.stat(path)).size === 0 && earlier !== undefined) return;
+        const log = { id, ...owner, removedMs: Math.max(Date.now(), (earlier?.removedMs ?? 0) + 1) };
+        await moveLog(path, this.#path(log));
+        this.#add(log);
+      } catch (error) {
+        if (!(error instanceof Deno.errors.NotFound)) throw errorFromIo(error, `keep log "${path}"`);
+      }
+    });
   }
 
-  /** Deletes logs that are too old or exceed the limits. Returns the number of deleted logs. */
+  /** Returns the log of the container that was removed at `removedMs`, or else of the last one with this id; undefined if none is kept. */
+  find(id: string, removedMs?: number): Promise<LogFile | undefined> {
+    return this.#locks.run(id, async () => {
+      const log = this.#newest((log) => log.id === id && log.removedMs === (removedMs ?? log.removedMs));
+      return log && await this.#open(log);
+    });
+  }
+
+  /** Finds the newest log by the id of its container, or else by the name of its owner. */
+  search(idOrName: string): FoundLog | undefined {
+    const log = this.#newest(({ id }) => id === idOrName) ?? this.#newest(({ name }) => name === idOrName);
+    return log && { id: log.id, endedMs: log.removedMs };
+  }
+
+  /** Deletes the logs that match. */
+  async remove(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
+    for (const log of [...this.#logs].filter(isUnwanted)) await this.#shrink(log, 0);
+  }
+
+  /** Deletes or trims the logs that are too old or exceed the limits. Returns the number of deleted logs. */
   async sweep(nowMs: number): Promise<number> {
-    const logs: { name: string; endedMs: number; bytes: number }[] = [];
-    for await (const { name } of Deno.readDir(this.#dir)) {
-      if (!name.endsWith(SUFFIX)) continue;
-      const stat = await Deno.stat(`${this.#dir}/${name}`).catch(ignoreMissing);
-      if (stat === undefined) continue;
-      // Logs are sparse files, so the limit applies to their disk usage instead of their length.
-      const bytes = stat.blocks === null ? stat.size : stat.blocks * BLOCK_BYTES;
-      logs.push({ name, endedMs: stat.mtime?.getTime() ?? 0, bytes });
-    }
-    logs.sort((a, b) => b.endedMs - a.endedMs);
-    let [count, bytes, removed] = [0, 0, 0];
-    const { maxAgeMs, maxBytes, maxLogs } = this.#limits;
-    for (const log of logs) {
-      // A log that alone exceeds the limit must not displace all others.
-      const canFit = log.bytes <= maxBytes;
-      if (canFit) {
-        count++;
-        bytes += log.bytes;
+    if (this.#logs.size === 0) return 0;
+    const { free } = await diskLevelOf(this.#dir), logs = [...this.#logs];
+    const maxBytes = logBudget(logs.reduce((sum, { bytes }) => sum + bytes, free.bytes));
+    const plan = planRetention(logs, { nowMs, maxBytes, maxLogs: MAX_ENDED_LOGS, ...this.#limits });
+    for (const [log, bytes] of plan) await this.#shrink(log, bytes);
+    return logs.filter((log) => !this.#logs.has(log)).length;
+  }
+
+  /** Discards the oldest lines of a log, or all of it, so that it takes at most `maxBytes`. */
+  #shrink(log: KeptLog, maxBytes: number): Promise<void> {
+    return this.#locks.run(log.id, async () => {
+      if (!this.#logs.has(log)) return;
+      const path = this.#path(log);
+      const keptBytes = maxBytes - diskBytes(basePathOf(path), timesPathOf(path)) - TRIM_MARGIN_BYTES;
+      if (keptBytes >= TRIM_MARGIN_BYTES) {
+        // If the file system cannot punch holes, the log stays too large and is deleted below.
+        await this.#open(log).then((file) => file.keepLast(keptBytes)).catch(() => {});
+        log.bytes = diskBytes(path, basePathOf(path), timesPathOf(path));
+        if (log.bytes <= maxBytes) return;
       }
-      if (canFit && nowMs - log.endedMs <= maxAgeMs && bytes <= maxBytes && count <= maxLogs) continue;
-      const path = `${this.#dir}/${log.name}`;
-      for (const each of [path, basePathOf(path), timesPathOf(path)]) {
-        await Deno.remove(each).catch(ignoreMissing);
-      }
-      removed++;
+      await (log.file ?? new LogFile(path, { limits: this.#logLimits })).remove();
+      this.#logs.delete(log);
+    });
+  }
+
+  async #open(log: KeptLog): Promise<LogFile> {
+    if (log.file !== undefined) return log.file;
+    const file = new LogFile(this.#path(log), { limits: this.#logLimits });
+    await file.open();
+    return log.file = file;
+  }
+
+  #add(log: Omit<KeptLog, "bytes" | "createdMs">): void {
+    const path = this.#path(log);
+    const bytes = diskBytes(path, basePathOf(path), timesPathOf(path));
+    this.#logs.add({ ...log, bytes, createdMs: createdMsOf(Deno.statSync(path)) });
+  }
+
+  #newest(matches: (log: KeptLog) => boolean): KeptLog | undefined {
+    let newest: KeptLog | undefined;
+    for (const log of this.#logs) if (matches(log) && log.removedMs >= (newest?.removedMs ?? 0)) newest = log;
+    return newest;
+  }
+
+  /** Renames the logs of version 0.1.0: `ID.log`, last modified at the removal, with a file `NAME.name` that contains the id. */
+  async #convert(): Promise<void> {
+    const files = namesIn(this.#dir).filter((file) => !file.includes("@"));
+    const names = new Map<string, string>();
+    for (const file of files.filter((file) => file.endsWith(".name"))) {
+      names.set(await Deno.readTextFile(`${this.#dir}/${file}`), file.slice(0, -".name".length));
     }
-    await this.#sweepNames();
-    return removed;
-  }
-
-  /** Deletes the name files (see {@linkcode NAME_SUFFIX}) whose log no longer exists. */
-  async #sweepNames(): Promise<void> {
-    for await (const { name } of Deno.readDir(this.#dir)) {
-      if (!name.endsWith(NAME_SUFFIX)) continue;
-      if (await this.search(name.slice(0, -NAME_SUFFIX.length)) !== undefined) continue;
-      await Deno.remove(`${this.#dir}/${name}`).catch(ignoreMissing);
+    for (const file of files.filter((file) => file.endsWith(".log"))) {
+      const id = file.slice(0, -".log".length), path = `${this.#dir}/${file}`;
+      const removedMs = (await Deno.stat(path)).mtime?.getTime() ?? 0;
+      await moveLog(path, this.#path({ id, removedMs, ...parseLogOwner(names.get(id)) }));
     }
   }
 
-  #namePath(name: string): string {
-    return `${this.#dir}/${name}${NAME_SUFFIX}`;
+  #path(log: LogOwner & { id: string; removedMs: number }): string {
+    return `${this.#dir}/${log.id}@${log.removedMs}@${formatLogOwner(log)}.log`;
   }
+}
 
-  #path(id: string): string {
-    return `${this.#dir}/${id}${SUFFIX}`;
+async function moveLog(from: string, to: string): Promise<void> {
+  await Deno.rename(basePathOf(from), basePathOf(to)).catch(ignoreMissing);
+  await Deno.rename(timesPathOf(from), timesPathOf(to)).catch(ignoreMissing);
+  await Deno.rename(from, to);
+}
+
+/** Returns the disk space of the files that exist, bytes. Logs are sparse, so their length says nothing. */
+function diskBytes(...paths: string[]): number {
+  let bytes = 0;
+  for (const path of paths) {
+    try {
+      const { blocks, size } = Deno.statSync(path);
+      bytes += blocks === null ? size : blocks * BLOCK_BYTES;
+    } catch (error) {
+      ignoreMissing(error);
+    }
   }
+  return bytes;
 }

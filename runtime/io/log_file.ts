@@ -30,6 +30,7 @@ export class LogFile {
   #base = 0;
   #freed = 0;
   #removed = false;
+  #createdMs = 0;
 
   constructor(path: string, options: { limits: LogLimits; storage?: LogStorage }) {
     this.path = path;
@@ -45,6 +46,11 @@ export class LogFile {
     return this.#base;
   }
 
+  /** See {@linkcode createdMsOf}; zero before {@linkcode open}. */
+  get createdMs(): number {
+    return this.#createdMs;
+  }
+
   /** Whether the log was deleted with {@linkcode remove}. */
   get removed(): boolean {
     return this.#removed;
@@ -54,7 +60,8 @@ export class LogFile {
   async open(): Promise<void> {
     try {
       using file = await Deno.open(this.path, { write: true, create: true, mode: 0o600 });
-      const { size } = await file.stat();
+      const stat = await file.stat(), { size } = stat;
+      this.#createdMs = createdMsOf(stat);
       const stored = await this.#storage.readBase();
       this.#base = stored !== undefined && stored <= size ? stored : await this.#findBase(size);
       if (stored !== this.#base) await this.#storage.writeBase(this.#base);
@@ -107,8 +114,18 @@ export class LogFile {
       this.#base = this.#freed = 0;
       return 0;
     }
+    return await this.#trimTo(trimTarget(this.#base, size, this.#limits), size);
+  }
+
+  /** Discards all but the lines in the last `bytes` bytes. */
+  async keepLast(bytes: number): Promise<void> {
+    const size = this.size();
+    await this.#trimTo(size - bytes > this.#base ? size - bytes : undefined, size);
+  }
+
+  /** Discards the lines before `target`, and completes an earlier trim. Returns the number of discarded bytes. */
+  async #trimTo(target: number | undefined, size: number): Promise<number> {
     const before = this.#base;
-    const target = trimTarget(before, size, this.#limits);
     if (target !== undefined) {
       const cut = await this.#lineStart(target, size);
       await this.#storage.writeBase(cut);
@@ -175,6 +192,12 @@ export class LogFile {
       return position === start && start > 0 ? await this.#lineStart(start, size) : position;
     }
   }
+}
+
+/** Returns the time before which a log has no lines, in milliseconds since the epoch; zero if the file system does not tell. */
+export function createdMsOf({ birthtime, mtime }: Deno.FileInfo): number {
+  // A file that was copied with its times is born after its last write.
+  return Math.min(birthtime?.getTime() ?? 0, mtime?.getTime() ?? 0);
 }
 
 /** Returns the path of the file that stores a log's base offset, at which the kept data begins. */

@@ -6,7 +6,15 @@
 
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import type { AttachOptions, ExecOptions, FoundLog, LogOptions, LogPart, ProcessSession } from "../engine.ts";
+import type {
+  AttachOptions,
+  ContainerLog,
+  ExecOptions,
+  FoundLog,
+  LogOptions,
+  LogPart,
+  ProcessSession,
+} from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
@@ -18,6 +26,8 @@ import { FifoWriter, Libc } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { canPunchHoles, LogFile } from "./log_file.ts";
+import { LogLinks } from "./log_links.ts";
+import { LOG_OWNER_LABEL, type LogOwner, NO_OWNER, parseLogOwner } from "./log_owner.ts";
 import { readDatedLog } from "./log_reader.ts";
 import type { LogLimits } from "./log_window.ts";
 import type { ContainerUser } from "./process_spec.ts";
@@ -32,12 +42,16 @@ const ID_PATTERN = /^[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,126}[A-Za-z0-9])?$/;
 const LOG_SUFFIX = ".log";
 const TASK_STOPPED = 3;
 
+type Labels = Readonly<Record<string, string>>;
+
 export interface ContainerIoOptions {
   client: ContainerdClient;
   /** Absolute path of the directory with the logs, `<id>.log`. */
   logDir: string;
   /** Absolute path of the directory for the logs of removed containers. If absent, logs are removed with their containers. */
   endedLogDir?: string;
+  /** Absolute path of the directory for {@linkcode LogLinks}; none by default. */
+  linkDir?: string;
   /** Absolute path of the directory for FIFOs, which are ephemeral. */
   stateDir: string;
   limits: LogLimits;
@@ -54,6 +68,7 @@ export interface ContainerIoOptions {
 export class ContainerIo implements AsyncDisposable {
   readonly #options: ContainerIoOptions;
   readonly #files = new Map<string, LogFile>();
+  readonly #owners = new Map<string, LogOwner>();
   readonly attached = new AttachedSessions();
   /**
    * Exit codes of containers whose task was deleted, by container id. Sessions need them if a task ends and is deleted before they have
@@ -62,16 +77,21 @@ export class ContainerIo implements AsyncDisposable {
   readonly exitCodes = new Map<string, number>();
   readonly #rotator: LogRotator;
   readonly #ended: EndedLogs | undefined;
+  readonly #links: LogLinks | undefined;
   readonly #stopped = new AbortController();
   #libc: Libc | undefined;
   #clients: ClientSessions | undefined;
   #rotating: Promise<void> | undefined;
+  /** The sweeps of kept logs, one after the other. Never rejects. */
+  #sweeping: Promise<unknown> = Promise.resolve();
+  #isSweepDue = false;
   #execs: Execs | undefined;
 
   constructor(options: ContainerIoOptions) {
     this.#options = options;
-    const { endedLogDir, limits: logLimits } = options;
+    const { endedLogDir, linkDir, limits: logLimits } = options;
     if (endedLogDir !== undefined) this.#ended = new EndedLogs(endedLogDir, { logLimits });
+    if (linkDir !== undefined) this.#links = new LogLinks(linkDir, options.log);
     this.#rotator = new LogRotator({
       files: () => this.#files.values(),
       log: options.log,
@@ -85,6 +105,7 @@ export class ContainerIo implements AsyncDisposable {
       await makePrivateDirectory(path);
     }
     await this.#ended?.start();
+    await this.#links?.start();
     const libc = this.#libc = new Libc();
     const { client, logDir, log } = this.#options;
     this.#clients = new ClientSessions({
@@ -117,14 +138,26 @@ export class ContainerIo implements AsyncDisposable {
    * Creates the log file and the FIFOs for a container's streams. Returns the streams' configuration for `Tasks.Create`. Keeps an
    * existing log, and replaces the stdin FIFO. Must be called before each creation of a task. Throws RuntimeError.
    */
-  async prepare(id: string, options: StdioOptions & { isPiped?: boolean }): Promise<TaskStdio> {
+  async prepare(
+    id: string,
+    options: StdioOptions & { isPiped?: boolean; labels?: Labels },
+  ): Promise<TaskStdio> {
     this.exitCodes.delete(id);
     const file = await this.#file(id, options.logLimits);
+    if (options.labels !== undefined) await this.nameLog(id, options.labels);
     if (options.isPiped) return await this.#clients!.prepare(id, options);
     const stdinPath = this.#stdinPath(id);
     await removeIfThere(stdinPath);
     if (options.stdin) this.#requireLibc().makeFifo(stdinPath);
     return taskStdio({ log: file.path, stdin: stdinPath }, options);
+  }
+
+  /** Takes the owner of an open log from the container's labels. */
+  async nameLog(id: string, labels: Labels): Promise<void> {
+    if (!this.#files.has(id)) return;
+    const owner = parseLogOwner(labels[LOG_OWNER_LABEL]);
+    this.#owners.set(id, owner);
+    await this.#links?.set(id, { name: owner.name, path: this.logPath(id) });
   }
 
   /** Begins to read the output of a created task if it was prepared with `isPiped`. */
@@ -136,11 +169,12 @@ export class ContainerIo implements AsyncDisposable {
    * Takes over the logs of existing containers, and begins to end the exec processes of an earlier agent. Call it at start, before any
    * exec. Failures are logged.
    */
-  async adopt(containers: readonly { id: string; logLimits?: LogLimits }[]): Promise<void> {
+  async adopt(containers: readonly { id: string; logLimits?: LogLimits; labels?: Labels }[]): Promise<void> {
     const places = new Semaphore(CONCURRENT_ADOPTIONS);
-    await Promise.all(containers.map(({ id, logLimits }) =>
+    await Promise.all(containers.map(({ id, logLimits, labels = {} }) =>
       places.run(async () => {
         await this.#file(id, logLimits);
+        await this.nameLog(id, labels);
         await this.#clients?.adopt(id, this.logPath(id));
       }).catch((error) =>
         this.#options.log.error("cannot reopen the log of an existing container", {
@@ -155,23 +189,39 @@ export class ContainerIo implements AsyncDisposable {
   /** See `ContainerEngine.logs`. Throws `not-found` if the container has no log. */
   async *logs(id: string, options: LogOptions = {}): AsyncGenerator<LogPart> {
     checkCount(options.tail, "tail");
-    const onGap = this.#reportGap(id);
+    const { removedMs, ...wanted } = options, onGap = this.#reportGap(id);
     try {
-      yield* readDatedLog(await this.#existingFile(id), { ...options, onGap });
+      if (removedMs === undefined) {
+        return yield* readDatedLog(await this.#existingFile(id), { ...wanted, onGap });
+      }
     } catch (error) {
-      const isGone = error instanceof RuntimeError && error.code === "not-found";
-      const ended = isGone ? await this.#ended?.find(id) : undefined;
-      if (ended === undefined) throw error;
-      yield* readDatedLog(ended, { ...options, follow: false, onGap });
+      if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
     }
+    const ended = await this.#ended?.find(id, removedMs);
+    if (ended === undefined) throw noLog(id);
+    yield* readDatedLog(ended, { ...wanted, follow: false, onGap });
   }
 
   /** See `ContainerEngine.findLog`. */
   async findLog(idOrName: string): Promise<FoundLog | undefined> {
     if (!ID_PATTERN.test(idOrName)) return undefined;
     const present = await Deno.stat(this.logPath(idOrName)).catch(() => undefined);
-    if (present === undefined) return await this.#ended?.search(idOrName);
+    if (present === undefined) return this.#ended?.search(idOrName);
     return { id: idOrName, endedMs: present.mtime?.getTime() ?? 0 };
+  }
+
+  /** See `ContainerEngine.listLogs`. */
+  listLogs(): ContainerLog[] {
+    const open = Array.from(
+      this.#files,
+      ([id, { createdMs }]) => ({ id, createdMs, ...this.#owners.get(id) ?? NO_OWNER }),
+    );
+    return [...open, ...this.#ended?.all ?? []];
+  }
+
+  /** See `ContainerEngine.removeLogs`. */
+  async removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
+    await this.#ended?.remove(isUnwanted);
   }
 
   /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
@@ -216,17 +266,24 @@ export class ContainerIo implements AsyncDisposable {
   }
 
   /**
-   * Removes the container's FIFOs and log, and ends all reads that follow the log. With `keepLog`, the log remains available for up
-   * to `ENDED_LOG_MS`, also under the name `logName`. Idempotent.
+   * Removes the container's FIFOs and log, and ends all reads that follow the log. With `keepLog`, the log remains available under the
+   * owner in `labels`. Idempotent.
    */
-  async release(id: string, options: { keepLog?: boolean; logName?: string } = {}): Promise<void> {
+  async release(
+    id: string,
+    options: { keepLog?: boolean | "unless-empty"; labels?: Labels } = {},
+  ): Promise<void> {
     const path = this.logPath(id);
     const file = this.#files.get(id) ?? new LogFile(path, { limits: this.#options.limits });
-    const { keepLog, logName } = options;
-    if (keepLog) await file.mark().catch(() => {}); // without a log there is nothing to keep
-    if (keepLog) await this.#ended?.keep(id, path, { name: logName && checkedId(logName) });
+    const end = options.keepLog ? await file.mark().catch(() => undefined) : undefined; // without a log there is nothing to keep
+    if (end !== undefined && (options.keepLog === true || end.offset > 0)) {
+      await this.#ended?.keep(id, path, parseLogOwner(options.labels?.[LOG_OWNER_LABEL]));
+      void this.#sweep();
+    }
     // Forgotten only afterwards, because a concurrent reader would create the log again.
     await file.remove().finally(() => this.#files.delete(id));
+    this.#owners.delete(id);
+    await this.#links?.remove(id);
     await removeIfThere(this.#stdinPath(id));
     await removeIfThere(`${this.#execRoot}/${id}`);
     await this.#clients?.release(id);
@@ -239,7 +296,8 @@ export class ContainerIo implements AsyncDisposable {
    */
   async collectGarbage(liveIds: ReadonlySet<string>): Promise<number> {
     const isLive = (id: string) => liveIds.has(id) || this.#files.has(id);
-    let logs = await this.#ended?.sweep(Date.now()) ?? 0;
+    let logs = await this.#sweep();
+    for (const id of this.#links?.ids ?? []) if (!isLive(id)) await this.#links?.remove(id);
     for (const name of namesIn(this.#options.logDir)) {
       const id = name.replace(/\.log(\.base|\.times(\.new)?)?$/, "");
       if (id === name || !ID_PATTERN.test(id) || isLive(id)) continue;
@@ -258,11 +316,25 @@ export class ContainerIo implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stopped.abort();
     await this.#rotating;
+    await this.#sweeping;
     await this.#execs?.[Symbol.asyncDispose]();
     this.#execs = undefined;
     this.#clients?.[Symbol.dispose]();
     this.#libc?.[Symbol.dispose]();
     this.#libc = undefined;
+  }
+
+  /** Applies the limits of kept logs after the sweep in progress. Returns the number of deleted logs, and logs a failure. */
+  #sweep(): Promise<number> {
+    if (this.#isSweepDue) return this.#sweeping.then(() => 0);
+    this.#isSweepDue = true;
+    return this.#sweeping = this.#sweeping.then(async () => {
+      this.#isSweepDue = false;
+      return await this.#ended?.sweep(Date.now()) ?? 0;
+    }).catch((error) => {
+      this.#options.log.error("cannot delete old logs", { error: String(error) });
+      return 0;
+    });
   }
 
   get #stdinRoot(): string {
@@ -307,9 +379,7 @@ export class ContainerIo implements AsyncDisposable {
       await Deno.stat(path);
     } catch (error) {
       if (error instanceof Deno.errors.NotFound) {
-        throw new RuntimeError("not-found", `Cannot read the log of "${id}": there is none`, {
-          cause: error,
-        });
+        throw noLog(id, error);
       }
       throw errorFromIo(error, `read log "${path}"`);
     }
@@ -331,6 +401,10 @@ export class ContainerIo implements AsyncDisposable {
     return (bytes) =>
       this.#options.log.warn("a slow reader missed log lines that were rotated away", { id, bytes });
   }
+}
+
+function noLog(id: string, cause?: unknown): RuntimeError {
+  return new RuntimeError("not-found", `Cannot read the log of "${id}": there is none`, { cause });
 }
 
 function checkedId(id: string): string {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { ContainerEngine, ContainerEvent, ContainerSpec } from "../engine.ts";
-import { LOG_NAME_LABEL } from "../engine.ts";
+import { LOG_OWNER_LABEL } from "../io/log_owner.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
 /** An engine under test, with operations that {@linkcode ContainerEngine} does not have. */
@@ -221,7 +221,7 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     const [a, b, name] = [id(), id(), `name-${id()}`];
     for (const each of [a, b]) {
       await engine.create(
-        spec(each, { labels: { [LOG_NAME_LABEL]: name }, args: ["sh", "-c", "echo up; sleep 100"] }),
+        spec(each, { labels: { [LOG_OWNER_LABEL]: name }, args: ["sh", "-c", "echo up; sleep 100"] }),
       );
       assert.equal((await engine.findLog(each))?.id, each);
       await engine.remove(each, { graceMs: 0 });
@@ -229,6 +229,13 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     }
     await engine.collectGarbage();
     assert.deepEqual([(await engine.findLog(a))?.id, (await engine.findLog(name))?.id], [a, b]);
+    await engine.create(spec(a));
+    await engine.setLabels(a, { [LOG_OWNER_LABEL]: "shop+web.1@0a" });
+    const logsOfFirst = () =>
+      engine.listLogs().filter((log) => log.id === a).map((log) => [log.name, log.removedMs !== undefined]);
+    assert.deepEqual(logsOfFirst(), [["shop/web.1", false], [name, true]]);
+    await engine.removeLogs((log) => log.id === a);
+    assert.deepEqual(logsOfFirst(), [["shop/web.1", false]]);
     for (const other of [id(), "../etc", ""]) assert.equal(await engine.findLog(other), undefined);
   },
 

@@ -3,13 +3,13 @@ import {
   type ContainerEngine,
   type ContainerEvent,
   type ContainerInfo,
+  type ContainerLog,
   type ContainerMetrics,
   type ContainerSpec,
   type CreateOptions,
   type ExecOptions,
   type FoundLog,
   type GarbageReport,
-  LOG_NAME_LABEL,
   type LogOptions,
   type LogPart,
   type ProcessSession,
@@ -18,6 +18,7 @@ import {
 import type { FileAccess, FilePart, FileUpload } from "../files/file_access.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
+import { LOG_OWNER_LABEL, parseLogOwner } from "../io/log_owner.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
@@ -86,8 +87,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   /** Whether containerd is reachable. While it is not, every call fails with `unavailable`. */
   #reachable = true;
   readonly #entries = new Map<string, Entry>();
-  /** Removed containers, whose logs can still be read. */
-  readonly #removed = new Map<string, Entry>();
+  /** Removed containers, whose logs can still be read; oldest first. */
+  #removed: Entry[] = [];
   readonly #lock = new KeyedLock();
   readonly #failures = new Map<string, Error[]>();
   readonly #last = new Map<string, ContainerMetrics>();
@@ -158,7 +159,6 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         ...(this.healthchecks.has(spec.image) && { healthcheck: this.healthchecks.get(spec.image) }),
         logPath: `/memory/${spec.id}.log`,
       };
-      this.#removed.delete(spec.id);
       this.#entries.set(spec.id, { spec, info, log: new MemoryLog(), startedAtMs: this.#nowMs() });
       return copy(info);
     });
@@ -251,7 +251,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       if (this.#entries.get(id)?.info.status === "running") this.exit(id, EXIT_TERMINATED);
       this.#keepLast(id);
       const entry = this.#entries.get(id);
-      if (entry !== undefined) this.#removed.set(id, { ...entry, removedAtMs: this.#nowMs() });
+      if (entry !== undefined) this.#removed.push({ ...entry, removedAtMs: this.#nowMs() });
       this.#entries.delete(id);
       this.#notifyChange();
     });
@@ -302,20 +302,36 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   }
 
   findLog(idOrName: string): Promise<FoundLog | undefined> {
-    const named = [...this.#removed.values()].findLast(({ info }) =>
-      info.labels[LOG_NAME_LABEL] === idOrName
-    );
-    const found = this.#entries.get(idOrName) ?? this.#removed.get(idOrName) ?? named;
-    return Promise.resolve(found && { id: found.info.id, endedMs: found.removedAtMs ?? this.#nowMs() });
+    const kept = this.#removed.map(logOf), present = this.#entries.get(idOrName);
+    const found = (present && logOf(present)) ?? kept.findLast(({ id }) => id === idOrName) ??
+      kept.findLast(({ name }) => ID.test(name) && name === idOrName);
+    return Promise.resolve(found && { id: found.id, endedMs: found.removedMs ?? this.#nowMs() });
+  }
+
+  listLogs(): ContainerLog[] {
+    return [...this.#entries.values(), ...this.#removed].map(logOf);
+  }
+
+  removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
+    this.#removed = this.#removed.filter((entry) => !isUnwanted(logOf(entry)));
+    return Promise.resolve();
   }
 
   async *logs(id: string, options: LogOptions = {}): AsyncIterable<LogPart> {
     await this.#begin("logs", id, undefined);
-    const entry = this.#removed.get(id) ?? this.#entry("read the log of", id);
+    const { removedMs } = options;
+    const entry = (removedMs === undefined ? this.#entries.get(id) : undefined) ??
+      this.#removed.findLast(({ info, removedAtMs }) =>
+        info.id === id && removedAtMs === (removedMs ?? removedAtMs)
+      );
+    if (entry === undefined) {
+      throw new RuntimeError("not-found", `Cannot read the log of "${id}": there is none`);
+    }
     let next = options.tail === undefined ? 0 : Math.max(0, entry.log.length - options.tail);
     for (;;) {
       for (; next < entry.log.length; next++) yield* entry.log.read(next, options);
-      const { follow, signal, writerEnded } = options;
+      const { signal, writerEnded, untilMs = Infinity } = options,
+        follow = options.follow && untilMs > this.#nowMs();
       if (!follow || signal?.aborted || writerEnded?.aborted || this.#entries.get(id) !== entry) return;
       await this.#change(signal, writerEnded);
     }
@@ -488,6 +504,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       for (const signal of signals) signal?.addEventListener("abort", () => resolve(), { once: true });
     });
   }
+}
+
+function logOf({ info: { id, labels, createdAtMs }, removedAtMs }: Entry): ContainerLog {
+  return { id, ...parseLogOwner(labels[LOG_OWNER_LABEL]), createdMs: createdAtMs, removedMs: removedAtMs };
 }
 
 function copy(info: ContainerInfo, paused?: ReadonlySet<string>): ContainerInfo {

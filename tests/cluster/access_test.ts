@@ -27,7 +27,6 @@ const OF_NODES = [
   "InstanceService",
   "MetricsService",
   "JointService",
-  "LogService",
   "NodeLogService",
   "OffsiteNodeService",
   "PeerService",

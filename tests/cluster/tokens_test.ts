@@ -12,6 +12,7 @@ import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/se
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
+import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
@@ -64,6 +65,7 @@ const OPERATE = words(`
   FileService/Read FileService/Stat FileService/Write
   FolderService/GetSummary FolderService/ListFiles FolderService/Update
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
+  LogService/Read
   MirrorService/Compare MirrorService/Set
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
@@ -105,6 +107,7 @@ interface Clients extends Disposable {
   workloads: Client<typeof WorkloadService>;
   stats: Client<typeof StatsService>;
   files: Client<typeof FileService>;
+  logs: Client<typeof LogService>;
   loss: Client<typeof LossService>;
   tokens: Client<typeof TokenService>;
 }
@@ -128,6 +131,7 @@ function clientsOf(node: TestNode, token: string): Clients {
     workloads: createClient(WorkloadService, transport),
     stats: createClient(StatsService, transport),
     files: createClient(FileService, transport),
+    logs: createClient(LogService, transport),
     loss: createClient(LossService, transport),
     tokens: createClient(TokenService, transport),
     [Symbol.dispose]: () => sessionManager.abort(),
@@ -249,6 +253,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       await assert.rejects(messages(ci.files.read({ id, path: "/data" })), missing);
       await assert.rejects(ci.stats.read({ ids: ["shop-web", id] }), missing);
       await assert.rejects(messages(ci.workloads.streamLogs({ id })), missing);
+      await assert.rejects(messages(ci.logs.read({ names: ["shop-web", id] })), missing);
       await assert.rejects(messages(ci.workloads.exec(execOf(id))), missing);
       await assert.rejects(ci.workloads.execSync({ id, args: ["true"] }), missing);
       for (const init of [{}, { method: "PUT", body: "" }]) {
@@ -321,6 +326,20 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     await assert.rejects(rollback(1n), { code: 7, message: /Cannot use user namespace "host"/ });
     // It keeps the image and the network, which the token could not have chosen.
     await rollback(2n);
+    const [{ event }] = await messages(ci.logs.read({ names: [application] }));
+    assert.deepEqual(event.case === "start" && event.value.names, [`${application}/web.1`]);
+    using other = clientsOf(n1, await create("other", "operate", "blog"));
+    for (
+      const name of [
+        application,
+        `${application}/web`,
+        ...n1.engine.listLogs().concat(n2.engine.listLogs()).filter(({ name }) =>
+          name.startsWith(application)
+        ).map(({ id }) => id),
+      ]
+    ) {
+      await assert.rejects(messages(other.logs.read({ names: [name] })), { code: 5 });
+    }
     await messages(ci.apps.remove({ application }));
   });
 

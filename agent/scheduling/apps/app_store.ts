@@ -39,7 +39,7 @@ import { allDependencies } from "./core/releases.ts";
 import type { Garbage, Holdings, RevisionSummary, Room } from "./core/retention.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/names.ts";
-import { desiredReplicas } from "./core/situation.ts";
+import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 
 const APP = "app/";
@@ -212,6 +212,11 @@ export class AppStore
   /** Returns the services of the revisions that count now. */
   releases(name: string): ServiceRelease[] {
     return this.#current(name).flatMap(({ services }) => services);
+  }
+
+  /** Returns the values of `Replica.application_id` in the revisions that count now. They differ only after a partition. */
+  idsOf(name: string): string[] {
+    return this.#current(name).map(applicationIdOf);
   }
 
   /** Returns the desired revision, unless another serves after its failure, then the serving one. */

@@ -64,7 +64,7 @@ import { SingleFiles } from "./single_files.ts";
 import { SPAWN_FIELDS } from "./spawn_scope.ts";
 import { clusterStats, localStats } from "./stats_service.ts";
 import { terminalService } from "./terminal_service.ts";
-import { clusterWorkloads, WorkloadApi } from "./workload_service.ts";
+import { clusterWorkloads, type LocalWorkloads, WorkloadApi } from "./workload_service.ts";
 
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
@@ -116,6 +116,7 @@ export interface Forwarding extends Feature {
   calls: ClusterCalls;
   singleFiles: SingleFiles;
   logs: LogSearch;
+  localWorkloads: LocalWorkloads;
   answers: QueryAnswers;
 }
 
@@ -181,6 +182,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     calls,
     singleFiles,
     logs,
+    localWorkloads: workloads,
     answers,
     clientApis: [
       clusterApi(calls),

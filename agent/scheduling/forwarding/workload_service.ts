@@ -118,6 +118,7 @@ export class WorkloadApi {
     // a failed connection attempt.
     if (follow) yield { data: new Uint8Array(), position: after };
     const chunks = engine.logs(owner, {
+      removedMs: Number(request.removedMs) || undefined,
       follow,
       tail,
       after: after === "" ? undefined : positionOf(after),

@@ -49,6 +49,8 @@ export interface LocalNodeOptions {
   volumeFailover: VolumeFailover;
   apps: Adopters;
   entry: Pick<Entry, "tags" | "handOver">;
+  /** Returns the tag that says whose logs this node has. */
+  logTag: () => Record<string, string>;
 }
 
 /** Looks up workloads that applications have adopted as replicas. */
@@ -304,6 +306,7 @@ export class LocalNode {
       tags: {
         ...config.tags,
         ...this.#options.entry.tags,
+        ...this.#options.logTag(),
         ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }),
       },
       policy: policyContext(),

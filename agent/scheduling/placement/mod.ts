@@ -63,6 +63,8 @@ export interface PlacementOptions {
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
   entry: Entry;
+  /** Returns the tag that says whose logs this node has. */
+  logTag: () => Record<string, string>;
   volumeFailover: VolumeFailover;
   discovery: EvictionsOptions["discovery"];
   log: Log;
@@ -105,6 +107,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     volumeFailover,
     apps,
     entry: options.entry,
+    logTag: options.logTag,
   });
   const requests = new RequestFinder({ manager, view, network });
   const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });

@@ -189,113 +189,27 @@ Deno.test("restart takes applications, services, replicas and workloads", async 
   assert.deepEqual(calls, ["shop ", "shop web", "shop/web.2", "other"]);
 });
 
-Deno.test("logs of an application show all replicas, also if one is missing, and follow new ones", async () => {
-  let applications = [SHOP];
-  const log = (id: string) => ({
-    data: new TextEncoder().encode(`from ${id}\n`),
-    position: "1",
-    writtenMs: 1n,
-  });
+Deno.test("logs of an agent of version 0.1.0 are those of the current replicas", async () => {
   await using api = await serveFakeApi({
-    apps: { list: () => ({ applications }) },
+    apps: { list: () => ({ applications: [SHOP] }) },
     workloads: {
-      async *streamLogs({ id, after }) {
-        if (id === "w2") throw new ConnectError("its node is unreachable", Code.Unavailable);
-        if (after === "") yield await Promise.resolve(log(id));
+      async *streamLogs({ id }) {
+        if (id === "w2") throw new ConnectError("no such id", Code.NotFound);
+        yield await Promise.resolve({
+          data: new TextEncoder().encode(`from ${id}\n`),
+          writtenMs: id === "d1" ? 2n : 1n,
+        });
       },
     },
   });
   const at = ["--api", api.address];
   const all = await runCli(["logs", "shop", ...at]);
-  assert.equal(all.out, "shop/db.1  | from d1\nshop/web.1 | from w1\n");
-  assert.equal(all.err, "hypercore: The log of shop/web.2 is missing: its node is unreachable\n");
-  assert.equal(all.code, 1);
-  assert.equal((await runCli(["logs", "shop/db", ...at])).out, "from d1\n");
-
-  const followed = await runCli(["logs", "-f", "shop/db", ...at], {
-    onOut(text) {
-      const [first] = SHOP.services;
-      // The application is removed once its new replica was seen.
-      applications = text.includes("d1") ? [{ ...SHOP, services: [{ ...first, workloadIds: ["d2"] }] }] : [];
-    },
-  });
-  assert.equal(followed.out, "shop/db.1 | from d1\nshop/db.1 | from d2\n");
-});
-
-Deno.test("logs follows a replica that starts later, also after a restart of the agent", async () => {
-  let [applications, searches] = [[SHOP], 0];
-  await using api = await serveFakeApi({
-    apps: {
-      list() {
-        // The first search for new replicas fails.
-        if (++searches === 3) throw new ConnectError("the agent restarts", Code.Unavailable);
-        return { applications };
-      },
-    },
-    workloads: {
-      async *streamLogs({ id, after }) {
-        if (id === "w2" && searches < 3) throw new ConnectError("no such id", Code.NotFound);
-        const data = new TextEncoder().encode(`from ${id}\n`);
-        if (after === "") yield await Promise.resolve({ data, position: "1", writtenMs: 1n });
-      },
-    },
-  });
-  const logs = (...flags: string[]) =>
-    runCli(["logs", "shop/web", ...flags, "--api", api.address], {
-      onOut(text) {
-        if (text.includes("w2")) applications = [];
-      },
-    });
-  const once = await logs();
-  assert.deepEqual([once.code, once.err], [0, "hypercore: shop/web.2 has no log\n"]);
-  const followed = await logs("-f");
-  assert.deepEqual([followed.out, followed.err], ["shop/web.1 | from w1\nshop/web.2 | from w2\n", ""]);
-});
-
-Deno.test("logs prints each line once if a replica starts while it prints earlier lines", async () => {
-  let [reads, searches] = [0, 0];
-  await using api = await serveFakeApi({
-    apps: { list: () => ({ applications: ++searches < 4 ? [SHOP] : [] }) },
-    workloads: {
-      async *streamLogs({ id, after }) {
-        if (id === "w2" && ++reads === 1) throw new ConnectError("no such id", Code.NotFound);
-        const data = new TextEncoder().encode(`from ${id}\n`);
-        if (after === "") yield await Promise.resolve({ data, position: "1", writtenMs: 1n });
-      },
-    },
-  });
-  const { out } = await runCli(["logs", "-f", "shop/web", "--api", api.address]);
-  assert.equal(out, "shop/web.1 | from w1\nshop/web.2 | from w2\n");
-});
-
-Deno.test("logs follows a replica once its node is reachable again", async () => {
-  let [applications, calls] = [[SHOP], 0];
-  await using api = await serveFakeApi({
-    apps: { list: () => ({ applications }) },
-    workloads: {
-      async *streamLogs({ id, after }) {
-        if (id === "w2" && ++calls < 4) throw new ConnectError("its node is unreachable", Code.Unavailable);
-        const data = new TextEncoder().encode(`from ${id}\n`);
-        if (after === "") yield await Promise.resolve({ data, position: "1", writtenMs: 1n });
-      },
-    },
-  });
-  const { out, err } = await runCli(["logs", "shop/web", "-f", "--api", api.address], {
-    onOut(text) {
-      if (text.includes("w2")) applications = [];
-    },
-  });
-  assert.equal(out, "shop/web.1 | from w1\nshop/web.2 | from w2\n");
-  assert.equal(err, "hypercore: The log of shop/web.2 is missing: its node is unreachable\n");
-});
-
-Deno.test("logs follows an application until a given time", async () => {
-  await using api = await serveFakeApi({
-    apps: { list: () => ({ applications: [SHOP] }) },
-    workloads: { async *streamLogs() {} },
-  });
-  const { code } = await runCli(["logs", "-f", "--until", "1m", "shop", "--api", api.address]);
-  assert.equal(code, 0);
+  assert.deepEqual([all.out, all.code], ["shop/web.1 | from w1\nshop/db.1  | from d1\n", 0]);
+  assert.match(
+    all.err,
+    /^hypercore: Earlier lines on all nodes may be missing: the agent runs version 0.1.0/,
+  );
+  assert.equal((await runCli(["logs", "-f", "shop/db", ...at])).out, "shop/db.1 | from d1\n");
 });
 
 Deno.test("events of an application are those of its replicas and rollouts", async () => {

@@ -37,6 +37,8 @@ export const TAG = {
   removing: "hc.removing",
   /** The node's standing in the elections for the way in, as JSON. It too is only in the signed state. */
   entry: "hc.entry",
+  /** Whose logs the node has; see `agent/scheduling/logs/log_tag.ts`. Only in the signed state. Version 0.1.0 lacks it. */
+  logs: "hc.logs",
 } as const;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */

@@ -1,3 +1,4 @@
+import { createHmac } from "node:crypto";
 import { slotId } from "../../../../runtime/volumes/names.ts";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {
@@ -140,6 +141,11 @@ export function replicaOn(
   node: ReplicaNode | undefined,
 ): string | undefined {
   return release?.replicaIds[node === undefined ? 0 : release.nodes.findIndex(({ id }) => id === node.id)];
+}
+
+/** Returns what tells an application from earlier ones of its name. All its revisions have the same secret key, and no others do. */
+export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): string {
+  return createHmac("sha256", contentKey).update("application").digest("hex").slice(0, 12);
 }
 
 /** Like {@linkcode slotId}. The slot of a global replica is identified by its node, so that it finds its volumes whenever it returns. */

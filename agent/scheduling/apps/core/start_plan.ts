@@ -26,7 +26,14 @@ import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { isHealthOptional } from "./readiness.ts";
 import { RollingUpdate } from "./rolling_update.ts";
 import { SetTurns } from "./set_turns.ts";
-import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
+import {
+  applicationIdOf,
+  type AppStep,
+  type DesiredReplica,
+  desiredReplicas,
+  type Situation,
+  slotIdOf,
+} from "./situation.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
@@ -301,6 +308,7 @@ export class StartPlan {
     const hasFailed = rollout.phase === "failed";
     return replicaRequest(replica, {
       application,
+      applicationId: applicationIdOf(hasFailed ? serving! : target),
       revision: hasFailed ? rollout.serving : revision,
       services: (hasFailed ? serving! : target).services,
       imageDigest: this.#digest(replica),
@@ -328,8 +336,9 @@ export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpa
 /** Returns the spawn request of a replica. `revision` is the key of the revision with these `services`. */
 export function replicaRequest(
   replica: DesiredReplica,
-  { application, revision, services, imageDigest, healthIsOptional }: {
+  { application, applicationId, revision, services, imageDigest, healthIsOptional }: {
     application: string;
+    applicationId?: string;
     revision: string;
     services: readonly ServiceRelease[];
     imageDigest?: string;
@@ -347,6 +356,7 @@ export function replicaRequest(
     imageDigest: imageDigest ?? service.template!.imageDigest,
     replica: create(ReplicaSchema, {
       application,
+      applicationId,
       service: service.name,
       slot,
       slotId: slotIdOf(application, replica),

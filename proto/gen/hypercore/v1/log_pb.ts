@@ -230,7 +230,7 @@ export type MissingLogs = Message<"hypercore.v1.MissingLogs"> & {
   node: string;
 
   /**
-   * Such as "it is down".
+   * Such as "the node is down".
    *
    * @generated from field: string reason = 2;
    */

@@ -1,0 +1,192 @@
+import type { ReadLogsRequest } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { FanIn } from "./merge.ts";
+import { type NodeReader, offsetOn } from "./node_reader.ts";
+import type { Selection } from "./selection.ts";
+import { failureReason, NODE_IS_DOWN } from "./survey.ts";
+import type { ListedLog, LogEvent, LogRange, LogsOptions, LogSource } from "./types.ts";
+
+/** Interval at which a call looks for new containers in this node's view, and reconnects to others; milliseconds. */
+const SEARCH_INTERVAL_MS = 250;
+/** Time for which a log cannot be read before the client is told, milliseconds. An agent restarts in less. */
+export const SILENT_OUTAGE_MS = 10_000;
+
+export interface FollowOptions extends Pick<LogsOptions, "nodeId" | "core"> {
+  request: ReadLogsRequest;
+  reader: Pick<NodeReader, "read" | "nodeName">;
+  /** Where the logs continue whose existing lines have been sent. */
+  starts: ReadonlyMap<ListedLog, LogRange>;
+  /** Names of the nodes that the client knows to be missing. */
+  reported: readonly string[];
+  signal: AbortSignal;
+}
+
+/** The followed log of a workload on one node. */
+interface Follower {
+  source: LogSource;
+  /** What has not been sent yet. */
+  range: LogRange;
+  /** `due`: to be read as soon as its node is reachable. `ended`: read to its end. */
+  state: "due" | "reading" | "ended";
+  /** Time of the last lines that were sent, milliseconds since the epoch. */
+  lastMs?: bigint;
+  /** Since when it cannot be read, in monotonic milliseconds, and why. */
+  outage?: { sinceMs: number; reason: string; isReported: boolean };
+}
+
+/**
+ * Yields new lines of the selected workloads as they arrive, also of containers that start later. Reconnects to nodes without losing or
+ * repeating lines. Ends at the request's `untilMs`, or when the selection is over. Throws if `signal` aborts.
+ */
+export async function* followLogs(selection: Selection, options: FollowOptions): AsyncGenerator<LogEvent> {
+  await using following = new Following(selection, options);
+  let searchedMs = -Infinity;
+  const timer = setInterval(() => following.events.wake(), SEARCH_INTERVAL_MS);
+  try {
+    for (;;) {
+      // An agent that stops must not end the call normally, which would mean that the logs are complete.
+      options.signal.throwIfAborted();
+      if (performance.now() - searchedMs >= SEARCH_INTERVAL_MS / 2) {
+        searchedMs = performance.now();
+        yield* following.search();
+      }
+      if (following.isOver()) return;
+      yield* following.events.receive();
+    }
+  } finally {
+    clearInterval(timer);
+  }
+}
+
+class Following implements AsyncDisposable {
+  readonly events = new FanIn<LogEvent>();
+  readonly #selection: Selection;
+  readonly #options: FollowOptions;
+  readonly #followers = new Map<string, Follower>();
+  readonly #reads = new Set<Promise<void>>();
+  readonly #closed = new AbortController();
+
+  constructor(selection: Selection, options: FollowOptions) {
+    this.#selection = selection;
+    this.#options = options;
+    for (const [source, range] of options.starts) {
+      this.#followers.set(keyOf(source), {
+        source,
+        range,
+        state: source.removedMs === undefined ? "due" : "ended",
+      });
+    }
+    const { tail, sinceMs, resume } = options.request;
+    for (const source of selection.sources()) {
+      if (!options.reported.includes(options.reader.nodeName(source.nodeId))) continue;
+      const after = offsetOn(source.nodeId, resume?.positions[source.id] ?? "");
+      const range = after !== undefined
+        ? { after }
+        : resume
+        ? { sinceMs: resume.followingMs }
+        : { tail, sinceMs };
+      const outage = { sinceMs: 0, reason: "", isReported: true };
+      this.#followers.set(keyOf(source), { source, range, state: "due", outage });
+    }
+  }
+
+  /** Starts the reads that are due. Returns the outages that the client must be told. */
+  search(): LogEvent[] {
+    const active = new Map(
+      this.#selection.sources().filter(({ isActive }) => isActive).map((source) => [keyOf(source), source]),
+    );
+    for (const [key, source] of this.#hasExpired ? [] : active) {
+      const range = { sinceMs: this.#options.request.sinceMs };
+      const follower = this.#followers.get(key) ?? { source, range, state: "due" };
+      // A workload can get a new container on the same node, as after a failed update.
+      if (follower.state === "ended") follower.state = "due";
+      this.#followers.set(key, follower);
+    }
+    for (const [key, follower] of this.#followers) {
+      if (follower.state === "ended" && this.#options.core.isStopped(follower.source.id)) {
+        this.#followers.delete(key);
+      } else if (follower.state === "due" && this.#isReachable(follower)) this.#start(follower);
+    }
+    return [...this.#followers.values()].flatMap((follower) => this.#report(follower));
+  }
+
+  /** Reports whether no more lines can come from reachable nodes. */
+  isOver(): boolean {
+    const isReading = (follower: Follower) => follower.state === "reading" && this.#isReachable(follower);
+    return !this.#followers.values().some(isReading) && (this.#hasExpired || this.#selection.isOver());
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closed.abort();
+    this.events[Symbol.dispose]();
+    await Promise.all(this.#reads);
+  }
+
+  get #hasExpired(): boolean {
+    return Date.now() >= (this.#options.request.untilMs ?? Infinity);
+  }
+
+  #isReachable({ source: { nodeId } }: Follower): boolean {
+    const life = nodeId === this.#options.nodeId ? "live" : this.#options.core.lifeOf(nodeId);
+    return life === "live" || life === "stale";
+  }
+
+  #report(follower: Follower): LogEvent[] {
+    if (follower.state === "ended") return [];
+    const isDown = !this.#isReachable(follower);
+    if (isDown) follower.outage ??= { sinceMs: performance.now(), reason: NODE_IS_DOWN, isReported: false };
+    const { outage, source: { nodeId, name } } = follower;
+    if (outage === undefined || outage.isReported || performance.now() - outage.sinceMs < SILENT_OUTAGE_MS) {
+      return [];
+    }
+    outage.isReported = true;
+    const reason = isDown ? NODE_IS_DOWN : outage.reason;
+    return [{
+      case: "missing",
+      value: { node: this.#options.reader.nodeName(nodeId), reason, names: [name] },
+    }];
+  }
+
+  #start(follower: Follower): void {
+    follower.state = "reading";
+    const read = this.#read(follower).finally(() => {
+      this.#reads.delete(read);
+      this.events.wake();
+    });
+    this.#reads.add(read);
+  }
+
+  /** Sends the lines of a log until it ends or its connection breaks. Never rejects. */
+  async #read(follower: Follower): Promise<void> {
+    const { reader, request: { untilMs } } = this.#options, { source } = follower;
+    const calledMs = BigInt(Date.now());
+    try {
+      const wanted = { ...follower.range, untilMs, follow: true, signal: this.#closed.signal };
+      for await (const value of reader.read(source, wanted)) {
+        follower.outage = undefined;
+        // After a reconnection, the lines of the outage must not be skipped as existing ones.
+        if (follower.range.tail === 0) follower.range = { sinceMs: calledMs };
+        if (value.data.length === 0) continue;
+        follower.range = { after: offsetOn(source.nodeId, value.position) };
+        follower.lastMs = value.writtenMs;
+        await this.events.send({ case: "lines", value });
+      }
+    } catch (error) {
+      if (!(error instanceof RuntimeError && error.code === "not-found")) {
+        follower.outage ??= { sinceMs: performance.now(), reason: failureReason(error), isReported: false };
+        follower.state = "due";
+        return;
+      }
+    }
+    // An offset means nothing in the log of the next container.
+    const { after } = follower.range;
+    if (after !== undefined) {
+      follower.range = { sinceMs: follower.lastMs === undefined ? calledMs : follower.lastMs + 1n };
+    }
+    follower.state = "ended";
+  }
+}
+
+function keyOf({ id, nodeId }: LogSource): string {
+  return `${id} ${nodeId}`;
+}

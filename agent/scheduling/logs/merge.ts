@@ -1,0 +1,85 @@
+import { allDone } from "../../../runtime/lib/async.ts";
+
+/** Maximum number of sources whose first items are awaited together. */
+const MAX_OPENED_AT_ONCE = 32;
+
+/** A sequence of items that are sorted by time. */
+export interface TimedSource<Item> {
+  /** Time before which it has no items, milliseconds since the epoch. */
+  startMs: number;
+  open(): AsyncGenerator<Item>;
+}
+
+/**
+ * Merges sources by the time of their items; at the same time, the earlier source goes first. `sources` must be sorted by their start.
+ * Each is opened only when its start is reached, so that a long history needs few streams at a time. Holds one item of each.
+ */
+export async function* mergeByTime<Item extends { writtenMs: bigint }>(
+  sources: readonly TimedSource<Item>[],
+): AsyncGenerator<Item> {
+  /** The open sources in their order, each with its next item. */
+  const heads = new Map<AsyncGenerator<Item>, Item | undefined>();
+  const advance = async (items: AsyncGenerator<Item>) => {
+    const { done, value } = await items.next();
+    if (done) heads.delete(items);
+    else heads.set(items, value);
+  };
+  try {
+    for (let opened = 0; opened < sources.length || heads.size > 0;) {
+      let first: [AsyncGenerator<Item>, Item] | undefined;
+      for (const [items, item] of heads) {
+        if (!first || item!.writtenMs < first[1].writtenMs) first = [items, item!];
+      }
+      const nowMs = first?.[1].writtenMs ?? sources[opened].startMs, due = [];
+      while (opened < sources.length && sources[opened].startMs <= nowMs && due.length < MAX_OPENED_AT_ONCE) {
+        due.push(sources[opened++].open());
+      }
+      for (const items of due) heads.set(items, undefined);
+      if (due.length > 0) await allDone(due.map(advance));
+      else {
+        yield first![1];
+        await advance(first![0]);
+      }
+    }
+  } finally {
+    await Promise.all(Array.from(heads.keys(), (items) => items.return(undefined)));
+  }
+}
+
+/** Passes the items of any number of producers to one consumer. A producer waits until the consumer is done with its item. */
+export class FanIn<Item> implements Disposable {
+  readonly #pending: { item: Item; done: () => void }[] = [];
+  #wake = () => {};
+  #isWoken = false;
+  #isClosed = false;
+
+  /** Resolves when the consumer is done with the item, or has left. */
+  send(item: Item): Promise<void> {
+    if (this.#isClosed) return Promise.resolve();
+    return new Promise((done) => {
+      this.#pending.push({ item, done });
+      this.wake();
+    });
+  }
+
+  /** Ends the current or the next wait of the consumer. */
+  wake(): void {
+    this.#isWoken = true;
+    this.#wake();
+  }
+
+  /** Waits for items or {@linkcode wake}, and yields those that are pending then. */
+  async *receive(): AsyncGenerator<Item> {
+    if (!this.#isWoken) await new Promise<void>((resolve) => this.#wake = resolve);
+    this.#isWoken = false;
+    for (let count = this.#pending.length; count > 0; count--) {
+      yield this.#pending[0].item;
+      this.#pending.shift()!.done();
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#isClosed = true;
+    for (const { done } of this.#pending.splice(0)) done();
+  }
+}

@@ -1,0 +1,79 @@
+import { create } from "@bufbuild/protobuf";
+import type { HandlerContext } from "@connectrpc/connect";
+import {
+  type LogChunk,
+  StreamLogsRequestSchema,
+  WorkloadService,
+} from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { forwarded } from "../../rpc/principal.ts";
+import type { LogRange, LogsOptions, LogSource } from "./types.ts";
+
+/** See `LogLines`. */
+export interface Lines {
+  name: string;
+  workloadId: string;
+  node: string;
+  data: Uint8Array;
+  writtenMs: bigint;
+  position: string;
+}
+
+export interface ReadOptions extends LogRange {
+  /** Selects the log of a removed container. */
+  removedMs?: number;
+  follow?: boolean;
+  signal: AbortSignal;
+}
+
+/** Reads logs on any node on behalf of one client. */
+export class NodeReader {
+  readonly #options: Pick<LogsOptions, "nodeId" | "core" | "network" | "local"> & { context: HandlerContext };
+
+  constructor(
+    options: Pick<LogsOptions, "nodeId" | "core" | "network" | "local"> & { context: HandlerContext },
+  ) {
+    this.#options = options;
+  }
+
+  /** Aborts when the client has left. */
+  get signal(): AbortSignal {
+    return this.#options.context.signal;
+  }
+
+  nodeName(nodeId: string): string {
+    return this.#options.core.nodeName(nodeId) ?? nodeId;
+  }
+
+  /** Yields the lines of one log. With `follow`, the first result has no data. Throws the errors of the call. */
+  async *read({ id, nodeId, name }: LogSource, options: ReadOptions): AsyncGenerator<Lines> {
+    const { network, local } = this.#options, { removedMs = 0, signal, ...range } = options;
+    const request = create(StreamLogsRequestSchema, {
+      ...range,
+      id,
+      removedMs: BigInt(removedMs),
+      timestamps: true,
+    });
+    const left = new AbortController();
+    using scope = new AbortScope([this.signal, signal, left.signal]);
+    const context = { ...this.#options.context, signal: scope.signal };
+    const chunks = nodeId === this.#options.nodeId
+      ? local.streamLogs(request, context) as AsyncIterable<LogChunk>
+      : network.client(WorkloadService, nodeId).streamLogs(request, forwarded(context));
+    const node = this.nodeName(nodeId);
+    try {
+      for await (const { data, position, writtenMs = 0n } of chunks) {
+        yield { name, workloadId: id, node, data, writtenMs, position: `${nodeId}/${position}` };
+      }
+      scope.signal.throwIfAborted();
+    } finally {
+      // Leaving the loop does not end a call to another node.
+      left.abort();
+    }
+  }
+}
+
+/** Returns the value of `after` that continues a log at the `position` of its lines; undefined if that is on another node. */
+export function offsetOn(nodeId: string, position: string): string | undefined {
+  return position.startsWith(`${nodeId}/`) ? position.slice(nodeId.length + 1) : undefined;
+}

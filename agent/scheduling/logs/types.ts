@@ -1,0 +1,55 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ReadLogsResponseSchema } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import type { LogSearch } from "../forwarding/log_search.ts";
+import type { LocalWorkloads } from "../forwarding/workload_service.ts";
+
+export interface LogsOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "isStopped">;
+  enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
+  network: Pick<PeerNetwork, "client">;
+  engine: Pick<ContainerEngine, "listLogs" | "removeLogs">;
+  apps: Pick<AppStore, "names" | "record" | "releases" | "idsOf" | "watch">;
+  search: Pick<LogSearch, "locate">;
+  local: Pick<LocalWorkloads, "streamLogs">;
+  log: Log;
+}
+
+/** A response of `LogService.Read`. */
+export type LogEvent = NonNullable<MessageInitShape<typeof ReadLogsResponseSchema>["event"]>;
+
+/** A workload on a node. */
+export interface LogSource {
+  id: string;
+  nodeId: string;
+  /** Name that its lines have in responses. */
+  name: string;
+}
+
+/** The log of one container. Times are milliseconds since the epoch, by its node's clock. */
+export interface ListedLog extends LogSource {
+  createdMs: number;
+  /** Absent while the container exists. */
+  removedMs?: number;
+}
+
+/** The part of a log to read; see `StreamLogsRequest`. */
+export interface LogRange {
+  tail?: number;
+  after?: string;
+  sinceMs?: bigint;
+  untilMs?: bigint;
+}
+
+/** See `MissingLogs`. */
+export interface Missing {
+  node: string;
+  reason: string;
+  names: string[];
+}

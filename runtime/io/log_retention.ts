@@ -1,0 +1,95 @@
+/**
+ * Decides which logs of removed containers a node keeps. Performs no I/O. The applications share the limits by max-min fairness: one
+ * that needs less than an equal share keeps everything, and the others divide the rest equally. The services of an application share
+ * its part in the same way. All workloads without an application count as one service of one further application.
+ */
+
+import { applicationOf } from "./log_owner.ts";
+
+/** Retention period of a removed replica's log, milliseconds. */
+export const REPLICA_LOG_MS = 7 * 24 * 3_600_000;
+/** Retention period of another workload's log, milliseconds. Equal to the lifetime of a workload's tombstone. */
+export const ENDED_LOG_MS = 24 * 3_600_000;
+/** Maximum disk space of all kept logs, bytes. */
+export const MAX_ENDED_LOG_BYTES = 256 << 20;
+/** Maximum number of kept logs. */
+export const MAX_ENDED_LOGS = 4_096;
+/** Disk space that kept logs may take however full the disk is, bytes. They may explain why it is. */
+const MIN_ENDED_LOG_BYTES = 16 << 20;
+/** Fraction of the otherwise free disk space that kept logs may take. */
+const FREE_SHARE = 1 / 4;
+
+/** Limits of all kept logs together. */
+export interface RetentionLimits {
+  maxBytes: number;
+  maxLogs: number;
+}
+
+/** What the retention knows of a log. */
+export interface RetainedLog {
+  /** See `LogOwner.name`. */
+  name: string;
+  /** Time of the container's removal, milliseconds since the epoch. */
+  removedMs: number;
+  /** Disk space, bytes. */
+  bytes: number;
+}
+
+/** Returns the disk space for kept logs, given the space that would be free without them. Both are in bytes. */
+export function logBudget(freeBytes: number): number {
+  return Math.min(MAX_ENDED_LOG_BYTES, Math.max(MIN_ENDED_LOG_BYTES, Math.floor(freeBytes * FREE_SHARE)));
+}
+
+/** Returns the logs that must shrink, each with the bytes that it may keep; zero if it must go. A service loses its oldest lines first. */
+export function planRetention<Log extends RetainedLog>(
+  logs: readonly Log[],
+  { nowMs, maxBytes, maxLogs }: RetentionLimits & { nowMs: number },
+): Map<Log, number> {
+  const plan = new Map<Log, number>();
+  const remaining = () => logs.filter((log) => !plan.has(log));
+  for (const log of logs) {
+    const maxAgeMs = applicationOf(log) === undefined ? ENDED_LOG_MS : REPLICA_LOG_MS;
+    if (nowMs - log.removedMs > maxAgeMs) plan.set(log, 0);
+  }
+  for (const [log, share] of excess(remaining(), maxLogs, () => 1)) plan.set(log, share);
+  for (const [log, share] of excess(remaining(), maxBytes, ({ bytes }) => bytes)) plan.set(log, share);
+  return plan;
+}
+
+/** Yields the logs that do not fit into their service's share of `limit`, each with what is left of that share. */
+function* excess<Log extends RetainedLog>(
+  logs: readonly Log[],
+  limit: number,
+  sizeOf: (log: Log) => number,
+): Generator<[Log, number]> {
+  const total = (group: readonly Log[]) => group.reduce((sum, log) => sum + sizeOf(log), 0);
+  if (total(logs) <= limit) return;
+  const divide = (all: readonly Log[], amount: number, keyOf: (log: Log) => unknown) =>
+    fairShares([...Map.groupBy(all, keyOf).values()], amount, total);
+  for (const [application, amount] of divide(logs, limit, applicationOf)) {
+    for (let [service, left] of divide(application, amount, serviceOf)) {
+      for (const log of service.toReversed().sort((a, b) => b.removedMs - a.removedMs)) {
+        if (sizeOf(log) > left) yield [log, left];
+        left = Math.max(0, left - sizeOf(log));
+      }
+    }
+  }
+}
+
+/** Divides a whole amount among groups by max-min fairness. */
+function fairShares<Group>(
+  groups: readonly Group[],
+  amount: number,
+  needOf: (group: Group) => number,
+): [Group, number][] {
+  const needs = groups.map((group) => ({ group, need: needOf(group) })).sort((a, b) => a.need - b.need);
+  return needs.map(({ group, need }, index) => {
+    const share = Math.min(need, Math.floor(amount / (needs.length - index)));
+    amount -= share;
+    return [group, share];
+  });
+}
+
+function serviceOf(log: RetainedLog): string | undefined {
+  return applicationOf(log) && log.name.replace(/\.\d+$/, "");
+}

@@ -1,0 +1,191 @@
+import assert from "node:assert/strict";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
+import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { clientOf, startNodes, type TestNode } from "./nodes.ts";
+
+/** Returns an engine whose containers print their image and node when they start. */
+function talkingEngine(node: string): MemoryEngine {
+  const engine = new MemoryEngine(), create = engine.create.bind(engine);
+  engine.onExec = withoutShell();
+  engine.create = async (spec, options) => {
+    const info = await create(spec, options);
+    engine.writeLog(spec.id, `${spec.image} on ${node}\n`);
+    return info;
+  };
+  return engine;
+}
+
+async function problemOf(events: AsyncIterable<RolloutEvent>): Promise<string | undefined> {
+  const { event } = (await Array.fromAsync(events)).at(-1)!;
+  return event.case === "outcome" ? event.value.problem : undefined;
+}
+
+Deno.test("the log of a service has the lines of all its containers", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const dataDir = await Deno.makeTempDir({ prefix: "hc-logs-" });
+  stack.defer(() => Deno.remove(dataDir, { recursive: true }));
+  const engines = { n1: talkingEngine("n1"), n2: talkingEngine("n2"), n3: talkingEngine("n3") };
+  const { nodes: [n1, n2] } = stack.use(
+    await startNodes(["n1", "n2"], (name) => ({ parts: { engine: engines[name as "n1"] } })),
+  );
+  const { host, port } = n1.running.cluster.membership.self.address;
+  const parts = { identity: memoryIdentity(), engine: engines.n3 };
+  const lifeOfThird = () => n1.running.cluster.core.lifeOf(parts.identity.nodeId);
+  const startThird = async () => {
+    const options = { config: { dataDir }, cluster: { joins: [`${host}:${port}`] }, parts };
+    const started = stack.use(await startNodes(["n3"], () => options));
+    await until(
+      "n1 knows n3",
+      () =>
+        n1.running.cluster.core.nodes().filter(({ life, header }) => header && life === "live").length === 3,
+    );
+    return started;
+  };
+  const stopThird = async () => {
+    await third[Symbol.asyncDispose]();
+    await until("n1 misses n3", () => ["left", "failed"].includes(lifeOfThird()!));
+  };
+  let third = await startThird();
+
+  const apps = clientOf(n1, AppService);
+  const deploy = (name: string, services: Record<string, [image: string, node: string]>) =>
+    problemOf(apps.deploy({
+      application: {
+        name,
+        services: Object.entries(services).map(([name, [imageRef, node]]) => ({
+          name,
+          stopFirst: true,
+          template: { imageRef, node, memory: 64, health: { test: ["CMD", "true"] } },
+        })),
+      },
+    }));
+  const at = ({ running }: TestNode) => ["--api", `127.0.0.1:${running.apiAddress.port}`];
+  const logs = (...args: string[]) => runCli(["logs", ...args, ...at(n1)]);
+  const running = async (engine: MemoryEngine) => (await engine.list()).map(({ image }) => image).join();
+  const write = async (engine: MemoryEngine, image: string, text: string) =>
+    engine.writeLog((await engine.list()).find((each) => each.image === image)!.id, text);
+  const kept = (engine: MemoryEngine) => engine.listLogs().filter(({ name }) => name.startsWith("shop/"));
+  const follow = (...args: string[]) => {
+    const seen = { out: "" };
+    return {
+      seen,
+      ended: runCli(["logs", "-f", ...args, ...at(n1)], { onOut: (text) => void (seen.out += text) }),
+    };
+  };
+
+  await t.step("replaced replicas are there in order, on whichever node they ran", async () => {
+    assert.equal(await deploy("shop", { web: ["web:1", "n3"], db: ["db:1", "n1"] }), "");
+    await write(engines.n3, "web:1", "last words");
+    assert.equal(await deploy("shop", { web: ["web:2", "n2"], db: ["db:1", "n1"] }), "");
+    await until("the old replica is gone", async () => await running(engines.n3) === "");
+    for (const node of [n1, n2]) {
+      const { out, err, code } = await runCli(["logs", "--since", "12h", "shop/web", ...at(node)]);
+      assert.deepEqual([out, err, code], ["web:1 on n3\nlast words\nweb:2 on n2\n", "", 0]);
+    }
+    assert.match((await logs("shop")).out, /^shop\/db\.1 {2}\| db:1 on n1$/m);
+    assert.equal((await logs("shop", "-n", "1")).out, "shop/db.1  | db:1 on n1\nshop/web.1 | web:2 on n2\n");
+    assert.equal((await logs("shop/web.1", "--tail", "2")).out, "last words\nweb:2 on n2\n");
+    assert.equal((await logs("shop/web", "--until", "1h")).out, "");
+    assert.match((await logs("shop/wob")).err, /"shop\/wob": application "shop" has the services web, db/);
+    assert.match((await logs("shop/web.2")).err, /its service has no such replica/);
+  });
+
+  await t.step("a node that is down is named only if it has lines, which are back with it", async () => {
+    assert.equal(await deploy("blog", { web: ["blog:1", "n1"] }), "");
+    await stopThird();
+    const { out, err, code } = await logs("shop/web");
+    assert.deepEqual([out, code], ["web:2 on n2\n", 0]);
+    assert.equal(err, "hypercore: Earlier lines on n3 may be missing: the node is down\n");
+    assert.equal((await logs("blog")).err, "");
+    third = await startThird();
+    assert.equal((await logs("shop/web")).out, "web:1 on n3\nlast words\nweb:2 on n2\n");
+  });
+
+  await t.step("a resumed call repeats no line, and has those of replicas that came and went", async () => {
+    const leave = new AbortController(), client = clientOf(n1, LogService);
+    const request = { names: ["shop/web"], follow: true }, resume = { followingMs: 0n, positions: {} };
+    for await (const { event } of client.read(request, { signal: leave.signal })) {
+      if (event.case === "lines") {
+        Object.assign(resume.positions, { [event.value.workloadId]: event.value.position });
+      }
+      if (event.case !== "following") continue;
+      resume.followingMs = event.value.atMs;
+      break;
+    }
+    leave.abort();
+    await write(engines.n2, "web:2", "unseen\n");
+    assert.equal(await deploy("shop", { web: ["web:3", "n3"], db: ["db:1", "n1"] }), "");
+    await until("the old replica is gone", async () => await running(engines.n2) === "");
+    const responses = await Array.fromAsync(client.read({ ...request, follow: false, resume }));
+    const lines = responses.flatMap(({ event }) =>
+      event.case === "lines" ? new TextDecoder().decode(event.value.data) : []
+    );
+    assert.deepEqual(lines, ["unseen\n", "web:3 on n3\n"]);
+  });
+
+  await t.step("a follower gets the lines of a node that returns, and of later replicas", async () => {
+    await stopThird();
+    const once = await logs("shop/web", "-n", "1");
+    assert.equal(once.err, "hypercore: The log of shop/web.1 on n3 is missing: the node is down\n");
+    assert.equal(once.code, 1);
+    const { seen, ended } = follow("shop/web", "-n", "1", "--no-log-prefix");
+    await until("it follows", () => seen.out === "unseen\n");
+    third = await startThird();
+    await until("it has the missing line", () => seen.out.includes("web:3"));
+    await stopThird();
+    await write(engines.n3, "web:3", "meanwhile\n");
+    third = await startThird();
+    await until("it has reconnected", () => seen.out.includes("meanwhile"));
+    assert.equal(await deploy("shop", { web: ["web:4", "n2"], db: ["db:1", "n1"] }), "");
+    await until("it has the new replica", () => seen.out.includes("web:4"));
+    await until("the old replica is gone", async () => await running(engines.n3) === "");
+    await stopThird();
+    await problemOf(apps.remove({ application: "shop" }));
+    assert.equal((await ended).out, "unseen\nweb:3 on n3\nmeanwhile\nweb:4 on n2\n");
+  });
+
+  await t.step("the removal of an application deletes its logs, also on a node that was down", async () => {
+    await until("they are deleted", () => kept(engines.n1).length + kept(engines.n2).length === 0);
+    assert.match((await logs("shop")).err, /Cannot find workload "shop"/);
+    assert.equal(await deploy("shop", { web: ["other:1", "n1"] }), "");
+    // As long as they exist, they are not those of the new application.
+    engines.n3.removeLogs = () => Promise.resolve();
+    assert.equal(kept(engines.n3).length, 2);
+    third = await startThird();
+    assert.equal((await logs("shop")).out, "other:1 on n1\n");
+    Reflect.deleteProperty(engines.n3, "removeLogs");
+    await problemOf(apps.scale({ application: "shop", replicas: { web: 0 } }));
+    await until("n3 has deleted them", () => kept(engines.n3).length === 0);
+    assert.equal((await logs("shop")).out, "other:1 on n1\n");
+  });
+
+  await t.step("a single workload has the lines of each node that it was on", async () => {
+    await n1.call("cluster.services.api.ClusterService/Spawn", {
+      imageRef: "one:1",
+      name: "one",
+      memory: 64,
+      node: "n2",
+    });
+    const { seen, ended } = follow("one");
+    let expected = "one:1 on n2\n";
+    await until("it follows", () => seen.out === expected);
+    for (const to of ["n3", "n2", "n1"]) {
+      await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id: "one", to, minUptimeMs: 0 }));
+      expected += `one:1 on ${to}\n`;
+      await until(`it has the line of ${to}`, () => seen.out === expected);
+    }
+    await until("all are listed", async () => (await logs("one")).out === expected);
+    await n1.running.calls.stop("one");
+    assert.deepEqual([(await ended).out, (await ended).code], [expected, 0]);
+  });
+
+  await t.step("a follower ends at a given time", async () => {
+    const { code, out } = await logs("-f", "--until", new Date().toISOString(), "blog");
+    assert.deepEqual([code, out], [0, "blog/web.1 | blog:1 on n1\n"]);
+  });
+});
