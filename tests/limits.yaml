@@ -461,6 +461,51 @@ The APIs:
     value: 500
     test: past events are kept up to a limit
     testFile: agent/cluster/state/cluster_events_test.ts
+  - name: MAX_EVENT_FILE_BYTES
+    file: agent/operations/history/core/limits.ts
+    value: 4 MiB
+    test: a crash loop displaces no events or incidents but its own
+    testFile: agent/operations/history/history_store_test.ts
+  - name: MAX_INCIDENTS
+    file: agent/operations/history/core/limits.ts
+    value: 2,000
+    test: a crash loop displaces no events or incidents but its own
+    testFile: agent/operations/history/history_store_test.ts
+  - name: MAX_HISTORY_AGE_MS
+    file: agent/operations/history/core/limits.ts
+    value: 720 h
+    test: thousands of sandboxes displace no application, and old entries are forgotten
+    testFile: agent/operations/history/history_store_test.ts
+  - name: MAX_PERIODS
+    file: agent/operations/history/core/limits.ts
+    value: 200
+    test: a coverage has a limited number of periods, and keeps its beginning
+    testFile: agent/operations/history/core/merge_test.ts
+  - name: MAX_LISTED_EVENTS
+    file: agent/operations/history/history_service.ts
+    value: 10,000
+    test: responses have a limited number of events and incidents, and say so
+    testFile: agent/operations/history/history_store_test.ts
+  - name: MAX_LISTED_INCIDENTS
+    file: agent/operations/history/history_service.ts
+    value: 200
+    test: responses have a limited number of events and incidents, and say so
+    testFile: agent/operations/history/history_store_test.ts
+  - name: MAX_EVENT_NAMES
+    file: agent/operations/history/history_service.ts
+    value: 256
+    test: responses have a limited number of events and incidents, and say so
+    testFile: agent/operations/history/history_store_test.ts
+  - name: MAX_SHARED_EVENTS
+    file: agent/cluster/state/shared_events.ts
+    value: 60
+    test: a node gossips few events per minute, and fewer for one application
+    testFile: agent/cluster/state/shared_events_test.ts
+  - name: MAX_SHARED_PER_NAME
+    file: agent/cluster/state/shared_events.ts
+    value: 10
+    test: a node gossips few events per minute, and fewer for one application
+    testFile: agent/cluster/state/shared_events_test.ts
   - name: MAX_SERIES
     file: agent/operations/monitoring/local_metrics.ts
     value: 8,192

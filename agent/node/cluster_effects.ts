@@ -114,12 +114,14 @@ export class ClusterEffects {
       case "networks":
         return this.#options.discovery.changed();
       case "workload":
-        return events.emitChange(view.nodeName(effect.nodeId), effect.id, effect.change);
+        return events.emitChange(view.nodeName(effect.nodeId), effect);
       case "refused":
         return this.#options.beacon.refused(effect);
       case "note":
         log.info("cluster", { node: view.nodeName(effect.nodeId), note: effect.text });
-        return events.emit(view.nodeName(effect.nodeId), { case: "note", value: effect.text });
+        return events.emit(view.nodeName(effect.nodeId), { case: "note", value: effect.text }, {
+          isShared: effect.isShared,
+        });
     }
   };
 
@@ -205,7 +207,7 @@ export class ClusterEffects {
       });
       const text = `workload ${id} of node "${view.nodeName(from)}" runs on node "${response.node}" now`;
       log.info("rescheduled", { id, from: view.nodeName(from), to: response.node });
-      events.emit(response.node, { case: "note", value: text });
+      events.emit(response.node, { case: "note", value: text }, { isShared: true });
     } catch (cause) {
       error = new Error(
         `Cannot reschedule workload "${id}" of node "${view.nodeName(from)}": ${reasonOf(cause)}`,

@@ -89,6 +89,8 @@ function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, 
           return driver.input((nowMs) => core.userEvent(nowMs, query.name, query.payload));
         case GOSSIP.record:
           return void recordSync.received(query.payload);
+        case GOSSIP.event:
+          return cluster.sharedEvents.received(query);
         case GOSSIP.findLog:
           return void logs.answer(query).catch((error) => {
             log.warn("cannot answer another node's search for a log", { error: String(error) });
@@ -103,14 +105,21 @@ function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, 
   membersChanged();
 }
 
+/** Events of workloads that other nodes cannot derive from this node's state. */
+const NOT_IN_STATES: ReadonlySet<string> = new Set(["oom-killed", "disk-nearly-full", "connections-dropped"]);
+
 /** Forwards this node's workload events to the cluster's event stream until the node leaves. */
 async function forwardWorkloadEvents(
   { membership, events, signal }: Cluster,
   { manager, log }: { manager: WorkloadManager; log: Log },
 ): Promise<void> {
   try {
-    for await (const event of manager.watch(signal)) {
-      events.emit(membership.self.name, { case: "workload", value: { ...event, atMs: BigInt(event.atMs) } });
+    for await (const { name, ...event } of manager.watch(signal)) {
+      const value = { ...event, atMs: BigInt(event.atMs) };
+      events.emit(membership.self.name, { case: "workload", value }, {
+        name,
+        isShared: NOT_IN_STATES.has(event.type),
+      });
     }
   } catch (error) {
     if (!signal.aborted) log.error("cannot follow this node's events", { error: String(error) });

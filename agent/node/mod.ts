@@ -19,6 +19,7 @@ import type { NodeKeys } from "../cluster/members/mod.ts";
 import { openGossip, openMember } from "../cluster/mod.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";
 import type { RecordStore } from "../cluster/records/records.ts";
+import { SHUTDOWN_EVENT } from "../cluster/state/cluster_events.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
 import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { OwnSubnet } from "../cluster/subnets/own_subnet.ts";
@@ -239,6 +240,7 @@ export async function startNode(
     knownHosts: () => cluster.members.knownAddresses.map(({ host }) => host),
     endWorkloads,
     async shutDown() {
+      cluster.events.emit(config.nodeName, { case: "member", value: SHUTDOWN_EVENT }, { isShared: true });
       await network.entry.resign();
       await scheduling.moves.handOver();
       await manager.shutDown();

@@ -1,7 +1,7 @@
 /**
  * Operations: what an operator does with the cluster as a whole. admin/ changes its members and keys, loss/ forecasts and handles the
  * loss of a node, offsite/ that of all nodes, removal/ retires a healthy one, alerts/ reports trouble, and monitoring/ the load.
- * connectivity/ tests the network with real packets.
+ * connectivity/ tests the network with real packets, and history/ remembers events and incidents.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -18,6 +18,7 @@ import { type AdminOptions, openAdmin } from "./admin/mod.ts";
 import { openAlerts } from "./alerts/mod.ts";
 import { openConnectivity } from "./connectivity/mod.ts";
 import type { OwnNetworkOptions } from "./connectivity/own_network.ts";
+import { openHistory } from "./history/mod.ts";
 import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
@@ -138,6 +139,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     }),
   );
   stack.add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
+  stack.add(openHistory(node, { cluster, apps: desired.apps, watcher: apps.watcher }));
   const { createLogin } = later;
   stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
 }

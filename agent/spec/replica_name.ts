@@ -1,4 +1,4 @@
-import type { Replica } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Replica, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 /** A service of an application, or one of its replicas. */
 export interface ServiceName {
@@ -22,6 +22,12 @@ export function listedName(
   return replica ? replicaName(replica) : name;
 }
 
+/** Returns the name of a workload in events; empty if it has none. That of an application's job begins with `APP/` too. */
+export function eventName(request: Pick<VmSpawnRequest, "name" | "replica" | "job"> | undefined): string {
+  if (request?.job?.application) return `${request.job.application}/${request.name || "job"}`;
+  return listedName(request ?? {}) ?? "";
+}
+
 /** Parses `APP/SERVICE` or `APP/SERVICE.N`. Returns undefined for other texts. */
 export function parseServiceName(text: string): ServiceName | undefined {
   const match = /^([a-z0-9][a-z0-9-]{0,62})\/([a-zA-Z0-9][a-zA-Z0-9_.-]{0,62}?)(?:\.([1-9][0-9]{0,4}))?$/
@@ -29,4 +35,9 @@ export function parseServiceName(text: string): ServiceName | undefined {
   if (match === null) return undefined;
   const [, application, service, slot] = match;
   return { application, service, ...(slot !== undefined && { slot: Number(slot) }) };
+}
+
+/** Reports whether `whole` is the name of a workload, or that of its service or application. */
+export function isPartOf(name: string, whole: string): boolean {
+  return name !== "" && [name, name.split("/")[0], name.replace(/(\/.*)\.\d+$/, "$1")].includes(whole);
 }

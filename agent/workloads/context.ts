@@ -1,3 +1,4 @@
+import { eventName } from "../spec/replica_name.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -212,8 +213,11 @@ export class WorkloadContext {
       }));
   }
 
-  emit(type: WorkloadEvent["type"], id: string, detail: string): void {
-    this.events.publish({ atMs: this.options.nowMs(), id, type, detail });
+  /** Publishes an event about the workload with an id, or about one that has been removed. */
+  emit(type: WorkloadEvent["type"], about: string | Workload, detail: string): void {
+    const [id, workload] = typeof about === "string" ? [about, this.workloads.get(about)] : [about.id, about];
+    const name = eventName(workload?.record.request);
+    this.events.publish({ atMs: this.options.nowMs(), id, name, type, detail });
     this.options.observe({ kind: "change" });
   }
 

@@ -17,6 +17,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     status: record.takenFrom === undefined || phase === "stopping" ? phase : "starting",
     generation: BigInt(record.generation),
     restarts: record.restarts,
+    crashes: workload.crashes,
     url,
     address: workload.address,
     memoryShareBytes: BigInt(workload.memoryShareBytes ?? 0),

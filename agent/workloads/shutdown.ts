@@ -8,7 +8,8 @@ import { parseStored } from "../spec/mod.ts";
 import { isExposed } from "./routes.ts";
 import type { Workload } from "./workload.ts";
 
-const SHUTTING_DOWN = "its node is shutting down";
+/** Reason of the workloads that stop with their machine. */
+export const SHUTTING_DOWN = "its node is shutting down";
 
 /**
  * Stops the processes of all workloads because the machine shuts down, each before those it depends on, with its stop signal and

@@ -187,7 +187,7 @@ async function start(
       context.emit("spawned", id, `spawned from ${spec.image}`);
     });
   } catch (error) {
-    context.emit("failed", id, "the spawn failed");
+    context.emit("failed", workload, "the spawn failed");
     throw error;
   } finally {
     // If the spawn failed before the container was created, the workload is still "starting". After later failures, a stop in

@@ -71,7 +71,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   context.forget(workload);
   log.info("workload stopped", { id });
   const { notice } = workload.record;
-  context.emit("stopped", id, `stopped and removed${notice === undefined ? "" : `; ${notice}`}`);
+  context.emit("stopped", workload, `stopped and removed${notice === undefined ? "" : `; ${notice}`}`);
 }
 
 async function markStopping(

@@ -116,6 +116,7 @@ export class Supervisor {
     // If the agent ended the process because the workload was unhealthy, the exit code is ignored.
     const runEnd = { exitCode: isUnhealthy ? undefined : ending.exitCode, failures };
     const outcome = outcomeOf(workload.spec.restart, runEnd);
+    if (!isUnhealthy && outcome !== "completed") workload.crashes++;
     if (outcome !== undefined) {
       this.#context.emit("exited", id, exit);
       return await this.#finish(workload, outcome, exit);
@@ -429,7 +430,7 @@ export class Supervisor {
         const workload = context.workloads.get(action.id)!;
         log.warn("a workload's container is gone", { id: action.id });
         context.forget(workload);
-        return context.emit("stopped", action.id, "another program removed its container");
+        return context.emit("stopped", workload, "another program removed its container");
       }
       case "stop": {
         const workload = this.#know(action.container, action.record);

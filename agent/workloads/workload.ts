@@ -11,6 +11,8 @@ import type { Routable } from "./routes.ts";
 export interface WorkloadEvent {
   atMs: number;
   id: string;
+  /** See `eventName`. */
+  name?: string;
   type:
     | "spawned"
     | "started"
@@ -95,6 +97,8 @@ export class Workload {
   proof?: WorkloadProof;
   /** True if the kernel's OOM killer has killed a process of the current run. */
   ranOutOfMemory = false;
+  /** Number of times that its process has ended by itself since this agent's start. */
+  crashes = 0;
   /** When its virtual machine began to boot, milliseconds since the epoch; absent unless this agent has started one. */
   bootedFromMs?: number;
   /** Warning that the workload is near its disk limit; absent otherwise. */

@@ -24,6 +24,7 @@ const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
   "CopyService",
+  "HistoryPeerService",
   "InstanceService",
   "MetricsService",
   "JointService",

@@ -38,6 +38,7 @@ const READ = words(`
   ClusterAdminService/Members ClusterAdminService/Reachability ClusterAdminService/Rtt ClusterAdminService/WatchCluster
   ClusterService/List
   DashboardService/CreateLogin DashboardService/ReadHistory DashboardService/Watch
+  HistoryService/ListEvents HistoryService/ListIncidents
   IdentityService/Show
   ImageService/ListImages
   LossService/Check

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
+import { fairShare } from "../../../runtime/lib/fair_share.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import {
   AUDIT_FILE,
   AuditLog,
   type AuditLogOptions,
-  fairShare,
   MAX_QUEUED_AUDIT_BYTES,
   MAX_REFUSAL_KINDS,
   REFUSAL_PERIOD_MS,

@@ -23,7 +23,7 @@ import { isMemberKey, MEMBER_PREFIX, type SignedRecord } from "./core/record.ts"
 import { SyncPlan } from "./core/sync_plan.ts";
 import { lastExpiryMs } from "./core/table.ts";
 import type { RecordStore } from "./records.ts";
-import { decryptBytes, encryptBytes, type SealingKeys } from "./sealing.ts";
+import { type SealingKeys, sealMessage, unsealMessage } from "./sealing.ts";
 import { toWire } from "./wire.ts";
 
 /** Timeout of a transfer, in milliseconds. The next transfer fetches only the records that are still missing. */
@@ -346,21 +346,13 @@ export function recordService(
 }
 
 const CONTEXT = "hypercore gossip record 1";
-/** Length of a sealing key's id, bytes. */
-const ID_BYTES = 8;
 
-/**
- * Encodes a record for gossip. The message starts with the id of the current sealing key, followed by the record, encrypted with
- * this key. Only members have the key.
- */
+/** Encodes a record for gossip, so that only members can read it. */
 export function recordMessage(record: SignedRecord, keys: SealingKeys): Uint8Array {
-  const { id, key } = keys.current();
-  const content = toBinary(RecordSchema, create(RecordSchema, toWire(record)));
-  const encrypted = encryptBytes(content, { key, context: CONTEXT });
-  const message = new Uint8Array(ID_BYTES + encrypted.length);
-  message.set(Uint8Array.fromHex(id));
-  message.set(encrypted, ID_BYTES);
-  return message;
+  return sealMessage(toBinary(RecordSchema, create(RecordSchema, toWire(record))), {
+    keys,
+    context: CONTEXT,
+  });
 }
 
 /**
@@ -368,7 +360,6 @@ export function recordMessage(record: SignedRecord, keys: SealingKeys): Uint8Arr
  * message is invalid.
  */
 export function readRecordMessage(message: Uint8Array, keys: SealingKeys): Record | undefined {
-  const sealing = keys.find(message.subarray(0, ID_BYTES).toHex());
-  if (sealing === undefined) return undefined;
-  return fromBinary(RecordSchema, decryptBytes(message.subarray(ID_BYTES), { ...sealing, context: CONTEXT }));
+  const content = unsealMessage(message, { keys, context: CONTEXT });
+  return content && fromBinary(RecordSchema, content);
 }

@@ -148,3 +148,31 @@ function decrypt(
 function contextOf(key: string, { counter, writer }: RecordVersion): string {
   return JSON.stringify([key, counter, writer]);
 }
+
+/** Length of a sealing key's id, bytes. */
+const KEY_ID_BYTES = 8;
+
+/** The keys of a message in gossip, and the text that tells its kind from others. */
+interface MessageSealing {
+  keys: SealingKeys;
+  context: string;
+}
+
+/** Returns the id of the current sealing key, followed by `content` encrypted with this key. Only members have the key. */
+export function sealMessage(content: Uint8Array, { keys, context }: MessageSealing): Uint8Array {
+  const { id, key } = keys.current();
+  const encrypted = encryptBytes(content, { key, context });
+  const message = new Uint8Array(KEY_ID_BYTES + encrypted.length);
+  message.set(Uint8Array.fromHex(id));
+  message.set(encrypted, KEY_ID_BYTES);
+  return message;
+}
+
+/** Reverses {@linkcode sealMessage}. Returns undefined if this node does not have the key. Throws an Error if the message is invalid. */
+export function unsealMessage(
+  message: Uint8Array,
+  { keys, context }: MessageSealing,
+): Uint8Array | undefined {
+  const sealing = keys.find(message.subarray(0, KEY_ID_BYTES).toHex());
+  return sealing && decryptBytes(message.subarray(KEY_ID_BYTES), { ...sealing, context });
+}

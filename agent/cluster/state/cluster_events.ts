@@ -6,7 +6,20 @@ import type { WorkloadChange } from "./core/workload_change.ts";
 /** A cluster event, with the name of the node that it concerns. */
 export type ClusterEventInit = MessageInitShape<typeof ClusterEventSchema>;
 
-/** Number of past events that are kept. */
+/** Circumstances of an event. */
+export interface EventOptions {
+  /** Name of the workload or application that it concerns. For a note, by default that of the first workload in its text. */
+  name?: string;
+  /** Set if other nodes cannot derive the event, so that it is gossiped. Never set it for a fact that every node reports. */
+  isShared?: boolean;
+}
+
+/** The event of a member whose machine begins to shut down. */
+export const SHUTDOWN_EVENT = "shutting down";
+
+const WORKLOAD_ID = /(?<![\w-])[0-9a-f]{12}(?![\w-])/g;
+
+/** Number of past events that are kept in memory, for the dashboard. */
 export const MAX_PAST_EVENTS = 500;
 
 /**
@@ -18,12 +31,34 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
   /** Number of events so far. */
   #count = 0;
 
-  constructor(readonly nowMs: () => number) {
+  readonly #listeners = new Set<(event: ClusterEventInit, options: EventOptions) => void>();
+
+  /** `nameOf` returns the name of the workload with an id; empty if it has none. */
+  constructor(readonly nowMs: () => number, readonly nameOf: (id: string) => string = () => "") {
     super();
   }
 
-  emit(node: string, event: ClusterEventInit["event"]): void {
-    const message = { atMs: BigInt(this.nowMs()), node, event };
+  /** Calls `listener` during each later `emit`. Unlike a reader, it misses none. Returns a function that removes it. */
+  listen(listener: (event: ClusterEventInit, options: EventOptions) => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** Publishes an event. In the text of a note, the ids of workloads become their names. */
+  emit(node: string, event: ClusterEventInit["event"], options: EventOptions = {}): void {
+    let { name = "" } = options;
+    if (event?.case === "note") {
+      const text = event.value;
+      const value = text.replace(WORKLOAD_ID, (id) => {
+        const own = this.nameOf(id);
+        name ||= own;
+        // A note that has the name already needs the id to tell two workloads apart.
+        return own === "" || text.includes(`"${own}"`) ? id : own;
+      });
+      event = { case: "note", value };
+    }
+    const message = { atMs: BigInt(this.nowMs()), node, name, event };
+    for (const listener of this.#listeners) listener(message, options);
     this.publish(message);
     this.#past.push(message);
     if (this.#past.length > MAX_PAST_EVENTS) this.#past.shift();
@@ -40,7 +75,7 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
   }
 
   /** Emits an event for a change of another node's workload. */
-  emitChange(node: string, id: string, change: WorkloadChange): void {
-    this.emit(node, { case: "workload", value: { ...change, id, atMs: BigInt(this.nowMs()) } });
+  emitChange(node: string, { id, name, change }: { id: string; name: string; change: WorkloadChange }): void {
+    this.emit(node, { case: "workload", value: { ...change, id, atMs: BigInt(this.nowMs()) } }, { name });
   }
 }

@@ -1,6 +1,16 @@
 import assert from "node:assert/strict";
 import { ClusterEvents, MAX_PAST_EVENTS } from "./cluster_events.ts";
 
+Deno.test("a note names workloads instead of their ids, unless that is ambiguous", () => {
+  const events = new ClusterEvents(() => 0, (id) => id.startsWith("a") ? "shop/web.1" : "");
+  const texts = ["workload aaaaaaaaaaaa waits for bbbbbbbbbbbb", '"shop/web.1" belongs to aaaaaaaaaaaa'];
+  for (const value of texts) events.emit("n1", { case: "note", value });
+  assert.deepEqual(events.after(0).events.map(({ name, event }) => [name, event?.value]), [
+    ["shop/web.1", "workload shop/web.1 waits for bbbbbbbbbbbb"],
+    ["shop/web.1", texts[1]],
+  ]);
+});
+
 Deno.test("past events are kept up to a limit", () => {
   const events = new ClusterEvents(() => 0);
   assert.deepEqual(events.after(0), { events: [], count: 0 });

@@ -23,6 +23,7 @@ import { RecordSync } from "../records/record_sync.ts";
 import type { RecordStore } from "../records/records.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import { eventName } from "../../spec/replica_name.ts";
 import { ClusterEvents } from "./cluster_events.ts";
 import { ClusterRoutes } from "./cluster_routes.ts";
 import { ClusterView } from "./cluster_view.ts";
@@ -34,6 +35,7 @@ import type { DurableState } from "./durable.ts";
 import type { RequestRecords } from "./request_records.ts";
 import { SerfMember } from "./serf_member.ts";
 import type { StoredRules } from "./service_rules.ts";
+import { SharedEvents } from "./shared_events.ts";
 import { StateFetcher } from "./state_fetcher.ts";
 
 /**
@@ -81,6 +83,7 @@ export interface Cluster extends Feature {
   states: StateFetcher;
   routes: ClusterRoutes;
   events: ClusterEvents;
+  sharedEvents: SharedEvents;
   recordSync: RecordSync;
   /** Aborts when this node has left the cluster. */
   signal: AbortSignal;
@@ -113,7 +116,17 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     if (membership.serf.aliveCount > 1) await membership.leave();
   });
   const driver = afterLeave.use(new CoreDriver(core));
-  const events = new ClusterEvents(Date.now);
+  const events = new ClusterEvents(
+    Date.now,
+    (id) => eventName(core.reads.instances(id)[0]?.workload.sourceRequest),
+  );
+  const sharedEvents = new SharedEvents({
+    events,
+    membership,
+    keys: records.keys,
+    steadyMs: () => performance.now(),
+    log,
+  });
   const recordSync = afterLeave.use(
     new RecordSync({
       store: records,
@@ -142,6 +155,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     states: new StateFetcher({ core, driver, network, signal, log }),
     routes: new ClusterRoutes({ core, membership, apps: options.apps }),
     events,
+    sharedEvents,
     recordSync,
     signal,
     afterLeave,
@@ -186,6 +200,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       [TAG.watchers]: "1",
       [TAG.quotas]: "1",
       [TAG.ttl]: "1",
+      [TAG.history]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

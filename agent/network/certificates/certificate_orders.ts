@@ -356,7 +356,7 @@ export class CertificateOrders implements Disposable {
   }
 
   #note(value: string): void {
-    this.#options.events.emit(this.#options.nodeName, { case: "note", value });
+    this.#options.events.emit(this.#options.nodeName, { case: "note", value }, { isShared: true });
   }
 }
 

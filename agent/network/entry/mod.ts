@@ -211,6 +211,6 @@ export class Entry implements Feature {
     const what = subject === COMMAND ? "runs the entry command" : `holds the floating address ${subject}`;
     const text = `Node "${nodeName}" ${now.term === undefined ? "no longer " : ""}${what}`;
     log.info("cluster", { node: nodeName, note: text });
-    events.emit(nodeName, { case: "note", value: text });
+    events.emit(nodeName, { case: "note", value: text }, { isShared: true });
   }
 }

@@ -159,7 +159,7 @@ export class NodeLoss {
           `volume "${unexpected.register.name}" would be gone too; try again`,
         );
       }
-      const note = (value: string) => events.emit(nodeName, { case: "note", value });
+      const note = (value: string) => events.emit(nodeName, { case: "note", value }, { isShared: true });
       note(`${by} has declared ${lost} lost`);
       await this.#replaceVoters(plan, options);
       await this.#exclude(plan, options);

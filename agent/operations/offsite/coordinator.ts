@@ -196,7 +196,7 @@ export class Coordinator implements AsyncDisposable {
     await offsiteRecords.putProgress(progress);
     if (progress.problem === before.problem) return;
     const value = progress.problem || "the offsite backups are complete again";
-    events.emit(nodeName, { case: "note", value });
+    events.emit(nodeName, { case: "note", value }, { isShared: true });
   }
 }
 
@@ -310,7 +310,7 @@ export async function backUpCluster(
   const damage = await repository.check(part);
   if (damage !== undefined && !repairs) {
     const value = "the offsite target has lost or damaged files; uploading their data again";
-    sources.events.emit(sources.nodeName, { case: "note", value });
+    sources.events.emit(sources.nodeName, { case: "note", value }, { isShared: true });
     return await backUpCluster(sources, { ...options, repairs: true });
   }
   if (damage?.kind === "files") problems.unshift(damageText(damage));

@@ -198,7 +198,7 @@ export class AppController implements Disposable {
     events.emit(nodeName, {
       case: "note",
       value: `revision ${number} of application "${application}" ${result}`,
-    });
+    }, { name: application, isShared: true });
     await garbage.collect(application);
   }
 

@@ -27,6 +27,7 @@ export class AppWatcher {
   readonly #waiting = new Map<string, Set<() => void>>();
   /** Applications that had rules at their last change. */
   readonly #ruled = new Set<string>();
+  readonly #listeners: ((application: string) => void)[] = [];
   readonly #dependencies = new DependencyWatch();
 
   constructor(options: AppWatcherOptions) {
@@ -41,6 +42,11 @@ export class AppWatcher {
       this.#route(application);
       replicaBackups.adjust(application);
     }
+  }
+
+  /** Calls `listener` after each change of an application's records or replicas. */
+  listen(listener: (application: string) => void): void {
+    this.#listeners.push(listener);
   }
 
   /** Handles a record of an application that this node or another one has written. */
@@ -96,6 +102,7 @@ export class AppWatcher {
     const { controller, replicaBackups } = this.#options;
     controller.wake(application);
     replicaBackups.adjust(application);
+    for (const listener of this.#listeners) listener(application);
     for (const resolve of this.#waiting.get(application) ?? []) resolve();
     this.#waiting.delete(application);
   }

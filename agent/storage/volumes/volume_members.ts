@@ -84,7 +84,7 @@ export class VolumeMembers implements VolumeCluster {
   }
 
   note(text: string): void {
-    this.#options.events.emit(this.#options.nodeName, { case: "note", value: text });
+    this.#options.events.emit(this.#options.nodeName, { case: "note", value: text }, { isShared: true });
   }
 
   isLive(nodeId: string): boolean {

@@ -9,9 +9,13 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
+import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
 import { changesJson } from "./rollout.ts";
 
-/** Runs `hypercore apps [APP]`. Prints all applications, or the services and revisions of one. */
+/** Number of incidents that are shown. */
+const INCIDENTS = 10;
+
+/** Runs `hypercore apps [APP]`. Prints all applications, or the services, revisions and incidents of one. */
 export async function apps(
   application: string | undefined,
   options: ClientOptions & { json?: true },
@@ -28,7 +32,13 @@ export async function apps(
   }
   const [found] = applications;
   if (found === undefined) throw new CommandError(`${action}: there is no such application`);
-  await io.out(options.json ? `${JSON.stringify(appJson(found), null, 2)}\n` : details(found, Date.now()));
+  const history = await readIncidents(api, { name: application, limit: INCIDENTS });
+  await io.out(
+    options.json
+      ? `${JSON.stringify({ ...appJson(found), incidents: history?.incidents.map(incidentJson) }, null, 2)}\n`
+      : details(found, Date.now()) +
+        (history ? `\n${incidentsText(history, { name: application, nowMs: Date.now() })}` : ""),
+  );
   return exitCode.ok;
 }
 

@@ -1,67 +1,135 @@
-import { parseServiceName } from "../../../agent/spec/replica_name.ts";
+import { isPartOf } from "../../../agent/spec/replica_name.ts";
 import { ClusterAdminService, type ClusterEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { apiError, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { type Api, apiError, connectApi } from "../../client/mod.ts";
+import { findApplication, WorkloadNames } from "../../client/names.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatTime, printable } from "../../output/mod.ts";
-import { WorkloadNames } from "../../client/names.ts";
 import { resolveNames } from "../project.ts";
 
+/** Number of past events that are asked for; the agent sends no more. */
+const PAST_EVENTS = 10_000;
+/** Longest delay of a timer, milliseconds. */
+const LONGEST_TIMER_MS = 2 ** 31 - 1;
+
+/** Times are milliseconds since the epoch. */
+type EventsOptions = ClientOptions & { json?: true; since?: number; until?: number; follow?: true };
+
+interface Reading {
+  given: readonly string[];
+  options: EventsOptions;
+  api: Api;
+  names: WorkloadNames;
+  io: Io;
+}
+
 /**
- * Runs `hypercore events [ID…]` until it is interrupted. Prints all cluster events, or only those about the given workloads and
- * applications. With `--json`, prints one object per line.
+ * Runs `hypercore events [ID…]`. Prints all cluster events, or only those about the given workloads and applications: new ones until it
+ * is interrupted, or with `--since` or `--until` past ones. With `--json`, prints one object per line.
  */
-export async function events(
-  words: readonly string[],
-  options: ClientOptions & { json?: true },
-  io: Io,
-): Promise<number> {
-  const given = words.length === 0 ? [] : await resolveNames(words, { options, io, isReadOnly: true });
-  const api = connectApi(options, io);
-  const names = new WorkloadNames(api);
-  using interrupt = untilInterrupted(io);
-  try {
-    if (given.length > 0) requireKnown(given, await names.read());
-    for await (const event of api.client(ClusterAdminService).watchCluster({}, interrupt.callOptions)) {
-      if (given.length > 0 && !await concerns(event, given, names)) continue;
-      await io.out(`${options.json ? JSON.stringify(eventJson(event)) : await line(event, names)}\n`);
-    }
-  } catch (error) {
-    if (!interrupt.signal.aborted) throw apiError("Cannot follow the cluster's events", api, error);
+export async function events(words: readonly string[], options: EventsOptions, io: Io): Promise<number> {
+  const { since, until, follow } = options;
+  if (since !== undefined && until !== undefined && until < since) {
+    throw new UsageError("--until is before --since; a duration such as 1h means that long ago");
   }
+  const given = words.length === 0 ? [] : await resolveNames(words, { options, io, isReadOnly: true });
+  const api = connectApi(options, io), reading = { given, options, api, names: new WorkloadNames(api), io };
+  const follows = until === undefined ? since === undefined || follow : until > Date.now();
+  if (follows) await followEvents(reading);
+  else await print(await readPast(reading), reading);
   return exitCode.ok;
 }
 
-/** Throws if an argument matches no workload. */
-function requireKnown(given: readonly string[], names: ReadonlyMap<string, string>): void {
-  const unknown = given.find((one) => !names.entries().some(([id, name]) => isOneOf([one], id, name)));
-  if (unknown === undefined) return;
-  throw new CommandError(
-    `Cannot follow the events of "${unknown}": there is no such workload or application`,
+async function followEvents(reading: Reading): Promise<void> {
+  const { given, options: { since, until = Infinity }, api, names, io } = reading;
+  using interrupt = untilInterrupted(io);
+  const end = new AbortController(), signal = AbortSignal.any([interrupt.signal, end.signal]);
+  const timer = until - Date.now() < LONGEST_TIMER_MS
+    ? setTimeout(() => end.abort(), until - Date.now())
+    : undefined;
+  try {
+    if (since === undefined) await requireKnown(reading, "follow");
+    // The stream is opened first, so that no event falls between the past and it.
+    const stream = api.client(ClusterAdminService).watchCluster({}, { ...interrupt.callOptions, signal })
+      [Symbol.asyncIterator]();
+    let next = stream.next();
+    next.catch(() => {}); // it is awaited below
+    const past = since === undefined ? [] : await readPast(reading);
+    await print(past, reading);
+    const keyOf = ({ atMs, node, name, event }: ClusterEvent) => `${atMs} ${node} ${name} ${event.case}`;
+    const printed = new Set(past.map(keyOf));
+    for (let result = await next; !result.done; result = await (next = stream.next())) {
+      const event = result.value;
+      if (printed.has(keyOf(event)) || event.atMs < (since ?? 0)) continue;
+      if (given.length === 0 || await concerns(event, given, names)) await print([event], reading);
+    }
+  } catch (error) {
+    if (!signal.aborted) throw apiError("Cannot follow the cluster's events", api, error);
+  } finally {
+    clearTimeout(timer);
+    end.abort();
+  }
+}
+
+async function readPast(reading: Reading): Promise<ClusterEvent[]> {
+  const { given, options: { since = 0, until = 0 }, api, io } = reading;
+  const request = { names: [...given], sinceMs: BigInt(since), untilMs: BigInt(until), limit: PAST_EVENTS };
+  const { events, truncated } = await api.client(HistoryService).listEvents(request).catch(
+    api.failure("Cannot read past events"),
   );
+  // A name with events is known, even if its workload is gone.
+  if (events.length === 0) await requireKnown(reading, "find");
+  if (truncated) {
+    await io.err(
+      `warning: these are the newest ${events.length} events; for earlier ones, add --until ${
+        formatTime(events[0].atMs)
+      }\n`,
+    );
+  }
+  return events;
+}
+
+async function print(events: readonly ClusterEvent[], { options, names, io }: Reading): Promise<void> {
+  let text = "";
+  for (const event of events) {
+    text += `${options.json ? JSON.stringify(eventJson(event)) : await line(event, names)}\n`;
+  }
+  if (text !== "") await io.out(text);
+}
+
+/** Throws if an argument matches no workload and no application. */
+async function requireKnown({ given, api, names }: Reading, verb: string): Promise<void> {
+  if (given.length === 0) return;
+  const known = await names.read().catch(api.failure("Cannot list the workloads"));
+  for (const one of given) {
+    if (known.entries().some(([id, name]) => one === id || isPartOf(name, one))) continue;
+    if (!one.includes("/") && await findApplication(api, one) !== undefined) continue;
+    throw new CommandError(`Cannot ${verb} the events of "${one}": there is no such workload or application`);
+  }
 }
 
 /** Reports whether an event is about one of the given workloads, services or applications. */
 async function concerns(
-  { event }: ClusterEvent,
+  { name, event }: ClusterEvent,
   given: readonly string[],
   names: WorkloadNames,
 ): Promise<boolean> {
-  if (event.case === "workload") return isOneOf(given, event.value.id, await names.of(event.value.id));
+  if (event.case === "workload") {
+    // Version 0.1.0 sends no names.
+    const known = name || await names.of(event.value.id);
+    return given.some((one) => one === event.value.id || isPartOf(known, one));
+  }
   if (event.case !== "note") return false;
   // Notes are plain text, in which names appear in quotation marks.
-  return given.some((one) => event.value.includes(`"${one}"`) || event.value.includes(`"${one}/`));
+  return given.some((one) =>
+    isPartOf(name, one) || event.value.includes(`"${one}"`) || event.value.includes(`"${one}/`)
+  );
 }
 
-function isOneOf(given: readonly string[], id: string, name: string): boolean {
-  const replica = parseServiceName(name);
-  const groups = replica ? [replica.application, `${replica.application}/${replica.service}`] : [];
-  return [id, name, ...groups].some((each) => given.includes(each));
-}
-
-function eventJson({ atMs, node, event }: ClusterEvent) {
+function eventJson({ atMs, node, name, event }: ClusterEvent) {
   const at = formatTime(atMs);
   switch (event.case) {
     case "member":
@@ -73,6 +141,7 @@ function eventJson({ atMs, node, event }: ClusterEvent) {
         kind: "workload",
         what: event.value.type,
         id: event.value.id,
+        name: name || undefined,
         detail: event.value.detail,
       };
     case "user":
@@ -95,7 +164,7 @@ function payloadJson(payload: Uint8Array): { payload: string } | { payloadBase64
 }
 
 async function line(event: ClusterEvent, names: WorkloadNames): Promise<string> {
-  const { at, node, kind, what, id, ...rest } = { id: undefined, ...eventJson(event) };
-  const words = [at, node || "-", kind, what, id && await names.of(id), ...Object.values(rest)];
+  const { at, node, kind, what, id, name, ...rest } = { id: undefined, name: undefined, ...eventJson(event) };
+  const words = [at, node || "-", kind, what, id && (name ?? await names.of(id)), ...Object.values(rest)];
   return words.filter((word) => word !== undefined && word !== "").map((word) => printable(word)).join("  ");
 }

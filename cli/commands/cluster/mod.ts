@@ -16,7 +16,7 @@ import {
   jsonOption,
   parsed,
 } from "../../options/mod.ts";
-import { parseDuration } from "../../parse/duration.ts";
+import { parseDuration, parseMoment } from "../../parse/duration.ts";
 import { advertiseOption } from "../agent/options.ts";
 import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
@@ -79,8 +79,17 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { dashboard } = await import("./dashboard.ts");
       finish(await dashboard(options, io));
     });
-  clientCommand(program, "events").description("follow the events of the cluster")
+  clientCommand(program, "events").description("follow the events of the cluster, or show past ones")
     .argument("[ids...]", "ids or names, APP or APP/SERVICE; everything by default")
+    .addOption(
+      parsed(
+        "--since <time>",
+        "show past events since a time, or for a duration such as 7d, and end",
+        parseMoment,
+      ),
+    )
+    .addOption(parsed("--until <time>", "only events until a time, or until a duration ago", parseMoment))
+    .option("-f, --follow", "with --since: then follow new events")
     .addOption(jsonOption())
     .action(async (ids, options) => {
       const { events } = await import("./events.ts");

@@ -3,6 +3,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
@@ -11,6 +12,9 @@ import { resolveName } from "../project.ts";
 
 /** Maximum length of a value in the output without `--json`. */
 const MAX_VALUE_LENGTH = 2_000;
+
+/** Number of incidents that are shown. */
+const INCIDENTS = 3;
 
 /** Runs `hypercore inspect ID`. With `--json`, prints all data about the workload. */
 export async function inspect(
@@ -26,8 +30,12 @@ export async function inspect(
     throw new CommandError(`Cannot inspect "${id}": the agent's answer is empty`);
   }
   const workload = workloadJson(answer.workload, answer.node?.name || answer.node?.id || "");
+  // The restarts of a container say nothing of a failover or an update, after which it is another container.
+  const name = answer.workload.sourceRequest?.replica ? workload.name : workload.id;
+  const history = await readIncidents(api, { name, limit: INCIDENTS });
   if (!options.json) {
-    await io.out(formatAttributes(attributesOf(workload, answer)));
+    const past = history?.incidents.length ? `\n${incidentsText(history, { name, nowMs: Date.now() })}` : "";
+    await io.out(formatAttributes(attributesOf(workload, answer)) + past);
     return exitCode.ok;
   }
   const { address, pid, imageDigest, runtime, logPath } = answer;
@@ -35,7 +43,8 @@ export async function inspect(
   const limits = limitsOf(answer.workload.sourceRequest);
   const vm = answer.vm &&
     { provider: answer.vm.provider, accelerator: answer.vm.accelerator, kernel: answer.vm.kernel };
-  const all = { ...workload, limits, runtime, vm, address, pid, imageDigest, logPath, spec };
+  const incidents = history?.incidents.map(incidentJson);
+  const all = { ...workload, limits, runtime, vm, address, pid, imageDigest, logPath, spec, incidents };
   await io.out(`${JSON.stringify(all, null, 2)}\n`);
   return exitCode.ok;
 }

@@ -14,6 +14,7 @@ const HISTORY = [
   "ended-logs",
   PROOFS_DIR,
   AUDIT_FILE,
+  "history",
   "cluster/records",
   "containerd/containerd.log",
 ];

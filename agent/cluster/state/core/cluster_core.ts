@@ -229,7 +229,14 @@ export class ClusterCore {
     return this.#input(nowMs, () => {
       const { id, generation, error, isContended } = result;
       this.#failover.rescheduled(id, { generation, ok: error === undefined && !isContended, isContended });
-      if (error) this.#context.note(this.#context.selfId, error.message);
+      if (error) {
+        this.#context.emit({
+          kind: "note",
+          nodeId: this.#context.selfId,
+          text: error.message,
+          isShared: true,
+        });
+      }
     });
   }
 
@@ -326,6 +333,11 @@ export class ClusterCore {
   /** Returns the latest known version of a node's state, and the root hash of this state. */
   root(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined {
     return this.#reads.root(nodeId);
+  }
+
+  /** Further queries, for the history of incidents. */
+  get reads(): Pick<Reads, "instances" | "presence" | "workloadIds"> {
+    return this.#reads;
   }
 
   /** Returns the highest-ranked instance of every workload, oldest workload first. */

@@ -1,3 +1,4 @@
+import { eventName } from "../../../spec/replica_name.ts";
 import type { Random } from "../../../../gossip/random.ts";
 import { Rank, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
@@ -156,8 +157,12 @@ export class CoreContext {
   copied(view: NodeView, ids: Iterable<string>, isFirst: boolean): void {
     for (const id of ids) {
       const after = view.state!.workloads.get(id)?.state;
-      const change = isFirst ? undefined : changeOf(this.instances.instanceOf(id, view.id)?.state, after);
-      if (change !== undefined) this.emit({ kind: "workload", nodeId: view.id, id, change });
+      const before = this.instances.instanceOf(id, view.id)?.state;
+      const change = isFirst ? undefined : changeOf(before, after);
+      if (change !== undefined) {
+        const name = eventName((after ?? before)?.sourceRequest);
+        this.emit({ kind: "workload", nodeId: view.id, id, name, change });
+      }
       this.instances.set(id, view.id, after);
       this.touched.add(id);
     }

@@ -100,14 +100,14 @@ export type ClusterEffect =
   /** Notifies the application controller that replicas of an application, or their nodes, have changed. */
   | { kind: "application"; name: string }
   /** Emits a change of another node's workload to the event stream. */
-  | { kind: "workload"; nodeId: string; id: string; change: WorkloadChange }
+  | { kind: "workload"; nodeId: string; id: string; name: string; change: WorkloadChange }
   /**
    * Reports that a state of node `nodeId` was rejected. `via` is the source of the state: a gossip event, the node itself (`owner`)
    * or another node (`relay`).
    */
   | { kind: "refused"; nodeId: string; via: "event" | "owner" | "relay" }
-  /** Emits a message to the event stream and the log. */
-  | { kind: "note"; nodeId: string; text: string };
+  /** Emits a message to the event stream and the log. With `isShared`, other nodes get it too, because only this one knows. */
+  | { kind: "note"; nodeId: string; text: string; isShared?: true };
 
 /** A probe of a node's machine. */
 export interface MachineProbe {

@@ -18,6 +18,8 @@ export const HEARTBEAT_FULL_RATE_NODES = 50;
 export const HEARTBEATS_PER_DIGEST = 8;
 /** Number of missed heartbeats after which a node becomes stale, unless it still responds to a fetch of its state. */
 export const MISSED_HEARTBEATS = 3;
+/** Time within which a silent node becomes stale, milliseconds. It dates the failure of a node that this one had no reason to hear. */
+export const MAX_UNNOTICED_MS = 30_000;
 /** Further time for which the workloads of such a node are not rescheduled, milliseconds. Its machine may still run them. */
 export const STALE_AGENT_MS = 2_600;
 /** Time by which a heartbeat may be late before the node's machine is probed, milliseconds. */

@@ -35,6 +35,16 @@ export interface ListedInstance {
   workload: WorkloadState;
 }
 
+/** What is known of a node's presence. */
+export interface Presence {
+  /** Undefined if the node is not in the member list. */
+  life: Life | undefined;
+  /** Identifies the run of its agent; undefined if this agent has never had its state. */
+  incarnation: bigint | undefined;
+  /** For an unreachable node whose state is known: when it was last heard, milliseconds since the epoch. */
+  lastAliveMs: number | undefined;
+}
+
 /** Result of a search by id, name or id prefix. */
 export type Found =
   /** The workload's id and all of its instances, highest-ranked first. */
@@ -94,6 +104,26 @@ export class Reads {
     return nodeId === this.#self.id
       ? this.#self.name
       : table.get(nodeId)?.member.name ?? absent.get(nodeId)?.name;
+  }
+
+  presence(nodeId: string): Presence {
+    const { table, own, clock } = this.#context;
+    if (nodeId === this.#self.id) {
+      return { life: "live", incarnation: own.at.incarnation, lastAliveMs: undefined };
+    }
+    const { life, state, lastAliveMs } = table.get(nodeId) ?? {};
+    const isKnown = life !== "live" && state !== undefined && lastAliveMs !== undefined;
+    return {
+      life,
+      incarnation: state?.incarnation,
+      lastAliveMs: isKnown ? clock.toWallMs(lastAliveMs) : undefined,
+    };
+  }
+
+  /** Returns the ids of the workloads in a node's state. */
+  workloadIds(nodeId: string): string[] {
+    const { table, own } = this.#context;
+    return [...(nodeId === this.#self.id ? own : table.get(nodeId)?.state)?.workloads.keys() ?? []];
   }
 
   /** Returns the latest known version of a node's state, and the root hash of this state. */

@@ -23,6 +23,7 @@ import {
   MAX_STATE_WORKLOADS,
   MAX_STATED_TOMBSTONES,
   MAX_STATES,
+  MAX_UNNOTICED_MS,
 } from "./limits.ts";
 import { headerDigest, headerOf, rootHash, signedBytes, stateRoot, workloadDigest } from "./state_digest.ts";
 import { isForeign } from "./tags.ts";
@@ -42,6 +43,10 @@ export interface NodeView {
   heardMs: number;
   /** Time of the last one that came by gossip, and so has reached its watchers too; absent if there was none. */
   gossipedMs: number | undefined;
+  /** Time at which a watcher had last heard from it, by that watcher's latest doubt; absent if there was none. */
+  reportedMs?: number;
+  /** While it is unreachable: the latest time at which it is known to have been reachable. */
+  lastAliveMs?: number;
   /** Time from which the node counts as failed, at or shortly after its detection; undefined while it is live, and after a graceful leave. */
   deadMs: number | undefined;
   /** Last known state; absent if unknown. */
@@ -103,6 +108,10 @@ export class StateTable {
   /** Changes a node's reachability; returns false if it is unchanged. */
   setLife(view: NodeView, life: Life, nowMs: number): boolean {
     if (view.life === life) return false;
+    if (view.life === "live") {
+      const heardMs = Math.max(view.heardMs, view.reportedMs ?? -Infinity, nowMs - MAX_UNNOTICED_MS);
+      view.lastAliveMs = life === "left" ? nowMs : Math.min(nowMs, heardMs);
+    }
     view.life = life;
     view.isCurrent = false;
     if (life === "live") {

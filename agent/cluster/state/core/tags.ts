@@ -27,6 +27,8 @@ export const TAG = {
   watchers: "hc.w",
   /** "1" if the agent has a quota for each group of records. Version 0.1.0 has less room for all of them together. */
   quotas: "hc.q",
+  /** "1" if the agent keeps a history of events and incidents, and passes it on. */
+  history: "hc.h",
   /** "1" if the agent removes workloads after their time to live. */
   ttl: TTL_TAG,
   /** "1" if the agent runs privileged guests. In version 0.1.0 they get only all capabilities. */
@@ -60,6 +62,8 @@ export const GOSSIP = {
   doubt: "hypercore_doubt",
   /** A record that a node has written, encrypted for members; see `agent/cluster/records/record_sync.ts`. */
   record: "hypercore_record",
+  /** An event that only its node knows of, encrypted for members; see `agent/cluster/state/shared_events.ts`. */
+  event: "hypercore_event",
 } as const;
 
 /** User events that Serf's push/pull need not repeat. Nodes find what they have missed by comparing digests, at lower cost. */

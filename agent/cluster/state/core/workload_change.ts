@@ -71,7 +71,10 @@ function backupChange(before: WorkloadState, { backupProblem }: WorkloadState): 
     : { type: "backup-failed", detail: backupProblem };
 }
 
-function startDetail(before: WorkloadState, { restarts, notice }: WorkloadState): string {
-  const restart = restarts > 0 ? `restart ${restarts}` : "";
+function startDetail(before: WorkloadState, after: WorkloadState): string {
+  const { restarts, notice, crashes, exitReason, exitCode } = after;
+  // The first restart is so quick that other nodes may not see the state in between.
+  const cause = crashes > before.crashes ? ` after ${exitReason || `exit code ${exitCode}`}` : "";
+  const restart = restarts > before.restarts ? `restart ${restarts}${cause}` : "";
   return notice === before.notice ? restart : `${restart}; ${notice}`;
 }

@@ -1162,7 +1162,7 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
    */
   event: {
     /**
-     * "joined", "left", "failed", "reaped" or "updated".
+     * "joined", "left", "failed", "reaped", "updated" or "shutting down".
      *
      * @generated from field: string member = 3;
      */

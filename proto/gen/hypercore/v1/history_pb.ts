@@ -2,8 +2,8 @@
 // @generated from file hypercore/v1/history.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { ClusterEvent } from "./cluster_pb.ts";
 import { file_hypercore_v1_cluster } from "./cluster_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/history.proto.
  */
 export const file_hypercore_v1_history: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvaGlzdG9yeS5wcm90bxIMaHlwZXJjb3JlLnYxIjMKFExpc3RJbmNpZGVudHNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFbGltaXQYAiABKA0icAoVTGlzdEluY2lkZW50c1Jlc3BvbnNlEikKCWluY2lkZW50cxgBIAMoCzIWLmh5cGVyY29yZS52MS5JbmNpZGVudBIRCgl0cnVuY2F0ZWQYAiABKAgSGQoRcmVjb3JkZWRfc2luY2VfbXMYAyABKAMizgEKCEluY2lkZW50EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEgwKBGtpbmQYAyABKAkSDAoEbm9kZRgEIAEoCRIVCg1zdGFydGVkX2F0X21zGAUgASgDEhMKC2VuZGVkX2F0X21zGAYgASgDEg0KBWNvdW50GAcgASgNEg8KB2ZhaWx1cmUYCCABKAkSEAoIcmVzcG9uc2UYCSABKAkSDgoGaW1wYWN0GAogASgJEhEKCW91dGFnZV9tcxgLIAEoAyJVChFMaXN0RXZlbnRzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIQCghzaW5jZV9tcxgCIAEoAxIQCgh1bnRpbF9tcxgDIAEoAxINCgVsaW1pdBgEIAEoDSJTChJMaXN0RXZlbnRzUmVzcG9uc2USKgoGZXZlbnRzGAEgAygLMhouaHlwZXJjb3JlLnYxLkNsdXN0ZXJFdmVudBIRCgl0cnVuY2F0ZWQYAiABKAgyuwEKDkhpc3RvcnlTZXJ2aWNlElgKDUxpc3RJbmNpZGVudHMSIi5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1Jlc3BvbnNlEk8KCkxpc3RFdmVudHMSHy5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_cluster]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvaGlzdG9yeS5wcm90bxIMaHlwZXJjb3JlLnYxIjMKFExpc3RJbmNpZGVudHNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFbGltaXQYAiABKA0icAoVTGlzdEluY2lkZW50c1Jlc3BvbnNlEikKCWluY2lkZW50cxgBIAMoCzIWLmh5cGVyY29yZS52MS5JbmNpZGVudBIRCgl0cnVuY2F0ZWQYAiABKAgSGQoRcmVjb3JkZWRfc2luY2VfbXMYAyABKAMizgEKCEluY2lkZW50EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEgwKBGtpbmQYAyABKAkSDAoEbm9kZRgEIAEoCRIVCg1zdGFydGVkX2F0X21zGAUgASgDEhMKC2VuZGVkX2F0X21zGAYgASgDEg0KBWNvdW50GAcgASgNEg8KB2ZhaWx1cmUYCCABKAkSEAoIcmVzcG9uc2UYCSABKAkSDgoGaW1wYWN0GAogASgJEhEKCW91dGFnZV9tcxgLIAEoAyJVChFMaXN0RXZlbnRzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIQCghzaW5jZV9tcxgCIAEoAxIQCgh1bnRpbF9tcxgDIAEoAxINCgVsaW1pdBgEIAEoDSJTChJMaXN0RXZlbnRzUmVzcG9uc2USKgoGZXZlbnRzGAEgAygLMhouaHlwZXJjb3JlLnYxLkNsdXN0ZXJFdmVudBIRCgl0cnVuY2F0ZWQYAiABKAgiSQoPRmlsbEdhcHNSZXF1ZXN0Eg4KBm5vd19tcxgBIAEoARImCghjb3ZlcmFnZRgCIAMoCzIULmh5cGVyY29yZS52MS5QZXJpb2QilgEKEEZpbGxHYXBzUmVzcG9uc2USJgoIY292ZXJhZ2UYASADKAsyFC5oeXBlcmNvcmUudjEuUGVyaW9kEi8KCWluY2lkZW50cxgCIAMoCzIcLmh5cGVyY29yZS52MS5TdG9yZWRJbmNpZGVudBIpCgZldmVudHMYAyADKAsyGS5oeXBlcmNvcmUudjEuU3RvcmVkRXZlbnQiRwoGUGVyaW9kEg8KB2Zyb21fbXMYASABKAESLAoKdmlzaWJpbGl0eRgCIAEoDjIYLmh5cGVyY29yZS52MS5WaXNpYmlsaXR5InAKC1N0b3JlZEV2ZW50Eg0KBWF0X21zGAEgASgBEgwKBG5vZGUYAiABKAkSDAoEbmFtZRgDIAEoCRIMCgRraW5kGAQgASgJEgwKBHdoYXQYBSABKAkSCgoCaWQYBiABKAkSDgoGZGV0YWlsGAcgASgJIoAECg5TdG9yZWRJbmNpZGVudBIPCgdzdWJqZWN0GAEgASgJEgwKBG5hbWUYAiABKAkSDwoHc2VydmljZRgDIAEoCRIMCgRraW5kGAQgASgJEgwKBG5vZGUYBSABKAkSFQoNc3RhcnRlZF9hdF9tcxgGIAEoARITCgtlbmRlZF9hdF9tcxgHIAEoARINCgVjb3VudBgIIAEoDRIOCgZyZWFzb24YCSABKAkSPAoIcmVwbGljYXMYCiADKAsyKi5oeXBlcmNvcmUudjEuU3RvcmVkSW5jaWRlbnQuUmVwbGljYXNFbnRyeRIRCglvdXRhZ2VfbXMYCyABKAESFQoNZG93bl9zaW5jZV9tcxgMIAEoARIPCgdvdXRjb21lGA0gASgJEhYKDm91dGNvbWVfZGV0YWlsGA4gASgJEhAKCGhhc19odHRwGA8gASgIEhgKEGhhc19oZWFsdGhfY2hlY2sYECABKAgSLAoKdmlzaWJpbGl0eRgRIAEoDjIYLmh5cGVyY29yZS52MS5WaXNpYmlsaXR5Eg8KB2hhc19nYXAYEiABKAgSEAoIcmV2aXNpb24YEyABKA0SGAoQc2VydmluZ19yZXZpc2lvbhgUIAEoDRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAToCOAEqTwoKVmlzaWJpbGl0eRITCg9WSVNJQklMSVRZX05PTkUQABIXChNWSVNJQklMSVRZX01JTk9SSVRZEAESEwoPVklTSUJJTElUWV9GVUxMEAIyuwEKDkhpc3RvcnlTZXJ2aWNlElgKDUxpc3RJbmNpZGVudHMSIi5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdEluY2lkZW50c1Jlc3BvbnNlEk8KCkxpc3RFdmVudHMSHy5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdEV2ZW50c1Jlc3BvbnNlMmEKEkhpc3RvcnlQZWVyU2VydmljZRJLCghGaWxsR2FwcxIdLmh5cGVyY29yZS52MS5GaWxsR2Fwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuRmlsbEdhcHNSZXNwb25zZTABYgZwcm90bzM", [file_hypercore_v1_cluster]);
 
 /**
  * @generated from message hypercore.v1.ListIncidentsRequest
@@ -232,6 +232,308 @@ export const ListEventsResponseSchema: GenMessage<ListEventsResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_history, 4);
 
 /**
+ * Times are milliseconds since the epoch on the caller's clock, also in the responses.
+ *
+ * @generated from message hypercore.v1.FillGapsRequest
+ */
+export type FillGapsRequest = Message<"hypercore.v1.FillGapsRequest"> & {
+  /**
+   * @generated from field: double now_ms = 1;
+   */
+  nowMs: number;
+
+  /**
+   * @generated from field: repeated hypercore.v1.Period coverage = 2;
+   */
+  coverage: Period[];
+};
+
+/**
+ * Describes the message hypercore.v1.FillGapsRequest.
+ * Use `create(FillGapsRequestSchema)` to create a new message.
+ */
+export const FillGapsRequestSchema: GenMessage<FillGapsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_history, 5);
+
+/**
+ * @generated from message hypercore.v1.FillGapsResponse
+ */
+export type FillGapsResponse = Message<"hypercore.v1.FillGapsResponse"> & {
+  /**
+   * Only in the first response.
+   *
+   * @generated from field: repeated hypercore.v1.Period coverage = 1;
+   */
+  coverage: Period[];
+
+  /**
+   * @generated from field: repeated hypercore.v1.StoredIncident incidents = 2;
+   */
+  incidents: StoredIncident[];
+
+  /**
+   * @generated from field: repeated hypercore.v1.StoredEvent events = 3;
+   */
+  events: StoredEvent[];
+};
+
+/**
+ * Describes the message hypercore.v1.FillGapsResponse.
+ * Use `create(FillGapsResponseSchema)` to create a new message.
+ */
+export const FillGapsResponseSchema: GenMessage<FillGapsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_history, 6);
+
+/**
+ * A period that lasts until the next one begins.
+ *
+ * @generated from message hypercore.v1.Period
+ */
+export type Period = Message<"hypercore.v1.Period"> & {
+  /**
+   * @generated from field: double from_ms = 1;
+   */
+  fromMs: number;
+
+  /**
+   * @generated from field: hypercore.v1.Visibility visibility = 2;
+   */
+  visibility: Visibility;
+};
+
+/**
+ * Describes the message hypercore.v1.Period.
+ * Use `create(PeriodSchema)` to create a new message.
+ */
+export const PeriodSchema: GenMessage<Period> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_history, 7);
+
+/**
+ * A ClusterEvent as a line of history/events.jsonl.
+ *
+ * @generated from message hypercore.v1.StoredEvent
+ */
+export type StoredEvent = Message<"hypercore.v1.StoredEvent"> & {
+  /**
+   * @generated from field: double at_ms = 1;
+   */
+  atMs: number;
+
+  /**
+   * @generated from field: string node = 2;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string name = 3;
+   */
+  name: string;
+
+  /**
+   * The case of ClusterEvent.event.
+   *
+   * @generated from field: string kind = 4;
+   */
+  kind: string;
+
+  /**
+   * The change of a member, the type of a workload's event, the name of a user event, or the text of a note.
+   *
+   * @generated from field: string what = 5;
+   */
+  what: string;
+
+  /**
+   * @generated from field: string id = 6;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string detail = 7;
+   */
+  detail: string;
+};
+
+/**
+ * Describes the message hypercore.v1.StoredEvent.
+ * Use `create(StoredEventSchema)` to create a new message.
+ */
+export const StoredEventSchema: GenMessage<StoredEvent> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_history, 8);
+
+/**
+ * What an incident has done to one service, as a line of history/incidents.jsonl. Times are milliseconds since the epoch.
+ *
+ * @generated from message hypercore.v1.StoredIncident
+ */
+export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
+  /**
+   * Name of the application, or id of a workload that belongs to none.
+   *
+   * @generated from field: string subject = 1;
+   */
+  subject: string;
+
+  /**
+   * Name of the application or workload; empty if it has none.
+   *
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * Empty for a workload, and for the failed update as such.
+   *
+   * @generated from field: string service = 3;
+   */
+  service: string;
+
+  /**
+   * As in Incident; "crash" also stands for "out-of-memory".
+   *
+   * @generated from field: string kind = 4;
+   */
+  kind: string;
+
+  /**
+   * @generated from field: string node = 5;
+   */
+  node: string;
+
+  /**
+   * @generated from field: double started_at_ms = 6;
+   */
+  startedAtMs: number;
+
+  /**
+   * Zero while it is going on.
+   *
+   * @generated from field: double ended_at_ms = 7;
+   */
+  endedAtMs: number;
+
+  /**
+   * @generated from field: uint32 count = 8;
+   */
+  count: number;
+
+  /**
+   * Cause of the latest crash, failed check or failed update.
+   *
+   * @generated from field: string reason = 9;
+   */
+  reason: string;
+
+  /**
+   * Start time of each affected container by its workload's id, on the clock of its node.
+   *
+   * @generated from field: map<string, double> replicas = 10;
+   */
+  replicas: { [key: string]: number };
+
+  /**
+   * Total duration of the outages that have ended, and the start of the present one; zero if there is none.
+   *
+   * @generated from field: double outage_ms = 11;
+   */
+  outageMs: number;
+
+  /**
+   * @generated from field: double down_since_ms = 12;
+   */
+  downSinceMs: number;
+
+  /**
+   * How it ended, or what it waits for; see Outcome in agent/operations/history/core/observation.ts.
+   *
+   * @generated from field: string outcome = 13;
+   */
+  outcome: string;
+
+  /**
+   * Node on which the service continued, or the reason why it waits.
+   *
+   * @generated from field: string outcome_detail = 14;
+   */
+  outcomeDetail: string;
+
+  /**
+   * @generated from field: bool has_http = 15;
+   */
+  hasHttp: boolean;
+
+  /**
+   * @generated from field: bool has_health_check = 16;
+   */
+  hasHealthCheck: boolean;
+
+  /**
+   * Visibility at its start. With VISIBILITY_NONE, started_at_ms is a bound: the earliest time for a node, otherwise the latest.
+   *
+   * @generated from field: hypercore.v1.Visibility visibility = 17;
+   */
+  visibility: Visibility;
+
+  /**
+   * Whether no agent was watching for a part of it, so that its outage is an upper bound.
+   *
+   * @generated from field: bool has_gap = 18;
+   */
+  hasGap: boolean;
+
+  /**
+   * For an update: number of the failed revision, and of the one that served before; zero for none.
+   *
+   * @generated from field: uint32 revision = 19;
+   */
+  revision: number;
+
+  /**
+   * @generated from field: uint32 serving_revision = 20;
+   */
+  servingRevision: number;
+};
+
+/**
+ * Describes the message hypercore.v1.StoredIncident.
+ * Use `create(StoredIncidentSchema)` to create a new message.
+ */
+export const StoredIncidentSchema: GenMessage<StoredIncident> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_history, 9);
+
+/**
+ * How well a node could observe the cluster.
+ *
+ * @generated from enum hypercore.v1.Visibility
+ */
+export enum Visibility {
+  /**
+   * Its agent did not run.
+   *
+   * @generated from enum value: VISIBILITY_NONE = 0;
+   */
+  NONE = 0,
+
+  /**
+   * It did not reach a majority of the nodes, so it may have taken healthy ones for failed.
+   *
+   * @generated from enum value: VISIBILITY_MINORITY = 1;
+   */
+  MINORITY = 1,
+
+  /**
+   * @generated from enum value: VISIBILITY_FULL = 2;
+   */
+  FULL = 2,
+}
+
+/**
+ * Describes the enum hypercore.v1.Visibility.
+ */
+export const VisibilitySchema: GenEnum<Visibility> = /*@__PURE__*/
+  enumDesc(file_hypercore_v1_history, 0);
+
+/**
  * What has happened in the cluster. Every node answers from its own files, without calls to others, and with the times of its own
  * clock. A token with a scope gets only what concerns its applications and workloads. Implemented in agent/operations/history/.
  *
@@ -260,4 +562,23 @@ export const HistoryService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_history, 0);
+
+/**
+ * Fills the gaps in another node's history. Implemented in agent/operations/history/catch_up.ts.
+ *
+ * @generated from service hypercore.v1.HistoryPeerService
+ */
+export const HistoryPeerService: GenService<{
+  /**
+   * What the callee knows of the times in which the caller did not run or had no majority.
+   *
+   * @generated from rpc hypercore.v1.HistoryPeerService.FillGaps
+   */
+  fillGaps: {
+    methodKind: "server_streaming";
+    input: typeof FillGapsRequestSchema;
+    output: typeof FillGapsResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_history, 1);
 

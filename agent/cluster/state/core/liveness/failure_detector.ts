@@ -131,6 +131,8 @@ export class FailureDetector {
     if (view?.kind !== "hypercore" || view.life !== "live") return;
     // The refutation can overtake the doubt.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
+    // A doubt without a silence only asks for a refutation.
+    if (silentMs > 0) view.reportedMs = Math.max(view.reportedMs ?? -Infinity, nowMs - silentMs);
     const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
     if (watch.isDoubted) return;
     // Gossip misses a few nodes at first, so each watcher that misses the heartbeat says so.

@@ -1,0 +1,73 @@
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
+import type { ClusterEventInit, ClusterEvents } from "./cluster_events.ts";
+import { GOSSIP } from "./core/tags.ts";
+import type { SerfMember } from "./serf_member.ts";
+
+/** Maximum number of events about one application or workload that a node gossips per minute. Further ones stay on that node. */
+export const MAX_SHARED_PER_NAME = 10;
+/** The same for all events together, except those about the node's membership. */
+export const MAX_SHARED_EVENTS = 60;
+const MINUTE_MS = 60_000;
+/** Length to which the text of a note is cut, so that it fits into a packet; characters. */
+const MAX_NOTE_LENGTH = 500;
+const CONTEXT = "hypercore gossip event 1";
+
+export interface SharedEventsOptions {
+  events: Pick<ClusterEvents, "emit" | "listen">;
+  membership: Pick<SerfMember, "notifyAgents" | "self">;
+  keys: SealingKeys;
+  /** Monotonic clock, milliseconds. */
+  steadyMs: () => number;
+  log: Log;
+}
+
+/** Gossips the events that only this node knows of, so that they outlive it, and emits those of other nodes. */
+export class SharedEvents {
+  readonly #options: SharedEventsOptions;
+  /** The events of the last minute. */
+  #sent: { atMs: number; owner: string }[] = [];
+
+  constructor(options: SharedEventsOptions) {
+    this.#options = options;
+    options.events.listen((event, { isShared }) => isShared && this.#send(event));
+  }
+
+  /** Handles the query {@linkcode GOSSIP.event}. Ignores one that no member has made. */
+  received({ sourceNode, payload }: { sourceNode: string; payload: Uint8Array }): void {
+    const { events, membership, keys, log } = this.#options;
+    if (sourceNode === membership.self.name) return; // Serf delivers a query to its sender too.
+    try {
+      const content = unsealMessage(payload, { keys, context: CONTEXT });
+      if (content === undefined) return;
+      const { node, name, event } = fromBinary(ClusterEventSchema, content);
+      events.emit(node, event, { name });
+    } catch (error) {
+      log.debug("ignoring a damaged event of another node", { reason: reasonOf(error) });
+    }
+  }
+
+  #send({ node, name = "", event }: ClusterEventInit): void {
+    const { membership, keys, log } = this.#options;
+    if (event?.case !== "member" && !this.#admit(name.split("/")[0])) return;
+    if (event?.case === "note") event = { case: "note", value: event.value.slice(0, MAX_NOTE_LENGTH) };
+    const content = toBinary(ClusterEventSchema, create(ClusterEventSchema, { node, name, event }));
+    try {
+      membership.notifyAgents(GOSSIP.event, sealMessage(content, { keys, context: CONTEXT }));
+    } catch (error) {
+      log.warn("cannot send an event to the cluster", { error: reasonOf(error) });
+    }
+  }
+
+  #admit(owner: string): boolean {
+    const atMs = this.#options.steadyMs();
+    const sent = this.#sent = this.#sent.filter((each) => each.atMs > atMs - MINUTE_MS);
+    const own = sent.filter((each) => each.owner === owner);
+    if (sent.length >= MAX_SHARED_EVENTS || own.length >= MAX_SHARED_PER_NAME) return false;
+    sent.push({ atMs, owner });
+    return true;
+  }
+}

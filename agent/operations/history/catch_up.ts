@@ -1,0 +1,127 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import { HistoryPeerService, Visibility } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { worstBetween } from "./core/coverage.ts";
+import { isBetterCovered, shifted } from "./core/merge.ts";
+import type { Excerpt, HistoryStore } from "./history_store.ts";
+
+/** Number of nodes from which a node fills the gaps in its history. */
+const SOURCES = 3;
+/** Number of failed calls after which a node is not asked again until the next gap. */
+const MAX_ATTEMPTS = 3;
+const CALL_MS = 60_000;
+/** Number of events or incidents in one response. */
+const BATCH = 500;
+/** Difference between two clocks that is taken for the delay of the call, and ignored; milliseconds. */
+const SAME_CLOCK_MS = 2_000;
+
+export interface CatchUpOptions {
+  nodeName: string;
+  core: Pick<ClusterCore, "nodes">;
+  network: Pick<PeerNetwork, "client">;
+  store: Pick<HistoryStore, "coverage" | "merge">;
+  onMerged: () => void;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Fetches what this node has missed before it joined, or while it was away or cut off, from the agents that have run longest. */
+export class CatchUp {
+  readonly #options: CatchUpOptions;
+  /** The nodes that have answered since the latest gap, and the numbers of failed calls. */
+  #asked = { answered: new Set<string>(), failures: new Map<string, number>() };
+  #running: Promise<void> | undefined;
+
+  constructor(options: CatchUpOptions) {
+    this.#options = options;
+  }
+
+  /** Begins anew, because there is a new gap. */
+  restart(): void {
+    this.#asked = { answered: new Set(), failures: new Map() };
+    this.proceed();
+  }
+
+  /** Asks further nodes in the background, if too few have answered. */
+  proceed(): void {
+    if (this.#asked.answered.size >= SOURCES) return;
+    this.#running ??= this.#askAll().finally(() => this.#running = undefined);
+  }
+
+  /** Resolves when no call is running. */
+  async idle(): Promise<void> {
+    await this.#running;
+  }
+
+  async #askAll(): Promise<void> {
+    const { core, signal, log } = this.#options, { answered, failures } = this.#asked;
+    const sources = core.nodes().filter(({ id, isSelf, life, member, header }) =>
+      !isSelf && life === "live" && header !== undefined && member?.tags[TAG.history] !== undefined &&
+      !answered.has(id) && (failures.get(id) ?? 0) < MAX_ATTEMPTS
+    ).sort((a, b) => Number(a.header!.incarnation - b.header!.incarnation));
+    for (const { id, name } of sources.slice(0, SOURCES - answered.size)) {
+      try {
+        await this.#ask(id);
+        answered.add(id);
+      } catch (error) {
+        if (signal.aborted) return;
+        failures.set(id, (failures.get(id) ?? 0) + 1);
+        log.info("cannot fetch the history of another node", { node: name, error: reasonOf(error) });
+      }
+    }
+  }
+
+  async #ask(nodeId: string): Promise<void> {
+    const { network, store, nodeName, onMerged, signal } = this.#options;
+    const excerpt: Excerpt = { coverage: [], incidents: [], events: [] };
+    const request = { nowMs: Date.now(), coverage: [...store.coverage] };
+    for await (
+      const part of network.client(HistoryPeerService, nodeId).fillGaps(request, {
+        signal,
+        timeoutMs: CALL_MS,
+      })
+    ) {
+      excerpt.coverage = [
+        ...excerpt.coverage,
+        ...part.coverage.map(({ fromMs, visibility }) => ({ fromMs, visibility })),
+      ];
+      excerpt.incidents.push(...part.incidents);
+      excerpt.events.push(...part.events);
+    }
+    await store.merge(excerpt, nodeName);
+    onMerged();
+  }
+}
+
+/** Returns the service for other nodes. It answers once `started` has resolved. */
+export function historyForPeers(
+  store: Pick<HistoryStore, "coverage" | "events" | "incidents">,
+  started: Promise<void>,
+): ServiceImpl<typeof HistoryPeerService> {
+  return {
+    async *fillGaps(request) {
+      const aheadMs = request.nowMs - Date.now(), offsetMs = Math.abs(aheadMs) < SAME_CLOCK_MS ? 0 : aheadMs;
+      await started;
+      const nowMs = Date.now() + offsetMs, mine = request.coverage;
+      const theirs = store.coverage.map(({ fromMs, visibility }) => ({
+        fromMs: fromMs + offsetMs,
+        visibility,
+      }));
+      const incidents = store.incidents().map((each) => shifted(each, offsetMs))
+        .filter(({ startedAtMs, endedAtMs }) =>
+          worstBetween(mine, startedAtMs, endedAtMs || nowMs) < Visibility.FULL
+        );
+      const events = (await store.events()).map((event) => ({ ...event, atMs: event.atMs + offsetMs }))
+        .filter(({ atMs }) => isBetterCovered(atMs, { mine, theirs }));
+      // It does not vouch for the future.
+      yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
+      for (let i = 0; i < Math.max(incidents.length, events.length); i += BATCH) {
+        yield { incidents: incidents.slice(i, i + BATCH), events: events.slice(i, i + BATCH) };
+      }
+    },
+  };
+}

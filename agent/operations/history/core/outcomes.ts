@@ -1,0 +1,79 @@
+import { type StoredIncident, Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { failoverOf } from "../../../spec/failover.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import {
+  isAboutNode,
+  type ObservedReplica,
+  type ObservedService,
+  type Outcome,
+  withoutSecrets,
+} from "./observation.ts";
+
+type Result = { outcome: Outcome; outcomeDetail: string };
+
+/** Returns how an incident has ended. `affected` are those of its replicas that should still serve. */
+export function endOf(
+  incident: StoredIncident,
+  { affected, service }: { affected: readonly ObservedReplica[]; service: ObservedService | undefined },
+): Result {
+  const instances = affected.flatMap(({ id, instance }) => instance ? { id, ...instance } : []);
+  if (instances.length === 0) return result(service?.replicas.length ? "replaced" : "removed");
+  const moved = instances.filter(({ node }) => node !== incident.node);
+  if (isAboutNode(incident) && moved.length > 0) {
+    const { mirrored, sourceRequest } = moved[0].state;
+    const hasData = sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;
+    const nodes = [...new Set(moved.map(({ node }) => node))].sort().join(" and ");
+    return result(`moved-${mirrored ? "mirror" : hasData ? "backup" : "none"}`, nodes);
+  }
+  // The stored request of an absent node does not say when its container has started.
+  const isSame = instances.every(({ id, state }) =>
+    state.startedAtMs <= (incident.replicas[id] || incident.startedAtMs)
+  );
+  return result(isSame && incident.kind !== "crash" ? "recovered" : "restarted");
+}
+
+/** Returns what an incident that is going on waits for. */
+export function progressOf(
+  incident: StoredIncident,
+  { affected, visibility, respawns }: {
+    affected: readonly ObservedReplica[];
+    visibility: Visibility;
+    respawns?: boolean;
+  },
+): Result {
+  const instance = affected.find(({ isAvailable }) => !isAvailable)?.instance;
+  if (instance === undefined) return result("pending");
+  const { state, absence } = instance;
+  if (absence === undefined) {
+    if (state.status === "failed") return result("gave-up");
+    const isBlocked = state.status === "backing-off" && !state.reason.startsWith("ended: ");
+    if (isBlocked) return result("blocked", withoutSecrets(state.reason));
+    const isKept = incident.kind === "unhealthy" && state.sourceRequest?.health?.onFailure !== "restart";
+    return result(isKept ? "restart-no" : "pending");
+  }
+  const agent = absence.kind === "node-down" ? "failed" : "stopped";
+  const decision = failoverOf(state, { absence: { agent, writes: "ceased" }, respawns });
+  if (!decision.failsOver) return result(decision.reason);
+  return result(visibility === Visibility.FULL ? "pending" : "no-majority");
+}
+
+function result(outcome: Outcome, outcomeDetail = ""): Result {
+  return { outcome, outcomeDetail };
+}
+
+/** Returns an incident with its end. Its outage must be over. */
+export function ended(
+  incident: StoredIncident,
+  end: Pick<StoredIncident, "outcome" | "outcomeDetail" | "endedAtMs">,
+): StoredIncident {
+  const { kind, hasHttp, outageMs, startedAtMs } = incident;
+  // Only HTTP passes through the agent.
+  const hasServed = kind === "agent-stopped" && end.outcome === "recovered" && !hasHttp;
+  // The clock may have been set back.
+  return {
+    ...incident,
+    ...end,
+    outageMs: hasServed ? 0 : outageMs,
+    endedAtMs: Math.max(end.endedAtMs, startedAtMs),
+  };
+}

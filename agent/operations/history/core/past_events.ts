@@ -1,0 +1,86 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type StoredEvent,
+  StoredEventSchema,
+  type StoredIncident,
+} from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { ownerByName } from "../../../../runtime/volumes/names.ts";
+import type { ClusterEventInit } from "../../../cluster/state/cluster_events.ts";
+import { isPartOf } from "../../../spec/replica_name.ts";
+import { isAboutNode, withoutSecrets } from "./observation.ts";
+
+/** Time after an incident in which the events of its node still belong to it, milliseconds. A failover can precede the verdict. */
+const AFTERMATH_MS = 60_000;
+
+/** Returns an event as the history keeps it: without the payload of a user event, and without secrets. */
+export function storedEvent(
+  { atMs, node, name = "", event }: ClusterEventInit,
+  isApplication: (name: string) => boolean,
+): StoredEvent {
+  const stored = create(StoredEventSchema, { atMs: Number(atMs), node, name, kind: event?.case });
+  switch (event?.case) {
+    case "workload":
+      return {
+        ...stored,
+        what: event.value.type ?? "",
+        id: event.value.id ?? "",
+        detail: withoutSecrets(event.value.detail ?? ""),
+      };
+    case "user":
+      return { ...stored, what: withoutSecrets(event.value.name ?? "") };
+    case "note":
+      return {
+        ...stored,
+        what: withoutSecrets(event.value),
+        name: name || applicationIn(event.value, isApplication),
+      };
+    default:
+      return { ...stored, what: event?.value ?? "" };
+  }
+}
+
+/** Returns the application that a note names, itself or by its volume; empty if it names none, or several. */
+function applicationIn(note: string, isApplication: (name: string) => boolean): string {
+  const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);
+  const [only = "", other] = new Set(quoted.map(([, name]) => ownerByName(name) ?? "").filter(isApplication));
+  return other === undefined ? only : "";
+}
+
+/** Reverses {@linkcode storedEvent}. */
+export function clusterEvent({ atMs, node, name, kind, what, id, detail }: StoredEvent): ClusterEventInit {
+  const head = { atMs: BigInt(Math.round(atMs)), node, name };
+  if (kind === "workload") {
+    return { ...head, event: { case: kind, value: { atMs: head.atMs, id, type: what, detail } } };
+  }
+  if (kind === "user") return { ...head, event: { case: kind, value: { name: what } } };
+  return { ...head, event: { case: kind === "member" ? kind : "note", value: what } };
+}
+
+/** Returns the incidents of an application, a service or a workload. */
+export function incidentsOf(incidents: readonly StoredIncident[], wanted: string): StoredIncident[] {
+  const [owner, replica] = wanted.split("/");
+  return incidents.filter(({ subject, name, service }) =>
+    (owner === name || owner === subject) &&
+    (replica === undefined || service === "" || service === replica ||
+      service === replica.replace(/\.\d+$/, ""))
+  );
+}
+
+/** Returns the events about any of these applications, services or workloads, and those of the nodes in their `incidents`. */
+export function eventsOf(
+  events: readonly StoredEvent[],
+  { names, incidents }: { names: readonly string[]; incidents: readonly StoredIncident[] },
+): StoredEvent[] {
+  const absences = Map.groupBy(
+    names.flatMap((name) => incidentsOf(incidents, name)).filter(isAboutNode),
+    ({ node }) => node,
+  );
+  return events.filter(({ atMs, node, name, id, kind, what }) => {
+    if (names.some((wanted) => wanted === id || isPartOf(name, wanted))) return true;
+    const isOfNode = kind === "member" || kind === "note" && what.endsWith(" sends no heartbeats");
+    return isOfNode &&
+      absences.get(node)?.some(({ startedAtMs, endedAtMs }) =>
+        atMs >= startedAtMs - 1_000 && atMs <= (endedAtMs || Infinity) + AFTERMATH_MS
+      );
+  });
+}

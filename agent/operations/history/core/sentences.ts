@@ -1,0 +1,217 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type IncidentSchema,
+  type StoredIncident,
+  Visibility,
+} from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
+
+/** An incident for its reader. */
+export type Incident = Required<Omit<MessageInitShape<typeof IncidentSchema>, "$typeName" | "$unknown">>;
+
+/** Maximum difference between the starts of the parts of one incident, which may come from different nodes; milliseconds. */
+const SAME_START_MS = 30_000;
+
+/** Joins the parts that concern several services into one incident each, and words them. Those going on are first, then the latest. */
+export function describeAll(stored: readonly StoredIncident[], nowMs: number): Incident[] {
+  const groups: StoredIncident[][] = [], latest = new Map<string, StoredIncident[]>();
+  for (
+    const part of stored.filter((each) => !isHarmless(each)).toSorted((a, b) => a.startedAtMs - b.startedAtMs)
+  ) {
+    const key = topicOf(isAboutNode(part) || part.kind === "failed-update" ? { ...part, service: "" } : part);
+    const group = latest.get(key);
+    const belongs = group !== undefined && part.startedAtMs - group[0].startedAtMs < SAME_START_MS &&
+      !group.some(({ service }) => service === part.service);
+    if (belongs) group.push(part);
+    else latest.set(key, groups[groups.push([part]) - 1]);
+  }
+  return groups.reverse().map((parts) => describe(parts, nowMs))
+    .sort((a, b) => Number(a.endedAtMs > 0n) - Number(b.endedAtMs > 0n));
+}
+
+function describe(unordered: readonly StoredIncident[], nowMs: number): Incident {
+  const parts = unordered.toSorted((a, b) => a.service < b.service ? -1 : 1), [first] = unordered;
+  const isOver = parts.every(({ endedAtMs }) => endedAtMs > 0), isUpdate = first.kind === "failed-update";
+  const affected = parts.filter((part) => !isUpdate || outageOf(part, nowMs) > 0);
+  return {
+    application: first.name || first.subject,
+    services: affected.map(({ service }) => service).filter(Boolean),
+    kind: first.kind === "crash" && first.reason === OUT_OF_MEMORY ? "out-of-memory" : first.kind,
+    node: first.node,
+    startedAtMs: BigInt(Math.round(first.startedAtMs)),
+    endedAtMs: BigInt(isOver ? Math.round(Math.max(...parts.map(({ endedAtMs }) => endedAtMs))) : 0),
+    count: first.count,
+    failure: failureText(first, parts) + (mayBeOlder(first) ? " That may have begun before this time." : ""),
+    response: isUpdate ? rollbackText(parts[0], isOver) : sentences(parts, responseText),
+    impact: impactText(parts, nowMs),
+    outageMs: BigInt(Math.round(Math.max(...parts.map((part) => outageOf(part, nowMs))))),
+  };
+}
+
+const OUT_OF_MEMORY = "out of memory";
+
+/** Reports whether a crash or a failed check was already there when an agent first looked. */
+function mayBeOlder(part: StoredIncident): boolean {
+  return part.visibility === Visibility.NONE && !isAboutNode(part);
+}
+
+function failureText(first: StoredIncident, parts: readonly StoredIncident[]): string {
+  const { kind, node, count, reason, revision, servingRevision, visibility } = first, who = names(parts);
+  switch (kind) {
+    case "crash": {
+      if (count > 1) return `${who} crashed ${count} times, the last time on node ${node}: ${reason}.`;
+      return reason === OUT_OF_MEMORY
+        ? `${who} ran out of memory on node ${node} and was killed.`
+        : `${who} crashed on node ${node}: ${reason}.`;
+    }
+    case "unhealthy":
+      return `${who} failed its health check ${
+        count > 1 ? `${count} times, the last time ` : ""
+      }on node ${node}${reason && `: ${reason}`}.`;
+    case "failed-update":
+      return `${
+        servingRevision === 0 ? `The deploy of` : "The update to"
+      } revision ${revision} failed: ${reason}.`;
+    case "node-shutdown":
+      return `Node ${node}, which ran ${who}, was shut down.`;
+    case "agent-stopped":
+      return visibility === Visibility.NONE && first.endedAtMs === 0
+        ? `Node ${node}, which ran ${who}, has not answered since the agents were stopped.`
+        : `The agent of node ${node}, which ran ${who}, was stopped.`;
+    default:
+      return visibility === Visibility.NONE
+        ? `Node ${node}, which ran ${who}, went down at this time or later; no other node saw when.`
+        : `Node ${node}, which ran ${who}, stopped answering.`;
+  }
+}
+
+/** Why a service does not fail over, as the end of a sentence. */
+const OBSTACLES: Partial<Record<Outcome, string>> = {
+  "pinned-folder": "its data is in a folder there",
+  "manual-restore": "its data is there and has no mirror",
+  "global-service": "each node has its own replica",
+  "named-node": "it is bound to that node",
+  "restart-no": `its restart policy is "no"`,
+  "agent-stopped": "the node was stopped on purpose",
+  "respawn-off": "the agents run without --respawn-on-node-failure",
+  "ended": "it had ended before",
+  "no-majority": "a failover needs more than half of the nodes",
+};
+
+function responseText(part: StoredIncident, who: string): string {
+  const { kind, node, outcomeDetail: detail, count } = part, outcome = part.outcome as Outcome;
+  const started = kind === "node-shutdown" ? `moved ${who} to` : `started ${who} on`;
+  switch (outcome) {
+    case "moved-none":
+      return `The cluster ${started} ${detail}.`;
+    case "moved-mirror":
+      return `The cluster ${started} ${detail}, with the mirrored data.`;
+    case "moved-backup":
+      return `The cluster ${started} ${detail}, with a copy or backup of the data.`;
+    case "restarted":
+      if (isAboutNode(part)) return `There was no failover: ${node} came back and started ${who} again.`;
+      return `The cluster restarted it${count > 1 && kind === "crash" ? " each time" : ""}.`;
+    case "recovered":
+      return isAboutNode(part)
+        ? `${who} kept running there, and ${kind === "agent-stopped" ? "the agent" : node} came back.`
+        : "It got no requests until the check passed again.";
+    case "replaced":
+      return `Other replicas took the place of ${who}.`;
+    case "removed":
+      return `Then ${who} got stopped or removed.`;
+    case "gave-up":
+      return `The cluster does not restart ${who} any more; "hypercore restart" does.`;
+    case "blocked":
+      return `The cluster cannot start ${who} yet: ${detail}.`;
+    default:
+      if (kind === "unhealthy" && outcome === "restart-no") {
+        return "It gets no requests until the check passes again.";
+      }
+      if (!isAboutNode(part)) return "The cluster is restarting it.";
+      if (kind === "agent-stopped" && outcome === "pending") {
+        return `The cluster switches ${who} to a mirror if the agent stays away.`;
+      }
+      return outcome in OBSTACLES
+        ? `The cluster waits for ${node} and does not start ${who} elsewhere, because ${OBSTACLES[outcome]}.`
+        : `The cluster is trying to start ${who} again; "hypercore check" says what may prevent that.`;
+  }
+}
+
+function rollbackText({ servingRevision, outcome }: StoredIncident, isOver: boolean): string {
+  if (servingRevision === 0) return "There was no earlier revision to roll back to.";
+  if (!isOver) return `The cluster is rolling back to revision ${servingRevision}.`;
+  return outcome === "recovered"
+    ? `The cluster rolled back to revision ${servingRevision}.`
+    : `The cluster began to roll back to revision ${servingRevision}; then the application was ${
+      outcome === "removed" ? "removed" : "deployed again"
+    }.`;
+}
+
+function impactText(parts: readonly StoredIncident[], nowMs: number): string {
+  const [{ kind, servingRevision, endedAtMs, visibility }] = parts;
+  const down = parts.filter((part) => outageOf(part, nowMs) > 0);
+  if (down.length === 0 && kind === "failed-update") {
+    return servingRevision === 0
+      ? "Nothing had served before."
+      : `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
+  }
+  if (down.length === 0) {
+    return `There ${endedAtMs > 0 ? "was" : "is"} no outage: other replicas ${
+      endedAtMs > 0 ? "kept" : "keep"
+    } serving.`;
+  }
+  const text = sentences(down, (part, who) => outageText(part, { who, nowMs }));
+  const isOneSided = visibility === Visibility.MINORITY && kind === "node-down";
+  return isOneSided
+    ? `${text} That is the view of nodes without a majority; if only the network was split, the others may have served.`
+    : text;
+}
+
+function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: number }): string {
+  const { kind, hasGap, hasHttp, hasHealthCheck, downSinceMs, outcome, count } = part;
+  const ms = outageOf(part, nowMs), isOver = downSinceMs === 0;
+  // A node dies between two heartbeats, and a program fails before its check says so.
+  const isUpperBound = hasGap || kind === "node-down" || kind === "agent-stopped" && !hasHttp;
+  const bound = isUpperBound ? "up to" : kind === "unhealthy" || mayBeOlder(part) ? "at least" : "about";
+  const time = `${bound} ${
+    durationText(ms, bound === "at least" ? Math.floor : isUpperBound ? Math.ceil : Math.round)
+  }${count > 1 ? " in all" : ""}`;
+  if (kind === "agent-stopped" && (outcome === "recovered" || !isOver)) {
+    if (!hasHttp) return `${who} may still serve, because containers outlive their agent.`;
+    return `HTTP requests to ${who} ${isOver ? "failed" : "have been failing"} for ${time}.`;
+  }
+  if (!isOver) return `Nothing has served ${who} for ${time} so far.`;
+  const isUnchecked = !hasHealthCheck && outcome !== "removed" &&
+    (outcome !== "recovered" || kind === "failed-update");
+  return `Nothing served ${who} for ${time}${
+    isUnchecked ? ", plus the program's own start (it has no health check)" : ""
+  }.`;
+}
+
+function outageOf({ outageMs, downSinceMs }: StoredIncident, nowMs: number): number {
+  return outageMs + (downSinceMs > 0 ? Math.max(1, nowMs - downSinceMs) : 0);
+}
+
+/** Words each part, and lets the parts with the same words share one sentence. */
+function sentences(
+  parts: readonly StoredIncident[],
+  word: (part: StoredIncident, who: string) => string,
+): string {
+  return Array.from(
+    Map.groupBy(parts, (part) => word(part, "")).values(),
+    (same) => word(same[0], names(same)),
+  ).join(" ");
+}
+
+/** Returns `"a"`, `"a" and "b"` or `"a", "b" and "c"`. */
+function names(parts: readonly StoredIncident[]): string {
+  const quoted = parts.map(({ service, name, subject }) => `"${service || name || subject}"`);
+  return [quoted.slice(0, -1).join(", "), quoted.at(-1)].filter(Boolean).join(" and ");
+}
+
+/** Formats a duration in its two largest units, as `8 min 12 s`. Returns at least one second. */
+function durationText(ms: number, round: (value: number) => number): string {
+  const [small, units] = ms < 3_600_000 ? [1_000, ["min", "s"]] : [60_000, ["h", "min"]];
+  const total = Math.max(1, round(ms / small));
+  return [Math.floor(total / 60), total % 60].flatMap((n, i) => n > 0 ? `${n} ${units[i]}` : []).join(" ");
+}

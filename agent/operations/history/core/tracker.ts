@@ -1,0 +1,204 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type StoredIncident,
+  StoredIncidentSchema,
+  Visibility,
+} from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { examine, type Fault, type Memory } from "./faults.ts";
+import { RELAPSE_MS } from "./limits.ts";
+import {
+  isAboutNode,
+  type Observation,
+  type ObservedService,
+  topicOf,
+  withoutSecrets,
+} from "./observation.ts";
+import { ended, endOf, progressOf } from "./outcomes.ts";
+
+/** The circumstances of an observation. */
+export interface Moment {
+  /** Milliseconds since the epoch. */
+  nowMs: number;
+  visibility: Visibility;
+  /** The incidents of the observed subject so far. */
+  incidents: readonly StoredIncident[];
+}
+
+/** What is remembered of a subject from one observation to the next. */
+interface SubjectMemory {
+  replicas: Map<string, Memory>;
+  /** Revision and phase of its rollout. */
+  rollout: string;
+  /** While an update is rolling: the incidents that it becomes if it fails. */
+  update?: StoredIncident[];
+}
+
+/** Derives incidents from successive observations of applications and workloads. See docs/explanations/history.md. */
+export class IncidentTracker {
+  readonly #subjects = new Map<string, SubjectMemory>();
+
+  /** Returns the incidents that are new or may have changed. */
+  observe(observation: Observation, moment: Moment): StoredIncident[] {
+    const { subject, services, rollout } = observation, before = this.#subjects.get(subject);
+    const memory: SubjectMemory = { replicas: new Map(), rollout: `${rollout?.revision} ${rollout?.phase}` };
+    const faults = new Map<string, Fault>();
+    const open = new Map(
+      moment.incidents.filter(({ endedAtMs }) => endedAtMs === 0).map((each) => [topicOf(each), each]),
+    );
+    for (const service of services) {
+      for (const fault of faultsOf(service, { before, memory, ...moment })) {
+        faults.set(fault.id, fault);
+        const incident = withFault(fault, { observation, service, open, ...moment });
+        open.set(topicOf(incident), incident);
+      }
+    }
+    const advanced = (incident: StoredIncident) => advance(incident, { observation, faults, ...moment });
+    const isPending = rollout !== undefined && before?.update?.[0].revision === rollout.revision;
+    const update = () => isPending && before?.update || beginUpdate(observation, moment);
+    if (rollout?.phase === "rolling") memory.update = update().map(advanced);
+    // A node that has not seen the failure happen, like a new one, gets its incident from others.
+    const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
+    if (rollout?.phase === "failed" && (isPending || isNews)) {
+      const reason = withoutSecrets(rollout.problem);
+      for (const each of update()) if (!open.has(topicOf(each))) open.set(topicOf(each), { ...each, reason });
+    }
+    if (services.length === 0 && rollout === undefined) this.#subjects.delete(subject);
+    else this.#subjects.set(subject, memory);
+    return Array.from(open.values(), advanced);
+  }
+}
+
+/** Returns the faults of the replicas that should serve, and remembers all replicas. */
+function faultsOf(
+  { replicas, others }: ObservedService,
+  { before, memory, nowMs }: { before?: SubjectMemory; memory: SubjectMemory; nowMs: number },
+): Fault[] {
+  return [...replicas, ...others].flatMap((replica, i) => {
+    const found = examine(replica, { before: before?.replicas.get(replica.id), nowMs });
+    if (found.memory !== undefined) memory.replicas.set(replica.id, found.memory);
+    return i < replicas.length && found.fault || [];
+  });
+}
+
+/** Returns the incident to which a fault belongs, with that fault: one that is going on, one that has just ended, or a new one. */
+function withFault(
+  fault: Fault,
+  options: Moment & {
+    observation: Observation;
+    service: ObservedService;
+    open: ReadonlyMap<string, StoredIncident>;
+  },
+): StoredIncident {
+  const { observation: { subject, name }, service, open, incidents, nowMs, visibility } = options;
+  const { id, kind, node, state: { startedAtMs, sourceRequest }, sinceMs } = fault;
+  const about = { subject, name, service: service.name, kind, node, revision: 0 }, topic = topicOf(about);
+  const recent = isAboutNode(fault)
+    ? undefined
+    : incidents.findLast((each) => topicOf(each) === topic && nowMs - each.endedAtMs < RELAPSE_MS);
+  const known = open.get(topic) ??
+    (recent && { ...recent, endedAtMs: 0, replicas: {}, count: recent.count + Number(fault.count === 0) });
+  const incident = known ?? create(StoredIncidentSchema, {
+    ...about,
+    startedAtMs: sinceMs,
+    visibility: fault.isUnseen ? Visibility.NONE : visibility,
+    hasGap: fault.isUnseen && isAboutNode(fault),
+    hasHttp: Object.keys(sourceRequest?.ports ?? {}).length > 0 || sourceRequest?.routing !== undefined,
+  });
+  // The outage of a crash can be over before it is seen.
+  const isAlone = ![...service.replicas, ...service.others].some((each) =>
+    each.id !== id && each.isAvailable
+  );
+  return {
+    ...incident,
+    // A machine that shuts down is known as such only after its agent has begun to stop.
+    kind: kind === "node-shutdown" ? kind : incident.kind,
+    node,
+    count: Math.max(1, incident.count + fault.count),
+    reason: fault.reason || incident.reason,
+    replicas: { [id]: Number(startedAtMs), ...incident.replicas },
+    outageMs: incident.outageMs + Number(kind === "crash" && fault.count > 0 && isAlone),
+  };
+}
+
+/** Returns the incidents of an update that has not failed yet: one for the update, and one for the outage of each service. */
+function beginUpdate(
+  { subject, name, services, rollout }: Observation,
+  { nowMs, visibility }: Moment,
+): StoredIncident[] {
+  const { revision, servingRevision } = rollout!;
+  const update = {
+    subject,
+    name,
+    kind: "failed-update",
+    startedAtMs: nowMs,
+    count: 1,
+    visibility,
+    revision,
+    servingRevision,
+  };
+  return [
+    create(StoredIncidentSchema, update),
+    ...services.filter(({ replicas }) => replicas.length > 0).map(({ name }) =>
+      create(StoredIncidentSchema, { ...update, service: name })
+    ),
+  ];
+}
+
+/** An observation, and the faults that it has shown, by the ids of their replicas. */
+interface Findings extends Moment {
+  observation: Observation;
+  faults: ReadonlyMap<string, Fault>;
+}
+
+/** Returns an incident that is going on as it is after an observation, which may end it. */
+function advance(before: StoredIncident, findings: Findings): StoredIncident {
+  const { observation: { services, respawns }, nowMs, visibility } = findings;
+  const service = services.find(({ name }) => name === before.service);
+  const incident = withOutage(before, { ...findings, service });
+  if (incident.kind === "failed-update") return advanceUpdate(incident, findings);
+  const affected = service?.replicas.filter(({ id }) => id in incident.replicas) ?? [];
+  const isOver = incident.downSinceMs === 0 &&
+    affected.every(({ isAvailable, instance }) => isAvailable && instance?.absence === undefined);
+  if (!isOver) return { ...incident, ...progressOf(incident, { affected, visibility, respawns }) };
+  return ended(incident, { ...endOf(incident, { affected, service }), endedAtMs: nowMs });
+}
+
+/** Begins or ends the outage of an incident's service. */
+function withOutage(
+  incident: StoredIncident,
+  { service, faults, nowMs }: Findings & { service?: ObservedService },
+): StoredIncident {
+  const { replicas = [], others = [] } = service ?? {},
+    { kind, startedAtMs, outageMs, downSinceMs } = incident;
+  const causes = replicas.flatMap(({ id }) => faults.get(id) ?? []),
+    isExplained = causes.length === replicas.length;
+  const isDown = replicas.length > 0 && ![...replicas, ...others].some(({ isAvailable }) => isAvailable) &&
+    !(kind === "failed-update" && isExplained);
+  const hasHealthCheck = incident.hasHealthCheck || replicas.some(({ instance }) => instance?.state.health);
+  if (isDown === downSinceMs > 0) return { ...incident, hasHealthCheck };
+  if (!isDown) {
+    return {
+      ...incident,
+      hasHealthCheck,
+      outageMs: outageMs + Math.max(1, nowMs - downSinceMs),
+      downSinceMs: 0,
+    };
+  }
+  // The outage has begun when the last replica was lost, which for a silent node is a while ago.
+  const sinceMs = isExplained ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;
+  return { ...incident, hasHealthCheck, downSinceMs: Math.max(sinceMs, startedAtMs + outageMs) };
+}
+
+/** A failed update lasts until the revision before it is complete again, or a later one serves. */
+function advanceUpdate(
+  incident: StoredIncident,
+  { observation: { rollout, services }, faults, nowMs }: Findings,
+): StoredIncident {
+  const isLatest = rollout?.revision === incident.revision;
+  // A replica with a fault has an incident of its own.
+  const isRestoring = isLatest && (rollout.phase === "rolling" || rollout.isRollingBack ||
+    services.some(({ replicas }) => replicas.some(({ id, isAvailable }) => !isAvailable && !faults.has(id))));
+  if (isRestoring || incident.downSinceMs > 0) return { ...incident, outcome: "pending" };
+  const outcome = isLatest ? "recovered" : rollout === undefined ? "removed" : "replaced";
+  return ended(incident, { outcome, outcomeDetail: "", endedAtMs: nowMs });
+}

@@ -1,0 +1,187 @@
+import assert from "node:assert/strict";
+import { Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { RELAPSE_MS } from "./limits.ts";
+import { withoutSecrets } from "./observation.ts";
+import { replica, told, Witness } from "./testing.ts";
+
+const well = () => new Witness().sees(1, { web: [replica()] });
+const crashed = (crashes: number, more = {}) =>
+  replica({
+    status: "backing-off",
+    health: "",
+    reason: "ended: exit code 1",
+    exitCode: 1,
+    crashes,
+    restarts: crashes - 1,
+    ...more,
+  });
+const down = { kind: "node-down", sinceMs: 100_000 } as const;
+const volume = { mounts: [{ type: "volume", source: "shop_data", target: "/data" }] };
+
+Deno.test("an out-of-memory kill is one incident, even if its cause arrives late", () => {
+  const witness = well().sees(10, { web: [crashed(1, { exitCode: 137 })] })
+    .sees(11, { web: [crashed(1, { exitReason: "out of memory" })] })
+    .sees(12, { web: [replica({ crashes: 1, restarts: 1, health: "starting" })] });
+  assert.match(
+    told(witness, 13)[0],
+    /^10- .* The cluster is restarting it. Nothing has served "web" for about 3 s so far.$/,
+  );
+  assert.deepEqual(told(witness.sees(14, { web: [replica({ crashes: 1, restarts: 1 })] })), [
+    `10-14 "web" ran out of memory on node n1 and was killed. The cluster restarted it. Nothing served "web" for about 4 s.`,
+  ]);
+});
+
+Deno.test("a crash loop is one incident with a count, until it has paused for long", () => {
+  const witness = well();
+  for (let n = 1; n <= 500; n++) {
+    witness.sees(n * 60, { web: [crashed(n)] }).sees(n * 60 + 30, {
+      web: [replica({ crashes: n, restarts: n })],
+    });
+  }
+  assert.deepEqual(told(witness), [
+    `60-30030 "web" crashed 500 times, the last time on node n1: exit code 1. The cluster restarted it each time. ` +
+    `Nothing served "web" for about 4 h 10 min in all.`,
+  ]);
+  assert.equal(witness.sees(30_030 + RELAPSE_MS / 1000, { web: [crashed(501)] }).incidents.length, 2);
+});
+
+Deno.test("a crash is noticed if only the next run is seen, and a restart on request is none", () => {
+  assert.deepEqual(told(well().sees(10, { web: [replica({ restarts: 1, exitCode: 1 })] })), []);
+  assert.deepEqual(told(well().sees(10, { web: [replica({ restarts: 1, crashes: 1, exitCode: 1 })] })), [
+    `10-10 "web" crashed on node n1: exit code 1. The cluster restarted it. Nothing served "web" for about 1 s.`,
+  ]);
+});
+
+Deno.test("crashes are counted on a node of 0.1.0, and not again after a restart", () => {
+  const witness = well().sees(10, { web: [crashed(0, { restarts: 0 })] }).sees(20, {
+    web: [crashed(0, { restarts: 1 })],
+  })
+    .restarts().sees(30, { web: [crashed(0, { restarts: 1 })] });
+  assert.deepEqual(witness.incidents.map(({ count }) => count), [2]);
+  assert.deepEqual(told(new Witness().sees(10, { web: [replica({ crashes: 7 })] })), []);
+});
+
+Deno.test("a crash beside a healthy replica is no outage, and one for good goes on", () => {
+  const other = replica({ id: "w2" });
+  const witness = well().sees(10, { web: [crashed(1, { status: "failed" }), other] });
+  assert.match(
+    told(witness, 99)[0],
+    /^10- .* does not restart "web" any more.* There is no outage: other replicas keep serving.$/,
+  );
+  assert.match(told(witness.sees(100, { web: [] }))[0], /^10-100 .* stopped or removed/);
+});
+
+Deno.test("a failing health check gives a lower bound, and never its output", () => {
+  const witness = well().sees(10, {
+    web: [replica({ health: "unhealthy", healthReason: "exit code 2: password hunter2" })],
+  });
+  assert.match(told(witness, 20)[0], /It gets no requests until the check passes again/);
+  assert.deepEqual(told(witness.sees(100.9, { web: [replica()] })), [
+    `10-100 "web" failed its health check on node n1: exit code 2. It got no requests until the check passed again. ` +
+    `Nothing served "web" for at least 1 min 30 s.`,
+  ]);
+  assert.equal(
+    withoutSecrets("it is unhealthy: GET /up?key=hunter2: status 500"),
+    "it is unhealthy: GET /up: status 500",
+  );
+});
+
+Deno.test("the outage of a dead node begins when it was last heard", () => {
+  const db = { id: "d1", mirrored: true, request: volume };
+  const witness = well().sees(108, {
+    web: [replica({ absence: down })],
+    db: [replica({ ...db, absence: down })],
+  })
+    .sees(110, {
+      web: [replica({ node: "n2", health: "starting" })],
+      db: [replica({ ...db, absence: down })],
+    })
+    .sees(112, { web: [replica({ node: "n2" })], db: [replica({ ...db, absence: down })] });
+  assert.match(
+    told(witness, 115)[0],
+    /^100- .* Nothing has served "db" for up to 15 s so far. Nothing served "web" for up to 12 s.$/,
+  );
+  assert.deepEqual(
+    told(witness.sees(120, { web: [replica({ node: "n2" })], db: [replica({ ...db, node: "n3" })] })),
+    [
+      `100-120 Node n1, which ran "db" and "web", stopped answering. The cluster started "db" on n3, with the mirrored data. ` +
+      `The cluster started "web" on n2. Nothing served "db" for up to 20 s. Nothing served "web" for up to 12 s.`,
+    ],
+  );
+});
+
+Deno.test("without a failover, an incident says why, and lasts until the node returns", () => {
+  const witness = well().sees(108, { web: [replica({ absence: down, request: volume })] });
+  assert.match(
+    told(witness, 200)[0],
+    /waits for n1 and does not start "web" elsewhere, because its data is there and has no mirror/,
+  );
+  assert.match(
+    told(witness.restarts().sees(580, { web: [replica({ request: volume, startedAtMs: 570_000n })] }))[0],
+    /^100-580 .* There was no failover: n1 came back and started "web" again. Nothing served "web" for up to 8 min.$/,
+  );
+  const alone = Object.assign(well(), { visibility: Visibility.MINORITY }).sees(108, {
+    web: [replica({ absence: down })],
+  });
+  assert.match(
+    told(alone, 200)[0],
+    /needs more than half of the nodes.* the view of nodes without a majority/,
+  );
+});
+
+Deno.test("an outage begins with the loss of the last replica", () => {
+  const second = { id: "w2", node: "n2" };
+  const witness = well().sees(108, { web: [replica({ absence: down }), replica(second)] })
+    .sees(158, {
+      web: [replica({ absence: down }), replica({ ...second, absence: { ...down, sinceMs: 150_000 } })],
+    })
+    .sees(160, { web: [replica({ node: "n3" }), replica({ ...second, node: "n3" })] });
+  assert.deepEqual(witness.incidents.map(({ node, outageMs }) => [node, outageMs]), [["n1", 10_000], [
+    "n2",
+    10_000,
+  ]]);
+});
+
+Deno.test("a shutdown that hands a service over has no outage", () => {
+  const witness = well().sees(10, { web: [replica({ absence: { kind: "node-shutdown", sinceMs: 10_000 } })] })
+    .sees(15, { web: [replica({ node: "n2" })] });
+  assert.match(
+    told(witness)[0],
+    /^10-15 Node n1, which ran "web", was shut down. The cluster moved "web" to n2. There was no outage/,
+  );
+});
+
+Deno.test("the restart of an agent is an incident only for HTTP that no other replica serves", () => {
+  const absence = { kind: "agent-stopped", sinceMs: 10_000 } as const,
+    db = { id: "d1", request: { ports: {} } };
+  const witness = well().sees(10, { web: [replica({ absence })], db: [replica({ ...db, absence })] })
+    .sees(14, { web: [replica()], db: [replica(db)] });
+  assert.deepEqual(told(witness), [
+    `10-14 The agent of node n1, which ran "web", was stopped. "web" kept running there, and the agent came back. ` +
+    `HTTP requests to "web" failed for about 4 s.`,
+  ]);
+});
+
+Deno.test("an update is an incident only if it fails, with the outage since its start", () => {
+  const halted = { web: [{ id: "w1", isAvailable: false }] }, rolling = { revision: 2, phase: "rolling" };
+  const begun = () => well().sees(10, { web: [replica()] }, rolling).sees(12, halted, rolling);
+  assert.deepEqual(
+    begun().sees(20, { web: [replica({ id: "w2" })] }, { revision: 2, servingRevision: 2 }).incidents,
+    [],
+  );
+  const failed = { revision: 2, phase: "failed", problem: "it ended with exit code 3" },
+    witness = begun().sees(20, halted, failed);
+  assert.match(told(witness, 21)[0], /^10- .* is rolling back to revision 1/);
+  witness.sees(25, { web: [replica()] }, failed).restarts().sees(30, { web: [replica()] }, failed);
+  assert.deepEqual(told(witness), [
+    `10-25 The update to revision 2 failed: it ended with exit code 3. The cluster rolled back to revision 1. ` +
+    `Nothing served "web" for about 13 s.`,
+  ]);
+});
+
+Deno.test("without a health check, an outage leaves out the start of the program", () => {
+  const witness = well().sees(108, { web: [replica({ absence: down, health: "" })] }).sees(110, {
+    web: [replica({ node: "n2", health: "" })],
+  });
+  assert.match(told(witness)[0], /for up to 10 s, plus the program's own start \(it has no health check\).$/);
+});

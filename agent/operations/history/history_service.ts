@@ -1,0 +1,70 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  HistoryService,
+  ListEventsRequestSchema,
+  ListIncidentsRequestSchema,
+} from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { type ClientApi, clientApi } from "../../rpc/access.ts";
+import { scopeOf } from "../../rpc/principal.ts";
+import { all, rules, type Scope } from "../../rpc/scope.ts";
+import { MAX_HISTORY_AGE_MS } from "./core/limits.ts";
+import { clusterEvent, eventsOf, incidentsOf } from "./core/past_events.ts";
+import { describeAll } from "./core/sentences.ts";
+import type { HistoryStore } from "./history_store.ts";
+
+/** Maximum number of incidents in a response. Of more, the first are returned, and it says so. */
+export const MAX_LISTED_INCIDENTS = 200;
+/** Maximum number of events in a response. Of more, the newest are returned, and it says so. */
+export const MAX_LISTED_EVENTS = 10_000;
+/** Maximum number of names in a request for events. One with more is refused. */
+export const MAX_EVENT_NAMES = 256;
+const DEFAULT_INCIDENTS = 10, DEFAULT_EVENTS = 1_000;
+
+type Store = Pick<HistoryStore, "coverage" | "events" | "incidents">;
+
+/** Serves this node's history to clients. */
+export function historyApi(store: Store): ClientApi {
+  const rule = { role: "read", scope: "any" } as const;
+  return clientApi(HistoryService, {
+    methods: historyService(store),
+    access: { listIncidents: rule, listEvents: rule },
+    fields: [
+      rules(ListIncidentsRequestSchema, all("free", "name limit")),
+      rules(ListEventsRequestSchema, all("free", "names sinceMs untilMs limit")),
+    ],
+  });
+}
+
+function historyService(store: Store): ServiceImpl<typeof HistoryService> {
+  return {
+    listIncidents({ name, limit }, context) {
+      const nowMs = Date.now(), visible = within(store.incidents(), scopeOf(context));
+      const found = describeAll(name === "" ? visible : incidentsOf(visible, name), nowMs);
+      const incidents = found.slice(0, Math.min(limit || DEFAULT_INCIDENTS, MAX_LISTED_INCIDENTS));
+      const sinceMs = Math.max(store.coverage.at(0)?.fromMs ?? nowMs, nowMs - MAX_HISTORY_AGE_MS);
+      return {
+        incidents,
+        truncated: found.length > incidents.length,
+        recordedSinceMs: BigInt(Math.round(sinceMs)),
+      };
+    },
+    async listEvents({ names, sinceMs, untilMs, limit }, context) {
+      if (names.length > MAX_EVENT_NAMES) {
+        throw new RuntimeError(
+          "invalid",
+          `Cannot list the events of ${names.length} names: give at most ${MAX_EVENT_NAMES}`,
+        );
+      }
+      const visible = within(await store.events(), scopeOf(context))
+        .filter(({ atMs }) => atMs >= sinceMs && (untilMs === 0n || atMs <= untilMs));
+      const found = names.length === 0 ? visible : eventsOf(visible, { names, incidents: store.incidents() });
+      const events = found.slice(-Math.min(limit || DEFAULT_EVENTS, MAX_LISTED_EVENTS)).map(clusterEvent);
+      return { events, truncated: found.length > events.length };
+    },
+  };
+}
+
+function within<T extends { name: string }>(entries: T[], scope: Scope | undefined): T[] {
+  return scope === undefined ? entries : entries.filter(({ name }) => scope.covers(name.split("/")[0]));
+}

@@ -1,0 +1,206 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type StoredEvent,
+  StoredEventSchema,
+  type StoredIncident,
+  StoredIncidentSchema,
+  Visibility,
+} from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { ignoreMissing, makeDirectory, readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { bestOf, continued, type Coverage, leadMs } from "./core/coverage.ts";
+import { MAX_EVENT_FILE_BYTES } from "./core/limits.ts";
+import { mergeEvents, mergeIncidents } from "./core/merge.ts";
+import { topicOf } from "./core/observation.ts";
+import { keptEvents, keptIncidents, lineOf } from "./core/retention.ts";
+import { LineFile } from "./line_file.ts";
+
+/** Size to which the full file of events is trimmed, as a fraction of its maximum. */
+const KEPT = 0.75;
+/** Growth of the file of incidents after which their earlier versions are removed from it, bytes. */
+const INCIDENT_SLACK_BYTES = 256 << 10;
+
+/** The end of the previous agent. */
+export interface LastRun {
+  /** The latest time at which it is known to have run, milliseconds since the epoch. */
+  untilMs: number;
+  /** Whether it was stopped on purpose. */
+  wasStopped: boolean;
+}
+
+/** A part of a node's history. */
+export interface Excerpt {
+  coverage: Coverage;
+  incidents: StoredIncident[];
+  events: StoredEvent[];
+}
+
+export interface HistoryStoreOptions {
+  /** Milliseconds since the epoch. */
+  nowMs: () => number;
+  /** {@linkcode MAX_EVENT_FILE_BYTES} by default. */
+  maxEventBytes?: number;
+  log: Log;
+}
+
+/**
+ * A node's history in a directory: `events.jsonl`, which is read only on request; `incidents.jsonl`, where the last version of each
+ * counts; and `coverage.json`, whose modification time says until when the agent ran. A damaged file costs only its content.
+ */
+export class HistoryStore implements AsyncDisposable {
+  readonly #dir: string;
+  readonly #options: HistoryStoreOptions;
+  readonly #events: LineFile;
+  readonly #incidentFile: LineFile;
+  /** By subject, oldest first. */
+  #incidents = new Map<string, StoredIncident[]>();
+  #incidentBytes = 0;
+  #coverage: Coverage = [];
+  #saving = Promise.resolve();
+
+  constructor(dir: string, options: HistoryStoreOptions) {
+    const { maxEventBytes = MAX_EVENT_FILE_BYTES, log } = options;
+    this.#dir = dir;
+    this.#options = options;
+    this.#events = new LineFile(`${dir}/events.jsonl`, {
+      maxBytes: () => maxEventBytes,
+      shrink: async (read) => this.#trim(eventsIn(await read())),
+      log,
+    });
+    this.#incidentFile = new LineFile(`${dir}/incidents.jsonl`, {
+      maxBytes: () => this.#incidentBytes + INCIDENT_SLACK_BYTES,
+      shrink: () => Promise.resolve(this.#setIncidents(this.incidents())),
+      log,
+    });
+  }
+
+  /** Reads the files. Call it before anything is added. Returns the end of the previous agent; undefined if there was none. */
+  async load(): Promise<LastRun | undefined> {
+    try {
+      await makeDirectory(this.#dir, { mode: 0o700 });
+      const lines = (await this.#incidentFile.read()).map((line) => create(StoredIncidentSchema, line));
+      const latest = new Map(lines.map((each) => [`${topicOf(each)} ${each.startedAtMs}`, each]));
+      this.#setIncidents([
+        ...latest.values().map((each) => each.endedAtMs > 0 ? each : { ...each, hasGap: true }),
+      ]);
+      const text = await readIfExists(this.#coveragePath);
+      if (text === undefined) return undefined;
+      const { periods, stoppedAtMs } = JSON.parse(text) as { periods: Coverage; stoppedAtMs?: number };
+      const files = [this.#coveragePath, `${this.#dir}/events.jsonl`];
+      const stats = await Promise.all(files.map((path) => Deno.stat(path).catch(ignoreMissing)));
+      const aliveMs = stoppedAtMs ?? Math.max(...stats.map((stat) => stat?.mtime?.getTime() ?? 0));
+      // The clock may have been set back.
+      const untilMs = Math.min(aliveMs, this.#options.nowMs());
+      this.#coverage = continued(periods, untilMs, Visibility.NONE);
+      return { untilMs, wasStopped: stoppedAtMs !== undefined };
+    } catch (error) {
+      this.#options.log.warn("cannot read the history", { dir: this.#dir, error: reasonOf(error) });
+    }
+  }
+
+  get coverage(): Coverage {
+    return this.#coverage;
+  }
+
+  /** Records how well this node sees the cluster from a time on. */
+  cover(fromMs: number, visibility: Visibility): void {
+    this.#coverage = continued(this.#coverage, fromMs, visibility);
+    this.#saveCoverage();
+  }
+
+  /** Records that the agent still runs. */
+  touch(): void {
+    const now = new Date(this.#options.nowMs());
+    // The file is missing if the disk was full.
+    Deno.utime(this.#coveragePath, now, now).catch(() => this.#saveCoverage());
+  }
+
+  addEvent(event: StoredEvent): void {
+    this.#events.append(lineOf(event));
+  }
+
+  /** Returns all events, oldest first. */
+  async events(): Promise<StoredEvent[]> {
+    return eventsIn(await this.#events.read());
+  }
+
+  /** Returns the incidents of a subject, or all. */
+  incidents(subject?: string): StoredIncident[] {
+    return subject === undefined ? [...this.#incidents.values()].flat() : this.#incidents.get(subject) ?? [];
+  }
+
+  /** Adds an incident, or replaces its earlier version. */
+  putIncident(incident: StoredIncident): void {
+    const all = this.#incidents.get(incident.subject) ?? [],
+      line = lineOf(incident),
+      topic = topicOf(incident);
+    const at = all.findLastIndex((each) =>
+      each.startedAtMs === incident.startedAtMs && topicOf(each) === topic
+    );
+    if (at >= 0 && lineOf(all[at]) === line) return;
+    this.#incidents.set(incident.subject, at < 0 ? [...all, incident] : all.with(at, incident));
+    this.#incidentFile.append(line);
+  }
+
+  /** Fills the gaps in this history with that of another node. `self` is this node's name. Throws if the files cannot be written. */
+  async merge(other: Excerpt, self: string): Promise<void> {
+    const comparison = { mine: this.#coverage, theirs: other.coverage, nowMs: this.#options.nowMs(), self };
+    const before = this.incidents(), merged = mergeIncidents([before, other.incidents], comparison);
+    if (new Set(merged).symmetricDifference(new Set(before)).size > 0) {
+      this.#setIncidents(merged);
+      await this.#incidentFile.rewrite(() => Promise.resolve(this.incidents().map(lineOf)));
+    }
+    const best = bestOf(comparison.mine, other.coverage);
+    if (leadMs([best, comparison.mine], { fromMs: 0, toMs: comparison.nowMs }) === 0) return;
+    await this.#events.rewrite(async (read) =>
+      this.#trim(mergeEvents([eventsIn(await read()), other.events], comparison))
+    );
+    this.#coverage = bestOf(this.#coverage, other.coverage);
+    this.#saveCoverage();
+  }
+
+  /** Writes what is left, and records that the agent was stopped on purpose. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#saveCoverage(this.#options.nowMs());
+    await Promise.all([
+      this.#events[Symbol.asyncDispose](),
+      this.#incidentFile[Symbol.asyncDispose](),
+      this.#saving,
+    ]);
+  }
+
+  get #coveragePath(): string {
+    return `${this.#dir}/coverage.json`;
+  }
+
+  #saveCoverage(stoppedAtMs?: number): void {
+    const path = this.#coveragePath;
+    this.#saving = this.#saving
+      .then(() =>
+        writeAtomically(path, JSON.stringify({ periods: this.#coverage, stoppedAtMs }), {
+          draft: `${path}.new`,
+        })
+      )
+      .catch((error) =>
+        this.#options.log.warn("cannot write the history", { file: path, error: reasonOf(error) })
+      );
+  }
+
+  #trim(events: readonly StoredEvent[]): string[] {
+    const { maxEventBytes = MAX_EVENT_FILE_BYTES, nowMs } = this.#options;
+    return keptEvents(events, { maxBytes: maxEventBytes * KEPT, nowMs: nowMs() });
+  }
+
+  /** Keeps those of the incidents that the bounds allow. Returns their lines. */
+  #setIncidents(incidents: readonly StoredIncident[]): string[] {
+    const kept = keptIncidents(incidents, this.#options.nowMs()), lines = kept.map(lineOf);
+    this.#incidents = Map.groupBy(kept, ({ subject }) => subject);
+    this.#incidentBytes = lines.reduce((sum, { length }) => sum + length, 0);
+    return lines;
+  }
+}
+
+function eventsIn(lines: readonly object[]): StoredEvent[] {
+  return lines.map((line) => create(StoredEventSchema, line));
+}

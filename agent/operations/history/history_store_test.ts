@@ -1,0 +1,154 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { createContextValues, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
+import {
+  FillGapsRequestSchema,
+  type HistoryService,
+  ListEventsRequestSchema,
+  ListIncidentsRequestSchema,
+  StoredEventSchema,
+  StoredIncidentSchema,
+  Visibility,
+} from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { historyForPeers } from "./catch_up.ts";
+import { MAX_EVENT_FILE_BYTES, MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./core/limits.ts";
+import { storedEvent } from "./core/past_events.ts";
+import { keptEvents, keptIncidents } from "./core/retention.ts";
+import { historyApi, MAX_EVENT_NAMES, MAX_LISTED_EVENTS, MAX_LISTED_INCIDENTS } from "./history_service.ts";
+import { HistoryStore } from "./history_store.ts";
+
+const NOW_MS = Date.now();
+const CONTEXT = fake<HandlerContext>({ values: createContextValues() });
+
+const event = (name: string, detail = "", atMs = NOW_MS) =>
+  create(StoredEventSchema, { atMs, node: "n1", name, kind: "workload", what: "exited", detail });
+const incident = (name: string, startedAtMs: number, endedAtMs = startedAtMs + 1) =>
+  create(StoredIncidentSchema, {
+    subject: name,
+    name,
+    service: "web",
+    kind: "crash",
+    startedAtMs,
+    endedAtMs,
+    replicas: { w1: 0 },
+  });
+
+async function folder() {
+  const dir = await Deno.makeTempDir();
+  return {
+    dir,
+    async open() {
+      const store = new HistoryStore(dir, { nowMs: Date.now, log: silentLog });
+      return Object.assign(store, { lastRun: await store.load() });
+    },
+    [Symbol.asyncDispose]: () => Deno.remove(dir, { recursive: true }),
+  };
+}
+
+Deno.test("a crash loop displaces no events or incidents but its own", async () => {
+  await using files = await folder();
+  const quiet = ["blog/web.1", "shop/db.1", "single", ""].map((name) => event(name));
+  for (let round = 0; round < 3; round++) {
+    await using store = await files.open();
+    if (round === 0) quiet.forEach((each) => store.addEvent(each));
+    if (round === 0) store.putIncident(incident("blog", NOW_MS - 86_400_000));
+    for (let n = 0; n < MAX_EVENT_FILE_BYTES / 1_000; n++) {
+      store.addEvent(event("shop/web.1", `${round}`.padEnd(500)));
+    }
+    for (let n = 0; n < MAX_INCIDENTS / 2; n++) {
+      store.putIncident(incident("shop", NOW_MS - 9_000 + round * 2_000 + n));
+    }
+  }
+  await using store = await files.open();
+  const events = await store.events();
+  assert.ok((await Deno.stat(`${files.dir}/events.jsonl`)).size <= MAX_EVENT_FILE_BYTES);
+  assert.deepEqual(events.slice(0, quiet.length), quiet);
+  assert.deepEqual([events.at(quiet.length)!.detail[0], events.at(-1)!.detail[0]], ["1", "2"]);
+  assert.deepEqual([store.incidents("blog").length, store.incidents("shop").length], [1, MAX_INCIDENTS - 1]);
+});
+
+Deno.test("thousands of sandboxes displace no application, and old entries are forgotten", () => {
+  const sandboxes = Array.from({ length: 5_000 }, (_, n) => event(`box-${n}`)),
+    oldMs = NOW_MS - MAX_HISTORY_AGE_MS - 2;
+  const kept = keptEvents([event("old/web.1", "", oldMs), event("blog/web.1"), ...sandboxes], {
+    maxBytes: 20_000,
+    nowMs: NOW_MS,
+  });
+  assert.deepEqual([kept[0], kept.at(-1)!].map((line) => JSON.parse(line).name), ["blog/web.1", "box-4999"]);
+  assert.deepEqual(
+    keptIncidents([incident("a", oldMs), incident("b", oldMs, 0)], NOW_MS).map(({ name }) => name),
+    ["b"],
+  );
+});
+
+Deno.test("a history is read again after a stop or a crash, despite a broken line", async () => {
+  await using files = await folder();
+  {
+    await using store = await files.open();
+    assert.equal(store.lastRun, undefined);
+    store.cover(1_000, Visibility.FULL);
+    store.addEvent(event("a"));
+    for (const count of [1, 2]) store.putIncident({ ...incident("shop", NOW_MS, 0), count });
+  }
+  await Deno.writeTextFile(`${files.dir}/events.jsonl`, '{"atMs":', { append: true });
+  {
+    await using store = await files.open();
+    assert.equal(store.lastRun?.wasStopped, true);
+    assert.deepEqual(store.coverage.map(({ visibility }) => visibility), [Visibility.FULL, Visibility.NONE]);
+    assert.deepEqual(store.incidents(), [{ ...incident("shop", NOW_MS, 0), count: 2, hasGap: true }]);
+    store.addEvent(event("b"));
+  }
+  await Deno.writeTextFile(`${files.dir}/coverage.json`, '{"periods":[]}');
+  for (const file of ["coverage.json", "events.jsonl"]) await Deno.utime(`${files.dir}/${file}`, 50, 50);
+  await using store = await files.open();
+  assert.deepEqual([store.lastRun, await store.events()], [{ untilMs: 50_000, wasStopped: false }, [
+    event("a"),
+    event("b"),
+  ]]);
+});
+
+Deno.test("a node gets the history of another one on its own clock", async () => {
+  const aheadMs = 3_600_000, coverage = [{ fromMs: 1, visibility: Visibility.FULL }];
+  const store = {
+    coverage,
+    incidents: () => [incident("shop", NOW_MS - 9)],
+    events: () => Promise.resolve([event("a", "", NOW_MS - 9)]),
+  };
+  const request = create(FillGapsRequestSchema, { nowMs: Date.now() + aheadMs });
+  const [, { events = [], incidents = [] }] = await Array.fromAsync(
+    historyForPeers(store, Promise.resolve()).fillGaps(request, CONTEXT),
+  );
+  assert.deepEqual(
+    [events[0].atMs!, incidents[0].startedAtMs!].map((atMs) => Math.round((atMs - NOW_MS) / aheadMs)),
+    [1, 1],
+  );
+});
+
+Deno.test("responses have a limited number of events and incidents, and say so", async () => {
+  const methods = historyApi({
+    coverage: [],
+    incidents: () => Array.from({ length: MAX_LISTED_INCIDENTS + 1 }, (_, n) => incident("shop", n + 1)),
+    events: () => Promise.resolve(Array.from({ length: MAX_LISTED_EVENTS + 1 }, (_, n) => event("a", "", n))),
+  }).methods as ServiceImpl<typeof HistoryService>;
+  const list = async (request: { limit?: number; names?: string[] }) =>
+    await methods.listEvents(create(ListEventsRequestSchema, request), CONTEXT);
+  const { events = [], truncated } = await list({ limit: 1e6 });
+  assert.deepEqual([events.length, events[0].atMs, truncated], [MAX_LISTED_EVENTS, 1n, true]);
+  await assert.rejects(list({ names: Array(MAX_EVENT_NAMES + 1).fill("a") }), /give at most/);
+  const listed = await methods.listIncidents(create(ListIncidentsRequestSchema, { limit: 1e6 }), CONTEXT);
+  assert.deepEqual([listed.incidents?.length, listed.truncated], [MAX_LISTED_INCIDENTS, true]);
+});
+
+Deno.test("stored events have no payloads and no output of health checks", () => {
+  const stored = ([
+    { case: "user", value: { name: "deploy", payload: new TextEncoder().encode("hunter2") } },
+    { case: "workload", value: { type: "unhealthy", detail: "exit code 1: hunter2" } },
+    { case: "note", value: 'revision 2 of application "shop" failed: it is unhealthy: exit code 1: hunter2' },
+    { case: "note", value: 'volume "shop_data" is in sync' },
+    { case: "note", value: 'Node "shop" failed' },
+  ] as const).map((event) => storedEvent({ atMs: 1n, event }, (name) => name === "shop"));
+  assert.doesNotMatch(JSON.stringify(stored), /hunter2|payload/);
+  assert.deepEqual(stored.map(({ name }) => name), ["", "", "shop", "shop", ""]);
+});

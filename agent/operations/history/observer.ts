@@ -1,0 +1,142 @@
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isHealthy, servesUnchecked } from "../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { SHUTTING_DOWN } from "../../workloads/shutdown.ts";
+import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";
+import type { LastRun } from "./history_store.ts";
+
+/** Time after its start in which an agent takes a node that it has not heard yet as absent since its last run, milliseconds. */
+const JOINING_MS = 60_000;
+/** Age of a rollout from which its arrival is no news, milliseconds. It allows for clocks that differ. */
+const OLD_ROLLOUT_MS = 60_000;
+
+export interface ObserverOptions {
+  core: Pick<ClusterCore, "reads" | "replicas">;
+  apps: Pick<AppStore, "record" | "revision" | "rollout">;
+  /** Start of this agent, milliseconds since the epoch. */
+  startedMs: number;
+  lastRun: LastRun | undefined;
+  /** Whether workloads outside applications fail over. */
+  respawns: boolean;
+}
+
+/** Makes observations of applications and workloads from this node's view of the cluster and its records. */
+export class Observer {
+  readonly #options: ObserverOptions;
+  /** The nodes that have announced a shutdown, by id, each with the run of its agent that did. */
+  readonly #shutdowns = new Map<string, { incarnation: bigint | undefined }>();
+
+  constructor(options: ObserverOptions) {
+    this.#options = options;
+  }
+
+  shutsDown(nodeId: string): void {
+    this.#shutdowns.set(nodeId, { incarnation: this.#options.core.reads.presence(nodeId).incarnation });
+  }
+
+  /** Observes the application with this name, or else the workload with this id. Jobs have no incidents. */
+  observe(subject: string, nowMs: number): Observation {
+    const { core, apps } = this.#options, record = apps.record(subject);
+    if (record !== undefined && !record.isRemoving) return this.#application(subject, nowMs);
+    const { sourceRequest: request, status = "" } = core.reads.instances(subject)[0]?.workload ?? {};
+    const isWanted = request !== undefined && request.replica === undefined && request.job === undefined &&
+      !["stopped", "stopping", "completed"].includes(status);
+    const services = isWanted ? [{ name: "", replicas: [this.#replica(subject, nowMs)], others: [] }] : [];
+    return { subject, name: request?.name ?? "", services, respawns: this.#options.respawns };
+  }
+
+  /** Returns an observation as it was while no agent ran on this node, as far as that is known; undefined if it is the first agent. */
+  whileAway(observation: Observation, selfName: string): Observation | undefined {
+    const { lastRun, startedMs } = this.#options;
+    if (lastRun === undefined) return undefined;
+    const away = (replica: ObservedReplica): ObservedReplica => {
+      const { id, instance } = replica;
+      if (instance?.node !== selfName || instance.state.createdAtMs > startedMs) return replica;
+      const startedAtMs = instance.state.startedAtMs > startedMs ? 0n : instance.state.startedAtMs;
+      return {
+        id,
+        isAvailable: false,
+        instance: { ...instance, state: { ...instance.state, startedAtMs }, absence: unseen(lastRun) },
+      };
+    };
+    const services = observation.services.map(({ name, replicas, others }) => ({
+      name,
+      replicas: replicas.map(away),
+      others: others.map(away),
+    }));
+    return { ...observation, services };
+  }
+
+  #application(name: string, nowMs: number): Observation {
+    const { core, apps } = this.#options, rollout = apps.rollout(name)?.value;
+    if (rollout === undefined) return { subject: name, name, services: [] };
+    const { revision, serving, phase, problem, addedIds, completedIds, suspendedIds, changedAtMs } = rollout;
+    const present = Map.groupBy(
+      core.replicas(name),
+      ({ workload }) => workload.sourceRequest?.replica?.service,
+    );
+    const services = (apps.revision(name, serving)?.services ?? []).map(({ service, replicaIds }) => {
+      const statuses = new Map(
+        present.get(service!.name)?.map(({ workload }) => [workload.id, workload.status]),
+      );
+      const wanted = new Set(
+        replicaIds.filter((id) =>
+          !completedIds.includes(id) &&
+          !["completed", "stopped"].includes(statuses.get(id) ?? (suspendedIds.includes(id) ? "stopped" : ""))
+        ),
+      );
+      const observed = (ids: Iterable<string>) => Array.from(ids, (id) => this.#replica(id, nowMs));
+      return {
+        name: service!.name,
+        replicas: observed(wanted),
+        others: observed(statuses.keys().filter((id) => !wanted.has(id))),
+      };
+    });
+    return {
+      subject: name,
+      name,
+      services,
+      rollout: {
+        revision: numberOf(revision),
+        servingRevision: numberOf(serving),
+        phase,
+        problem,
+        isOld: revision === serving || nowMs - Number(changedAtMs) > OLD_ROLLOUT_MS,
+        isRollingBack: phase === "failed" && addedIds.length > 0,
+      },
+    };
+  }
+
+  #replica(id: string, nowMs: number): ObservedReplica {
+    const instances = this.#options.core.reads.instances(id);
+    // During a move, the instance that ranks lower still serves.
+    const serving = instances.find(({ isLive, workload }) =>
+      isLive && (isHealthy(workload) || servesUnchecked(workload))
+    );
+    const best = serving ?? instances.at(0);
+    const instance = best &&
+      { node: best.nodeName, state: best.workload, absence: this.#absenceOf(best, nowMs) };
+    return { id, isAvailable: serving !== undefined, instance };
+  }
+
+  #absenceOf({ nodeId, isLive, workload }: ListedInstance, nowMs: number): Absence | undefined {
+    const { core, lastRun, startedMs } = this.#options, shutdown = this.#shutdowns.get(nodeId);
+    const isStopping = workload.reason === SHUTTING_DOWN;
+    if (isLive && shutdown === undefined && !isStopping) return undefined;
+    const { life, incarnation, lastAliveMs } = core.reads.presence(nodeId);
+    if (shutdown !== undefined && shutdown.incarnation !== incarnation) this.#shutdowns.delete(nodeId);
+    else if (shutdown !== undefined || isStopping) return { kind: "node-shutdown", sinceMs: nowMs };
+    if (isLive) return undefined;
+    if (lastAliveMs === undefined && lastRun !== undefined && nowMs - startedMs < JOINING_MS) {
+      return unseen(lastRun);
+    }
+    const kind = life === "left" ? "agent-stopped" : "node-down";
+    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs) };
+  }
+}
+
+function unseen({ untilMs, wasStopped }: LastRun): Absence {
+  return { kind: wasStopped ? "agent-stopped" : "node-down", sinceMs: untilMs, isUnseen: true };
+}

@@ -1,0 +1,180 @@
+import { Visibility } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { type ClusterEventInit, SHUTDOWN_EVENT } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { HEARTBEAT_MS, MAX_UNNOTICED_MS } from "../../cluster/state/core/limits.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { storedEvent } from "./core/past_events.ts";
+import { IncidentTracker } from "./core/tracker.ts";
+import type { HistoryStore, LastRun } from "./history_store.ts";
+import { Observer } from "./observer.ts";
+
+/** Interval at which {@linkcode Recorder.tick} is due, milliseconds. */
+export const TICK_MS = 5_000;
+/** Number of ticks after which the agent records that it still runs. It bounds the error of a failure that no other node has seen. */
+const TICKS_PER_TOUCH = 6;
+/** Time for which changes are collected before their subjects are observed, milliseconds. */
+const SETTLE_MS = 50;
+
+export interface RecorderOptions {
+  nodeName: string;
+  /** Start of this agent, milliseconds since the epoch. */
+  startedMs: number;
+  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list">;
+  apps: Pick<AppStore, "names" | "record" | "revision" | "rollout">;
+  store: HistoryStore;
+  /** Whether workloads outside applications fail over. */
+  respawns: boolean;
+  /** Reports whether this node reaches a majority of the cluster. */
+  seesCluster: () => boolean;
+  /** Called when this node sees the cluster again, and may have missed something. */
+  onReturn: () => void;
+  log: Log;
+}
+
+/** Writes this node's history: each event, and the incidents of whatever has changed. */
+export class Recorder implements Disposable {
+  readonly #options: RecorderOptions;
+  readonly #tracker = new IncidentTracker();
+  /** Absent until the start. */
+  #observer: Observer | undefined;
+  /** The events before the start. */
+  #early: ClusterEventInit[] | undefined = [];
+  readonly #changed = { subjects: new Set<string>(), nodes: new Set<string>(), shutdowns: new Set<string>() };
+  /** The subjects with incidents that are going on. */
+  readonly #troubled = new Set<string>();
+  #visibility = Visibility.NONE;
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #ticks = 0;
+
+  constructor(options: RecorderOptions) {
+    this.#options = options;
+  }
+
+  /** Begins to write, once the store is loaded and this node has had time to join. */
+  start(lastRun: LastRun | undefined): void {
+    const { core, apps, store, nodeName, startedMs, respawns } = this.#options, early = this.#early ?? [];
+    const observer = this.#observer = new Observer({ core, apps, startedMs, respawns, lastRun }),
+      nowMs = Date.now();
+    this.#early = undefined;
+    early.forEach((event) => this.event(event));
+    this.#look(nowMs);
+    const single = core.list().flatMap(({ workload }) => workload.sourceRequest?.replica ? [] : workload.id);
+    for (const subject of [...apps.names, ...single]) {
+      const away = observer.whileAway(observer.observe(subject, nowMs), nodeName);
+      const moment = { nowMs, visibility: this.#visibility, incidents: store.incidents(subject) };
+      if (away !== undefined) this.#tracker.observe(away, moment).forEach((each) => store.putIncident(each));
+      this.#changed.subjects.add(subject);
+    }
+    this.storeChanged();
+    this.#observe();
+  }
+
+  event(event: ClusterEventInit): void {
+    if (this.#early !== undefined) return void this.#early.push(event);
+    const { apps, store } = this.#options;
+    const stored = storedEvent(event, (name) => apps.record(name) !== undefined),
+      { kind, node, name, id, what } = stored;
+    // A mere change of a member's tags.
+    if (kind !== "member" || what !== "updated") store.addEvent(stored);
+    if (kind === "member" && what === SHUTDOWN_EVENT) this.#changed.shutdowns.add(node);
+    if (kind === "workload" && !name.includes("/")) this.changed(id);
+    if (kind === "member" || kind === "note" && what.startsWith("Node ")) {
+      this.#changed.nodes.add(node);
+      this.#schedule();
+    }
+  }
+
+  /** Has an application, or the workload with an id, observed soon. */
+  changed(subject: string): void {
+    this.#changed.subjects.add(subject);
+    this.#schedule();
+  }
+
+  /** Takes up the incidents that the store has got from elsewhere. */
+  storeChanged(): void {
+    for (const { subject, endedAtMs } of this.#options.store.incidents()) {
+      if (endedAtMs === 0) this.changed(subject);
+    }
+  }
+
+  /** `lateMs` is the time by which the tick is late. */
+  tick(lateMs: number): void {
+    const { store } = this.#options, nowMs = Date.now();
+    if (lateMs > TICK_MS) {
+      // The agent was frozen. What it sees first after that is out of date.
+      store.cover(nowMs - lateMs - TICK_MS, this.#visibility = Visibility.NONE);
+      return;
+    }
+    this.#look(nowMs);
+    if (++this.#ticks % TICKS_PER_TOUCH === 0) store.touch();
+    for (const subject of this.#troubled) this.changed(subject);
+  }
+
+  /** Observes what is left, such as the end of the workloads at a shutdown. */
+  [Symbol.dispose](): void {
+    this.#observe();
+    this.#observer = undefined;
+  }
+
+  #schedule(): void {
+    if (this.#observer !== undefined) this.#timer ??= setTimeout(() => this.#observe(), SETTLE_MS);
+  }
+
+  /** Records a change of how well this node sees the cluster. */
+  #look(nowMs: number): void {
+    const { store, seesCluster, onReturn } = this.#options;
+    const before = this.#visibility, visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
+    if (visibility === before) return;
+    this.#visibility = visibility;
+    if (before !== Visibility.FULL) store.cover(nowMs, visibility);
+    else this.#loseMajority(nowMs);
+    if (visibility === Visibility.FULL) onReturn();
+  }
+
+  /** This node has lost the others a while before it knows, and may have blamed the first of them. */
+  #loseMajority(nowMs: number): void {
+    const { core, store, startedMs } = this.#options, visibility = Visibility.MINORITY;
+    const heardMs = Math.max(
+      nowMs - MAX_UNNOTICED_MS,
+      ...core.nodes().map(({ id }) => core.reads.presence(id).lastAliveMs ?? 0),
+    );
+    store.cover(Math.max(startedMs, heardMs - HEARTBEAT_MS), visibility);
+    for (const incident of store.incidents()) {
+      const isRecent = incident.endedAtMs === 0 && incident.startedAtMs >= heardMs - MAX_UNNOTICED_MS;
+      if (isRecent && incident.kind === "node-down" && incident.visibility === Visibility.FULL) {
+        store.putIncident({ ...incident, visibility });
+      }
+    }
+  }
+
+  #observe(): void {
+    const { core, store, log } = this.#options, { subjects, nodes, shutdowns } = this.#changed;
+    const observer = this.#observer, nowMs = Date.now();
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    if (observer === undefined) return;
+    if (nodes.size > 0) this.#look(nowMs);
+    for (const { id, name } of nodes.size > 0 ? core.nodes() : []) {
+      if (shutdowns.has(name)) observer.shutsDown(id);
+      for (const workloadId of nodes.has(name) ? core.reads.workloadIds(id) : []) {
+        subjects.add(
+          core.reads.instances(workloadId)[0]?.workload.sourceRequest?.replica?.application ?? workloadId,
+        );
+      }
+    }
+    for (const subject of subjects) {
+      try {
+        const moment = { nowMs, visibility: this.#visibility, incidents: store.incidents(subject) };
+        const incidents = this.#tracker.observe(observer.observe(subject, nowMs), moment);
+        for (const incident of incidents) store.putIncident(incident);
+        if (incidents.some(({ endedAtMs }) => endedAtMs === 0)) this.#troubled.add(subject);
+        else this.#troubled.delete(subject);
+      } catch (error) {
+        log.error("cannot record an incident", { subject, error: reasonOf(error) });
+      }
+    }
+    for (const each of [subjects, nodes, shutdowns]) each.clear();
+  }
+}

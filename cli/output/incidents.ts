@@ -1,0 +1,65 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import {
+  HistoryService,
+  type Incident,
+  type ListIncidentsResponse,
+} from "../../proto/gen/hypercore/v1/history_pb.ts";
+import { type Api, apiError } from "../client/mod.ts";
+import { formatAge, formatLines, formatTime } from "./mod.ts";
+
+/** Returns the latest incidents of an application, service or workload; undefined if the agent is too old to keep any. */
+export async function readIncidents(
+  api: Api,
+  request: { name: string; limit: number },
+): Promise<ListIncidentsResponse | undefined> {
+  try {
+    return await api.client(HistoryService).listIncidents(request);
+  } catch (error) {
+    if (ConnectError.from(error).code === Code.Unimplemented) return undefined;
+    throw apiError(`Cannot read the incidents of "${request.name}"`, api, error);
+  }
+}
+
+/** Formats incidents as paragraphs. The latest, and those that are going on, come last, where the reader of a terminal looks. */
+export function incidentsText(
+  { incidents, truncated, recordedSinceMs }: ListIncidentsResponse,
+  { name, nowMs }: { name: string; nowMs: number },
+): string {
+  if (incidents.length === 0) return `No incidents since ${timeText(recordedSinceMs)} UTC.\n`;
+  const head = truncated
+    ? `The last ${incidents.length} incidents (for earlier ones: hypercore events --since 30d ${name}):`
+    : "Incidents:";
+  return formatLines([
+    head,
+    ...incidents.toReversed().flatMap(({ startedAtMs, endedAtMs, failure, response, impact }) => {
+      const [start, end] = [startedAtMs, endedAtMs].map(timeText),
+        ago = `${formatAge(nowMs - Number(startedAtMs))} ago`;
+      const when = endedAtMs === 0n
+        ? `since ${start} UTC (${ago}), still going on`
+        : `${start} to ${end.replace(start.slice(0, "YYYY-MM-DD ".length), "")} UTC (${ago})`;
+      return [`  ${when}`, ...[failure, response, impact].map((sentence) => `    ${sentence}`)];
+    }),
+  ]);
+}
+
+/** Returns an incident as `--json` prints it. */
+export function incidentJson(incident: Incident) {
+  const { kind, services, node, startedAtMs, endedAtMs, count, outageMs, failure, response, impact } =
+    incident;
+  return {
+    kind,
+    services,
+    node: node || undefined,
+    startedAt: formatTime(startedAtMs),
+    endedAt: endedAtMs === 0n ? null : formatTime(endedAtMs),
+    count,
+    outageMs: Number(outageMs),
+    failure,
+    response,
+    impact,
+  };
+}
+
+function timeText(atMs: bigint): string {
+  return formatTime(atMs).slice(0, "YYYY-MM-DDTHH:MM:SS".length).replace("T", " ");
+}

@@ -1,0 +1,215 @@
+/** The morning after, on three real agents: what `apps` and `events` say of a night is what a client has seen. Part of `deno task clusters`. */
+
+import assert from "node:assert/strict";
+import { sleep } from "../../runtime/lib/async.ts";
+import { busyboxImage } from "../support/images.ts";
+import type { LiveAgent } from "./live_agent.ts";
+import { listOn, LiveCluster, step } from "./live_cluster.ts";
+
+const IMAGE = "test/web:1";
+/** Serves until the file /tmp/leak appears, and then fills its memory. */
+const SERVE =
+  "httpd -p 8080 -h /www; until rm /tmp/leak 2>/dev/null; do sleep 0.2; done; exec tail /dev/zero";
+/** Interval of the client's requests, and the time that it gives each; milliseconds. */
+const [PROBE_MS, TIMEOUT_MS] = [100, 1_000];
+
+/** An incident in `apps --json`. */
+interface Incident {
+  kind: string;
+  node?: string;
+  startedAt: string;
+  endedAt: string | null;
+  outageMs: number;
+}
+
+function compose(command: string): string {
+  const healthcheck = {
+    test: ["CMD", "wget", "-qO/dev/null", "http://127.0.0.1:8080/"],
+    interval: "2s",
+    timeout: "10s",
+  };
+  const web = {
+    image: IMAGE,
+    command: ["sh", "-c", command],
+    ports: ["8080:8080"],
+    mem_limit: "32m",
+    memswap_limit: "32m",
+    restart: "always",
+    stop_signal: "SIGKILL",
+    healthcheck,
+  };
+  return JSON.stringify({ name: "shop", services: { web } });
+}
+
+/** A client that keeps asking for the page through one node. */
+class Client implements AsyncDisposable {
+  /** When each request that got the page was sent and answered, milliseconds since the epoch. */
+  readonly served: { sentMs: number; answeredMs: number }[] = [];
+  #isOver = false;
+  readonly #running: Promise<void>;
+
+  constructor(agent: LiveAgent) {
+    this.#running = (async () => {
+      while (!this.#isOver) {
+        const sentMs = Date.now(),
+          { status } = await agent.request({
+            port: 8080,
+            headers: { host: "shop.localhost" },
+            timeoutMs: TIMEOUT_MS,
+          });
+        if (status === 200) this.served.push({ sentMs, answeredMs: Date.now() });
+        await sleep(PROBE_MS);
+      }
+    })();
+  }
+
+  /** Returns the longest time since `fromMs` between two pages. */
+  longestGap(fromMs: number): { fromMs: number; toMs: number } {
+    return this.served.slice(1).map(({ answeredMs }, i) => ({
+      fromMs: this.served[i].sentMs,
+      toMs: answeredMs,
+    }))
+      .filter(({ toMs }) => toMs > fromMs).reduce((a, b) => b.toMs - b.fromMs > a.toMs - a.fromMs ? b : a);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isOver = true;
+    await this.#running;
+  }
+}
+
+Deno.test("after a bad night and a restart of all agents, every node says what happened", async (t) => {
+  await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
+  const { agents, lan } = cluster, [n1] = agents, file = `${n1.dir}/compose.yaml`;
+  for (const agent of agents) await agent.load(busyboxImage(), IMAGE);
+  const deploy = async (command: string) => {
+    await Deno.writeTextFile(file, compose(command));
+    return await n1.cli(["deploy", "-f", file]);
+  };
+  const first = await deploy(SERVE);
+  assert.equal(first.code, 0, first.err);
+  const [{ id, node }] = await listOn(n1);
+  const victim = agents.find(({ name }) => name === node)!,
+    others = agents.filter((agent) => agent !== victim);
+  const untilEnded = (kind: string) =>
+    Promise.all(
+      others.map((agent) =>
+        cluster.until(`${agent.name} reports the end of "${kind}"`, async () => {
+          const { incidents = [] } = JSON.parse(
+            (await agent.call("hypercore.v1.HistoryService/ListIncidents")).text,
+          );
+          return incidents[0]?.kind === kind && incidents[0].endedAtMs !== undefined;
+        })
+      ),
+    );
+  await using client = new Client(others[0]);
+  const untilServed = (sinceMs = Date.now()) =>
+    cluster.until("the client gets the page", () => client.served.some(({ sentMs }) => sentMs > sinceMs));
+  const at = { leak: 0, update: 0, updated: 0, cut: 0, dead: 0, stop: 0 };
+
+  await step(t, "the service runs out of memory, and an update fails", async () => {
+    await untilServed();
+    at.leak = Date.now();
+    await victim.touch(id, "/tmp/leak");
+    await untilEnded("out-of-memory");
+    await untilServed();
+    at.update = Date.now();
+    assert.notEqual((await deploy("exit 3")).code, 0);
+    await untilEnded("failed-update");
+    at.updated = Date.now();
+  });
+
+  await step(t, "its node dies, and all agents restart", async () => {
+    await untilServed();
+    at.cut = Date.now();
+    await lan.unplug([agents.indexOf(victim)]);
+    at.dead = Date.now();
+    await victim.killMachine();
+    await untilEnded("node-down");
+    await untilServed();
+    await client[Symbol.asyncDispose]();
+    at.stop = Date.now();
+    for (const agent of others) await agent.end("SIGTERM");
+    await Promise.all(others.map((agent) => agent.run()));
+    await cluster.isWhole(others);
+  });
+
+  const check = async (agent: LiveAgent) => {
+    const incidents: Incident[] = JSON.parse(await agent.ok("apps", "shop", "--json")).incidents;
+    const text = await agent.ok("apps", "shop"), events = await agent.ok("events", "--since", "1h", "shop");
+    const night = incidents.map((each) => ({
+      ...each,
+      startMs: Date.parse(each.startedAt),
+      endMs: Date.parse(each.endedAt ?? ""),
+    }))
+      .filter(({ startMs }) => startMs < at.stop).reverse();
+    assert.deepEqual(night.map(({ kind }) => kind), ["out-of-memory", "failed-update", "node-down"], text);
+    const [oom, update, death] = night, gap = client.longestGap(at.cut);
+    console.log(
+      `${agent.name} reports an outage of ${death.outageMs} ms; the client got no page for ${
+        gap.toMs - gap.fromMs
+      } ms`,
+    );
+    assert.ok(at.leak <= oom.startMs && oom.endMs <= at.update && oom.outageMs > 0, text);
+    assert.ok(at.update <= update.startMs && update.endMs <= at.updated && update.outageMs === 0, text);
+    // It begins when the node was last heard, and not when that was noticed. It ends when the new container is healthy.
+    const noticedMs = Date.parse(
+      new RegExp(`^(\\S+) {2}${node} .*(failed|no heartbeats)$`, "m").exec(events)?.[1] ?? "",
+    );
+    const spawnedMs = Date.parse([...events.matchAll(/^(\S+) .* spawned {2}shop\/web\.1/gm)].at(-1)![1]);
+    assert.ok(
+      death.startMs <= at.dead && at.dead < noticedMs && spawnedMs <= death.endMs && death.endMs <= at.stop,
+      `${text}${events}`,
+    );
+    assert.ok(
+      death.startMs < gap.toMs && gap.fromMs < noticedMs && noticedMs < gap.toMs,
+      JSON.stringify({ death, gap }),
+    );
+    assert.equal(death.outageMs, death.endMs - death.startMs);
+    assert.match(
+      text,
+      new RegExp(`"web" ran out of memory on node ${node} and was killed.\n +The cluster restarted it.`),
+    );
+    assert.match(
+      text,
+      /The update to revision 2 failed: .*exit code 3.\n +The cluster rolled back to revision 1.\n +There was no outage./,
+    );
+    assert.match(
+      text,
+      new RegExp(
+        `Node ${node}, which ran "web", stopped answering.\n +The cluster started "web" on n\\d.\n +Nothing served "web" for up to`,
+      ),
+    );
+    assert.match(events, /oom-killed {2}shop\/web\.1(.*\n)+.*revision 2 of application "shop" failed/);
+    assert.ok(!events.includes(` ${id}`), events);
+    return { text, events, death, gap };
+  };
+
+  await step(t, "the survivors tell it as the client has seen it", async () => {
+    const { death, gap } = await check(others[0]);
+    // The client's node needs a moment to apply the new route, and the client one to try it.
+    const pages = client.served.filter(({ sentMs, answeredMs }) =>
+      sentMs > at.dead && answeredMs < death.endMs - TIMEOUT_MS
+    );
+    assert.deepEqual(pages, [], "the client got pages during the reported outage");
+    assert.ok(
+      death.startMs <= gap.fromMs + TIMEOUT_MS + PROBE_MS,
+      "the client's outage began before the reported one",
+    );
+    await check(others[1]);
+  });
+
+  await step(t, "so does the dead node after its return", async () => {
+    await victim.loseState();
+    await lan.plug([agents.indexOf(victim)]);
+    await victim.run();
+    await cluster.until(
+      "it has caught up",
+      async () =>
+        /stopped answering/.test(await victim.ok("apps", "shop")) &&
+        /no heartbeats|member {2}failed/.test(await victim.ok("events", "--since", "1h", "shop")),
+    );
+    const { text, events } = await check(victim);
+    console.log(`${text}\n${events}`);
+  });
+});
