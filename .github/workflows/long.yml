@@ -40,6 +40,7 @@ jobs:
           soak,
           stalls,
           trees,
+          tutorial,
           tutorials,
           updates,
           upgrades,

@@ -40,6 +40,7 @@ export const LONG_TASKS = [
   "soak",
   "stalls",
   "trees",
+  "tutorial",
   "tutorials",
   "updates",
   "upgrades",
