@@ -46,8 +46,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const WINGS: Record<string, readonly string[]> = {
   node: [],
   api: [],
-  scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
   operations: ["monitoring", "history", "alerts", "removal", "loss", "connectivity", "admin", "offsite"],
+  scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
   storage: ["mirrors", "backups", "images", "volumes"],
   network: ["entry", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],
