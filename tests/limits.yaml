@@ -886,13 +886,23 @@ Workloads of a node:
     value: 65,536
     test: "rule 8: the times of a log are bounded, and those of old lines become less exact"
     testFile: runtime/io/dated_log_test.ts
+  - name: MAX_LOG_NAMES
+    file: agent/scheduling/logs/selection.ts
+    value: 256
+    test: a call for logs has a limited number of names
+    testFile: agent/scheduling/logs/logs_test.ts
+  - name: MAX_LOG_KEYS
+    file: agent/scheduling/logs/log_tag.ts
+    value: 64
+    test: a node with the logs of too many applications to publish is always asked
+    testFile: agent/scheduling/logs/logs_test.ts
   - name: MAX_ENDED_LOG_BYTES
-    file: runtime/io/ended_logs.ts
+    file: runtime/io/log_retention.ts
     value: 256 MiB
     test: "rule 8: kept logs are limited in number and size; the oldest are deleted"
     testFile: runtime/io/ended_logs_test.ts
   - name: MAX_ENDED_LOGS
-    file: runtime/io/ended_logs.ts
+    file: runtime/io/log_retention.ts
     value: 4,096
     test: "rule 8: kept logs are limited in number and size; the oldest are deleted"
     testFile: runtime/io/ended_logs_test.ts

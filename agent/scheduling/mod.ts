@@ -106,7 +106,18 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   }));
   const { calls, logs: search, localWorkloads: local } = forwarding;
   stack.add(
-    openLogs({ nodeId, core: cluster.core, enrolled, network, engine, apps: appStore, search, local, log }),
+    openLogs({
+      nodeId,
+      core: cluster.core,
+      enrolled,
+      network,
+      engine,
+      manager,
+      apps: appStore,
+      search,
+      local,
+      log,
+    }),
   );
   stack.add(openSchedules({
     config,

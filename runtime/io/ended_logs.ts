@@ -41,7 +41,7 @@ export class EndedLogs {
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);
     try {
-      await this.#convert();
+      await this.#convert().catch(() => {}); // as on a full disk; these logs are then deleted, and the agent starts
       const names = new Set(namesIn(this.#dir));
       for (const name of names) {
         const [, id, removedMs, owner] = FILE_NAME.exec(name) ?? [];

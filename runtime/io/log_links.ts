@@ -45,7 +45,9 @@ export class LogLinks {
   /** Removes the link to a container's log. Idempotent. */
   async remove(id: string): Promise<void> {
     const link = this.#links.get(id);
-    if (link !== undefined) await Deno.remove(`${this.#dir}/${link}`).catch(ignoreMissing);
+    if (link !== undefined) {
+      await Deno.remove(`${this.#dir}/${link}`, { recursive: true }).catch(ignoreMissing);
+    }
     this.#links.delete(id);
   }
 }

@@ -182,6 +182,7 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     await until("all are listed", async () => (await logs("one")).out === expected);
     await n1.running.calls.stop("one");
     assert.deepEqual([(await ended).out, (await ended).code], [expected, 0]);
+    assert.equal((await logs("one")).out, expected);
   });
 
   await t.step("a follower ends at a given time", async () => {

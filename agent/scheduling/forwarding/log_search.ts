@@ -31,6 +31,8 @@ const LOST_DELAY_MS = 500;
 export interface LogLocation extends Location {
   /** Set if the workload has been removed and only its log remains. */
   isGone?: true;
+  /** With `isGone`: ids of the other nodes that have a log of it, if there are any; undefined stands for this node. */
+  earlierNodes?: (string | undefined)[];
 }
 
 export interface LogSearchOptions {
@@ -42,7 +44,7 @@ export interface LogSearchOptions {
   manager: Pick<WorkloadManager, "get">;
 }
 
-/** Locates the logs of workloads. After a workload is removed, the node that ran it last keeps the log for a day. */
+/** Locates the logs of workloads. After a workload is removed, the nodes that ran it keep its logs for some time. */
 export class LogSearch {
   readonly #options: LogSearchOptions;
 
@@ -122,7 +124,7 @@ export class LogSearch {
    */
   async #search(idOrName: string): Promise<LogLocation | undefined> {
     const { engine, membership } = this.#options;
-    let newest: FoundLog & Location | undefined = await engine.findLog(idOrName);
+    const own = await engine.findLog(idOrName), found: (FoundLog & Location)[] = own ? [own] : [];
     const agents = membership.members().values().filter((each) =>
       each.status === "alive" && !isForeign(each)
     );
@@ -140,14 +142,17 @@ export class LogSearch {
           const [nodeId, endedMs] = [membership.named(from)?.id, Number(time)];
           const isOther = nodeId !== undefined && from !== membership.serf.name;
           const hasLog = isOther && isWorkloadId(id) && Number.isFinite(endedMs);
-          if (hasLog && (newest === undefined || endedMs > newest.endedMs)) newest = { id, nodeId, endedMs };
+          if (hasLog && pending.has(from)) found.push({ id, nodeId, endedMs });
           pending.delete(from);
           // Deferred, because gossip is still processing the packet.
           if (pending.size === 0) queueMicrotask(() => done.abort());
         },
       });
     }
-    return newest && { id: newest.id, nodeId: newest.nodeId, isGone: true };
+    const [newest, ...others] = found.sort((a, b) => b.endedMs - a.endedMs);
+    const earlierNodes = others.filter(({ id }) => id === newest.id).map(({ nodeId }) => nodeId);
+    return newest &&
+      { id: newest.id, nodeId: newest.nodeId, isGone: true, ...earlierNodes.length > 0 && { earlierNodes } };
   }
 }
 
@@ -158,7 +163,7 @@ export class LogSearch {
 const STABLE_MS = 30_000;
 
 export interface ClusterLogsOptions {
-  /** Locates the log of a workload. The log remains available for a day after the workload is removed. */
+  /** Locates the log of a workload. The log remains available for some time after the workload is removed. */
   logs: Pick<LogSearch, "locate" | "locateNext">;
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;

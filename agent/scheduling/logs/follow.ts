@@ -4,7 +4,7 @@ import { FanIn } from "./merge.ts";
 import { type NodeReader, offsetOn } from "./node_reader.ts";
 import type { Selection } from "./selection.ts";
 import { failureReason, NODE_IS_DOWN } from "./survey.ts";
-import type { ListedLog, LogEvent, LogRange, LogsOptions, LogSource } from "./types.ts";
+import type { ListedLog, LogEvent, LogRange, LogsOptions, LogSource, Missing } from "./types.ts";
 
 /** Interval at which a call looks for new containers in this node's view, and reconnects to others; milliseconds. */
 const SEARCH_INTERVAL_MS = 250;
@@ -16,8 +16,8 @@ export interface FollowOptions extends Pick<LogsOptions, "nodeId" | "core"> {
   reader: Pick<NodeReader, "read" | "nodeName">;
   /** Where the logs continue whose existing lines have been sent. */
   starts: ReadonlyMap<ListedLog, LogRange>;
-  /** Names of the nodes that the client knows to be missing. */
-  reported: readonly string[];
+  /** What the client knows to be missing. */
+  reported: readonly Missing[];
   signal: AbortSignal;
 }
 
@@ -76,15 +76,10 @@ class Following implements AsyncDisposable {
         state: source.removedMs === undefined ? "due" : "ended",
       });
     }
-    const { tail, sinceMs, resume } = options.request;
     for (const source of selection.sources()) {
-      if (!options.reported.includes(options.reader.nodeName(source.nodeId))) continue;
-      const after = offsetOn(source.nodeId, resume?.positions[source.id] ?? "");
-      const range = after !== undefined
-        ? { after }
-        : resume
-        ? { sinceMs: resume.followingMs }
-        : { tail, sinceMs };
+      const node = options.reader.nodeName(source.nodeId);
+      if (!options.reported.some((each) => each.node === node && each.names.includes(source.name))) continue;
+      const range = { ...this.#startOf(source), tail: options.request.tail };
       const outage = { sinceMs: 0, reason: "", isReported: true };
       this.#followers.set(keyOf(source), { source, range, state: "due", outage });
     }
@@ -96,8 +91,7 @@ class Following implements AsyncDisposable {
       this.#selection.sources().filter(({ isActive }) => isActive).map((source) => [keyOf(source), source]),
     );
     for (const [key, source] of this.#hasExpired ? [] : active) {
-      const range = { sinceMs: this.#options.request.sinceMs };
-      const follower = this.#followers.get(key) ?? { source, range, state: "due" };
+      const follower = this.#followers.get(key) ?? { source, range: this.#startOf(source), state: "due" };
       // A workload can get a new container on the same node, as after a failed update.
       if (follower.state === "ended") follower.state = "due";
       this.#followers.set(key, follower);
@@ -124,6 +118,12 @@ class Following implements AsyncDisposable {
 
   get #hasExpired(): boolean {
     return Date.now() >= (this.#options.request.untilMs ?? Infinity);
+  }
+
+  /** Returns where a log begins that was not found at the start of the call. */
+  #startOf({ id, nodeId }: LogSource): LogRange {
+    const { sinceMs, resume } = this.#options.request, after = offsetOn(nodeId, resume?.positions[id] ?? "");
+    return after === undefined ? { sinceMs: resume?.followingMs ?? sinceMs } : { after };
   }
 
   #isReachable({ source: { nodeId } }: Follower): boolean {

@@ -40,11 +40,9 @@ export class History {
       ? await this.#ranges(inPeriod)
       : resumedRanges(inPeriod, this.#request);
     for (const log of logs) {
-      const { removedMs } = log;
-      this.rests.set(
-        log,
-        removedMs === undefined ? ranges.get(log) ?? { sinceMs } : { sinceMs: BigInt(removedMs + 1) },
-      );
+      const laterMs = log.removedMs === undefined ? undefined : BigInt(log.removedMs + 1);
+      const rest = laterMs === undefined ? ranges.get(log) : { sinceMs: laterMs };
+      this.rests.set(log, rest ?? { sinceMs: resume?.followingMs ?? sinceMs });
     }
     const sources = inPeriod.filter((log) => ranges.has(log) && ranges.get(log)!.tail !== 0)
       .map((log) => ({ startMs: log.createdMs, open: () => this.#send(log, ranges.get(log)!) }));

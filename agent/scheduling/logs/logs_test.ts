@@ -81,6 +81,7 @@ class Cluster {
           return { id, name: id, kind: "hypercore", life: "live", header: { tags } };
         }),
       nodeName: (id: string) => id,
+      isStopped: () => false,
       replicas: () => instances,
       find: (id: string) => ({
         kind: "found",
@@ -91,6 +92,7 @@ class Cluster {
     return fake<LogsOptions>({
       nodeId: "self",
       core: core as never,
+      manager: { async *watch() {} },
       enrolled: { everyone: [], isDenied: () => false },
       apps: {
         names: new Set(["shop"]),

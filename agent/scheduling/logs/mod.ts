@@ -12,12 +12,11 @@ import {
   type ReadLogsRequest,
   ReadLogsRequestSchema,
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
-import { applicationOf } from "../../../runtime/io/log_owner.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules } from "../../rpc/scope.ts";
+import { removeLogsWithApplications } from "./cleanup.ts";
 import { followLogs } from "./follow.ts";
 import { History } from "./history.ts";
 import { NodeReader } from "./node_reader.ts";
@@ -27,8 +26,8 @@ import type { LogEvent, LogsOptions } from "./types.ts";
 
 /** Opens the services for logs, and deletes the logs of applications once these are removed. */
 export function openLogs(options: LogsOptions): Feature {
-  options.apps.watch((name) => void removeLogsOfEarlier(name, options));
   return {
+    ...removeLogsWithApplications(options),
     clientApis: [clientApi(LogService, {
       methods: {
         async *read(request, context) {
@@ -72,27 +71,13 @@ async function* readLogs(
   if (missing.length === 0) selection.requireEachIn(names);
   const withoutLog = names.filter((name) => !found.has(name) && !unreached.has(name));
   yield { case: "start", value: { names, withoutLog, isGroup: selection.isGroup } };
-  for (const value of missing) yield { case: "missing", value };
+  // An agent that has just restarted takes other nodes for down. If they are, the follower reports them.
+  const reported = request.resume === undefined ? missing : [];
+  for (const value of reported) yield { case: "missing", value };
   const reader = new NodeReader({ ...options, context });
   const history = new History(request, reader);
   yield* history.read(logs);
   if (!request.follow) return;
   yield { case: "following", value: { atMs } };
-  const reported = missing.filter(({ names }) => names.length > 0).map(({ node }) => node);
   yield* followLogs(selection, { ...options, request, reader, starts: history.rests, reported, signal });
-}
-
-/** Deletes the logs of removed containers that belong to an application which is gone, or to an earlier one of its name. */
-async function removeLogsOfEarlier(name: string, { apps, engine, log }: LogsOptions): Promise<void> {
-  try {
-    const isGone = !apps.names.has(name);
-    await engine.removeLogs((kept) => {
-      if (applicationOf(kept) !== name) return false;
-      // Without ids, the revision has not arrived yet.
-      const ids = apps.idsOf(name);
-      return isGone || (ids.length > 0 && kept.applicationId !== "" && !ids.includes(kept.applicationId));
-    });
-  } catch (error) {
-    log.warn("cannot delete the logs of a removed application", { name, reason: reasonOf(error) });
-  }
 }

@@ -98,7 +98,7 @@ export class Selection {
     return this.#groups.length > 0 || this.#workloads.keys().some(hasMoved);
   }
 
-  /** Returns the instances of all selected workloads, and the last node of each named workload that has none. */
+  /** Returns the instances of all selected workloads, and the nodes with a log of each named workload that has none. */
   sources(): SelectedInstance[] {
     const { core, nodeId } = this.#options;
     const replicas = this.applications.flatMap((name) =>
@@ -113,18 +113,16 @@ export class Selection {
           applicationId,
           isRemoved: false,
         });
-        const isActive = workload.status !== "stopping" && !hasEnded(workload);
+        const isActive = workload.status !== "stopping" && !hasEnded(workload) && !core.isStopped(id);
         return name === undefined ? [] : { id, nodeId, name, isCurrent: rank === 0, isActive };
       })
     );
     const gone = [...this.#workloads.values()].filter(({ id }) => !listed.some((each) => each.id === id))
-      .map(({ id, name, nodeId: last = nodeId }) => ({
-        id,
-        name,
-        nodeId: last,
-        isCurrent: true,
-        isActive: false,
-      }));
+      .flatMap(({ id, name, nodeId: last, earlierNodes = [] }) =>
+        [last, ...earlierNodes].map((each, rank) => {
+          return { id, name, nodeId: each ?? nodeId, isCurrent: rank === 0, isActive: false };
+        })
+      );
     return [...listed, ...gone];
   }
 

@@ -4,7 +4,7 @@ import { applicationOf } from "../../../runtime/io/log_owner.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { lacksQuotas, TAG } from "../../cluster/state/core/tags.ts";
 import { mayHaveLogs } from "./log_tag.ts";
 import type { SelectedInstance, Selection } from "./selection.ts";
 import type { ListedLog, LogsOptions, Missing } from "./types.ts";
@@ -23,7 +23,7 @@ type Options = Pick<LogsOptions, "nodeId" | "core" | "enrolled" | "network" | "e
   signal: AbortSignal;
 };
 type Wanted = { applications: string[]; workloadIds: string[] };
-type Node = Pick<NodeSummary, "id" | "name" | "life" | "kind" | "header">;
+type Node = Pick<NodeSummary, "id" | "name" | "life" | "kind" | "header" | "member">;
 
 /** The selected logs of the nodes that have answered, oldest first, and the other nodes that may have some. */
 export interface Survey {
@@ -73,19 +73,16 @@ export function failureReason(error: unknown): string {
 /** Returns the nodes that gossip knows, and as failed ones those members and `others` that have been down since this agent started. */
 function allNodes(others: readonly string[], { core, enrolled }: Options): Node[] {
   const nodes = new Map<string, Node>(core.nodes().map((node) => [node.id, node]));
-  for (
-    const { id, name } of [
-      ...enrolled.everyone,
-      ...others.map((id) => ({ id, name: core.nodeName(id) ?? id })),
-    ]
-  ) {
-    if (!nodes.has(id)) nodes.set(id, { id, name, life: "failed", kind: "hypercore", header: undefined });
+  const named = others.map((id) => ({ id, name: core.nodeName(id) ?? id }));
+  const absent = { life: "failed", kind: "hypercore", header: undefined, member: undefined } as const;
+  for (const { id, name } of [...enrolled.everyone, ...named]) {
+    if (!nodes.has(id)) nodes.set(id, { id, name, ...absent });
   }
   return [...nodes.values()].filter(({ id }) => others.includes(id) || !enrolled.isDenied(id));
 }
 
 async function surveyNode(
-  { id: nodeId, name: node, life }: Node,
+  { id: nodeId, name: node, life, member }: Node,
   options: Options & { selection: Selection; here: readonly SelectedInstance[] },
 ): Promise<Survey> {
   const { selection, here, network, engine, signal } = options;
@@ -93,7 +90,13 @@ async function surveyNode(
     const names = [...new Set(here.filter(({ isCurrent }) => isCurrent).map(({ name }) => name))];
     return { logs: [], missing: [{ node, reason, names }] };
   };
+  const old = () => ({
+    logs: here.map(({ id, name }) => ({ id, nodeId, name, createdMs: 0 })),
+    missing: selection.hasPast ? [{ node, reason: NODE_IS_OLD, names: [] }] : [],
+  });
   if (life === "failed" || life === "left") return failure(NODE_IS_DOWN);
+  // Only version 0.1.0 lacks that tag. During an upgrade, this saves a call to each such node.
+  if (member !== undefined && lacksQuotas(member)) return old();
   const workloadIds = [...selection.workloadIds, ...here.map(({ id }) => id)];
   const wanted = { applications: selection.applications, workloadIds };
   try {
@@ -111,12 +114,7 @@ async function surveyNode(
     return { logs, missing: [] };
   } catch (error) {
     signal.throwIfAborted();
-    if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) {
-      return failure(failureReason(error));
-    }
-    return {
-      logs: here.map(({ id, name }) => ({ id, nodeId, name, createdMs: 0 })),
-      missing: selection.hasPast ? [{ node, reason: NODE_IS_OLD, names: [] }] : [],
-    };
+    const isOld = ConnectError.from((error as Error).cause).code === Code.Unimplemented;
+    return isOld ? old() : failure(failureReason(error));
   }
 }

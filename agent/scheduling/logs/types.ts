@@ -5,6 +5,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { LogSearch } from "../forwarding/log_search.ts";
 import type { LocalWorkloads } from "../forwarding/workload_service.ts";
@@ -15,6 +16,7 @@ export interface LogsOptions {
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   network: Pick<PeerNetwork, "client">;
   engine: Pick<ContainerEngine, "listLogs" | "removeLogs">;
+  manager: Pick<WorkloadManager, "watch">;
   apps: Pick<AppStore, "names" | "record" | "releases" | "idsOf" | "watch">;
   search: Pick<LogSearch, "locate">;
   local: Pick<LocalWorkloads, "streamLogs">;

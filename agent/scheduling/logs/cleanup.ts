@@ -1,0 +1,43 @@
+import { applicationOf } from "../../../runtime/io/log_owner.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { LogsOptions } from "./types.ts";
+
+type Options = Pick<LogsOptions, "apps" | "engine" | "manager" | "log">;
+
+/**
+ * Deletes the kept logs of an application once it is removed, as `docker compose down` does, until the result is disposed. A node that was
+ * down learns of the removal first, and stops its replicas later.
+ */
+export function removeLogsWithApplications(options: Options): AsyncDisposable {
+  const { apps, engine, manager, log } = options, closed = new AbortController();
+  apps.watch((name) => void removeLogsOfEarlier(name, options));
+  const watching = (async () => {
+    for await (const { type, id } of manager.watch(closed.signal)) {
+      const kept = type === "stopped" ? engine.listLogs().findLast((each) => each.id === id) : undefined;
+      const application = kept && applicationOf(kept);
+      if (application !== undefined) await removeLogsOfEarlier(application, options);
+    }
+  })().catch((error) => log.error("cannot watch for logs to delete", { reason: reasonOf(error) }));
+  return {
+    async [Symbol.asyncDispose]() {
+      closed.abort();
+      await watching;
+    },
+  };
+}
+
+/** Deletes the logs of removed containers that belong to an application which is gone, or to an earlier one of its name. */
+async function removeLogsOfEarlier(name: string, { apps, engine, log }: Options): Promise<void> {
+  try {
+    let ids: string[] | undefined;
+    await engine.removeLogs((kept) => {
+      if (applicationOf(kept) !== name) return false;
+      if (!apps.names.has(name)) return true;
+      ids ??= apps.idsOf(name);
+      // Without ids, the revision has not arrived yet.
+      return ids.length > 0 && kept.applicationId !== "" && !ids.includes(kept.applicationId);
+    });
+  } catch (error) {
+    log.warn("cannot delete the logs of a removed application", { name, reason: reasonOf(error) });
+  }
+}
