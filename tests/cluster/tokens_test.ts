@@ -41,7 +41,7 @@ const READ = words(`
   HistoryService/ListEvents HistoryService/ListIncidents
   IdentityService/Show
   ImageService/ListImages
-  LossService/Check
+  LossService/Check LossService/GetOutage
   MirrorService/GetDefault
   NodeService/Info
   OffsiteService/Status

@@ -5,6 +5,7 @@ import {
   LossPeerService,
   type NodeProbe,
   NodeProbeSchema,
+  type Outage,
   type ProbeRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { Allowlist } from "../../../runtime/allowlist.ts";
@@ -42,6 +43,7 @@ import type { Finding } from "./core/finding.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
 import { compareFindings, nodeFinding, ownerFindings, ownerOf, problemsOf } from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
+import { outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { resolveDomains } from "./domain_addresses.ts";
 import type { Snapshots } from "./snapshots.ts";
@@ -140,6 +142,25 @@ export class ClusterCheck {
       ...omissions,
       ...firewalls.sort(compareFindings),
     ];
+  }
+
+  /** Returns what happens next to the workloads of the nodes that are unreachable now. Asks other nodes only if there are such workloads. */
+  async outage(signal: AbortSignal): Promise<Outage> {
+    const { snapshots, policies } = this.#options;
+    const snapshot = snapshots.take();
+    const workloads = strandedWorkloads(snapshot), live = liveNodes(snapshot);
+    if (workloads.length > 0) {
+      const probed = live.length <= MAX_PROBED ? live : spareNodesOf(workloads, snapshot);
+      await Promise.all([
+        snapshots.addBackups(snapshot, new Set(workloads.flatMap(({ volumes }) => volumes)), signal),
+        this.#probe(probed.filter(({ life }) => life === "live"), { workloads, triesPorts: false, signal }),
+      ]);
+      const judgeOf = policies.judges();
+      for (const workload of workloads.slice(0, Math.floor(MAX_JUDGED / snapshot.nodes.size))) {
+        workload.judge = await judgeOf(workload.request, workload.state.id);
+      }
+    }
+    return outageOf(snapshot);
   }
 
   /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */

@@ -5,6 +5,7 @@ import type {
   LossPeerService,
   LossPlanSchema,
   LossService,
+  Outage,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { probeNode, type ProbeOptions } from "./cluster_check.ts";
 import {
@@ -17,6 +18,7 @@ import {
 import { callerOf } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { clientName } from "../../rpc/principal.ts";
+import type { Scope } from "../../rpc/scope.ts";
 import type { ClusterCheck } from "./cluster_check.ts";
 import { isGone, type LossPlan } from "./core/loss_plan.ts";
 import type { NodeLoss } from "./node_loss.ts";
@@ -31,6 +33,7 @@ export function lossService(
       const findings = await (application === "" ? check.all(signal) : check.of(application, signal));
       return { findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })) };
     },
+    getOutage: (_request, { signal }) => check.outage(signal),
     planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
     async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
       // Not limited: there are a few steps for each workload and volume, and none must be dropped.
@@ -58,6 +61,15 @@ export function withoutRules(response: CheckResponse): CheckResponse {
   };
   const findings = response.findings.map((each) => each.topic === "firewall" ? { ...each, ...hidden } : each);
   return { ...response, findings };
+}
+
+/** Returns the part of an outage that concerns the scope of a token. */
+export function ownOutage(outage: Outage, scope: Scope): Outage {
+  return {
+    ...outage,
+    workloads: outage.workloads.filter(({ application, name }) => scope.covers(application || name)),
+    volumes: outage.volumes.filter(({ owner }) => scope.covers(owner)),
+  };
 }
 
 /** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */

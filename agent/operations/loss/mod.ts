@@ -1,5 +1,5 @@
 /**
- * What the loss of a node means: the forecast of `hypercore check`, and the plan and steps of `hypercore node lost`.
+ * What the loss of a node means: the forecast of `hypercore check`, what happens next in an outage, and the plan and steps of `hypercore node lost`.
  * snapshots.ts collects what the cluster knows, and core/ derives forecast and plan from it without I/O.
  * cluster_check.ts and node_loss.ts carry them out. The automatic rescheduling after a failure is in agent/cluster/state/core/failover.ts.
  */
@@ -35,7 +35,7 @@ import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { Survey } from "../connectivity/survey.ts";
 import { ClusterCheck } from "./cluster_check.ts";
 import { type LimitSources, limitUses } from "./limits.ts";
-import { lossPeerService, lossService, withoutRules } from "./loss_service.ts";
+import { lossPeerService, lossService, ownOutage, withoutRules } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
 import { storeLimits } from "./store_limits.ts";
@@ -148,6 +148,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
       methods: lossService({ check, loss }),
       access: {
         check: { role: "read", scope: "request", filter: withoutRules },
+        getOutage: { role: "read", scope: "any", filter: ownOutage },
         planLoss: { role: "admin" },
         declareLost: { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
       },

@@ -90,7 +90,7 @@ export class Snapshots {
     ]);
     const describe = this.#describer(volumes);
     const replicas = this.#replicas();
-    const workloads = listed.flatMap(({ nodeId, workload: state }) => {
+    const workloads = listed.flatMap(({ nodeId, workload: state }): WorkloadInfo | [] => {
       const { id, sourceRequest, status } = state;
       const template = replicas.get(id);
       replicas.delete(id);
@@ -101,7 +101,7 @@ export class Snapshots {
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
-      const info = describe(state, { whole, nodeId });
+      const info = { ...describe(state, { whole, nodeId }), formerNodeId: this.#formerNodeId(state) };
       // Nothing starts a stopped workload when its node is gone, but until then its data is at risk like any other.
       const hasData = info.volumes.length + pinnedFolders(info.request).length > 0;
       if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
@@ -141,6 +141,15 @@ export class Snapshots {
         });
       }
     }));
+  }
+
+  /** Returns the unreachable node from which a workload has failed over, if it is starting for the first time since. */
+  #formerNodeId({ id, status, health, generation, restarts }: WorkloadState): string | undefined {
+    if (status !== "starting" && health !== "starting") return undefined;
+    const found = this.#options.core.find(id);
+    return (found.kind === "found" ? found.instances : []).find(({ isLive, workload }) =>
+      !isLive && workload.generation < generation && workload.restarts === restarts
+    )?.nodeId;
   }
 
   /** Reports whether a completed rollout has replaced a replica, which is about to be removed. */

@@ -12,7 +12,7 @@ import {
   minCopiesOf,
   mirrorsInSync,
 } from "../../../storage/volumes/core/mirroring.ts";
-import { decideFailover, type FailoverDecision } from "../../../spec/failover.ts";
+import { type Absence, decideFailover, type FailoverDecision } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { canHaveCopy } from "./lost_copies.ts";
 import {
@@ -53,7 +53,7 @@ export interface Fate extends Partial<Obstacle> {
   outcome: typeof OUTCOMES[number];
   /** Whether it returns without the files of a path that it mounts from its node. */
   lacksFiles?: boolean;
-  /** Time for which the node is awaited before the volumes are restored, milliseconds. */
+  /** Time for which the node is awaited before its volumes are restored or its mirrors take over, milliseconds. */
   afterMs?: number;
   /** The most changes that a restore loses, as a duration in milliseconds. */
   maxLossMs?: number;
@@ -92,8 +92,8 @@ export class Forecast {
     );
   }
 
-  /** Returns the fates of all workloads that the death of a live node affects. */
-  ofNode(nodeId: string): Fate[] {
+  /** Returns the fates of all workloads that the death of a live node affects. `absence` describes another kind of failure. */
+  ofNode(nodeId: string, absence?: Absence): Fate[] {
     const taken = new Map<NodeInfo, Resources>();
     // The largest first. The real order is arbitrary, so a cluster without slack can fit less.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
@@ -111,6 +111,7 @@ export class Forecast {
           status,
           group: requests,
           respawns,
+          absence,
         })
       );
       const obstacles = group.map((each, at) =>
@@ -144,6 +145,7 @@ export class Forecast {
         workload,
         nodeId,
         outcome: "returns",
+        afterMs: failover.failsOver ? failover.afterMs : undefined,
         ...this.#lackOfFiles(workload) ?? this.#needOfRegistry(workload),
       };
     }

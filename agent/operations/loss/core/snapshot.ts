@@ -91,6 +91,8 @@ export interface WorkloadInfo {
   volumes: readonly VolumeInfo[];
   /** Id of the node with its pinned folders; absent if it has none. */
   folderNodeId?: string;
+  /** Id of the unreachable node from which it has failed over; only until it has started. */
+  formerNodeId?: string;
   /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
   move?: ReceivedMove;
   /** Returns a function that tells why the placement policy refuses a node, or undefined if it does not. Expensive. */

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcijwEKB0ZpbmRpbmcSDgoGc3RhdHVzGAEgASgJEg0KBXRvcGljGAIgASgJEg8KB3N1YmplY3QYAyABKAkSDAoEdGV4dBgEIAEoCRIOCgZyZW1lZHkYBSABKAkSDwoHb3V0Y29tZRgGIAEoCRITCgttYXhfbG9zc19tcxgHIAEoBBIQCghjb21tYW5kcxgIIAMoCSIgCg9QbGFuTG9zc1JlcXVlc3QSDQoFbm9kZXMYASADKAkizwEKCExvc3NQbGFuEiUKBW5vZGVzGAEgAygLMhYuaHlwZXJjb3JlLnYxLkxvc3ROb2RlEhoKEm92ZXJyaWRlc19tYWpvcml0eRgCIAEoCBIpCgd2b2x1bWVzGAMgAygLMhguaHlwZXJjb3JlLnYxLkxvc3RWb2x1bWUSLQoJd29ya2xvYWRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkxvc3RXb3JrbG9hZBIUCgxsb3N0X2JhY2t1cHMYBSADKAkSEAoId2FybmluZ3MYBiADKAkiJAoITG9zdE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSJzCgpMb3N0Vm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFQoNcmVzdG9yZV9hdF9tcxgDIAEoAxIQCghtb3ZlZF90bxgEIAEoCRISCgppc19vZmZzaXRlGAUgASgIEg4KBm1pcnJvchgGIAEoCSJFCgxMb3N0V29ya2xvYWQSDAoEbmFtZRgBIAEoCRIQCghvYnN0YWNsZRgCIAEoCRIVCg1lbXB0eV92b2x1bWVzGAMgAygJIjwKEkRlY2xhcmVMb3N0UmVxdWVzdBINCgVub2RlcxgBIAMoCRIXCg9nb25lX3ZvbHVtZV9pZHMYAiADKAkiKAoITG9zc1N0ZXASDAoEdGV4dBgBIAEoCRIOCgZmYWlsZWQYAiABKAgiRgoMUHJvYmVSZXF1ZXN0EhUKDWltYWdlX2RpZ2VzdHMYASADKAkSEAoIcGVlcl9pZHMYAiADKAkSDQoFcGF0aHMYCiADKAkisgQKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhkKEW5lZWRzX25vX21ham9yaXR5GAUgASgIEhIKCmhhc19yZXN0aWMYBiABKAgSDwoHcmVmdXNhbBgHIAEoCRIVCg1pbWFnZV9kaWdlc3RzGAggAygJEi4KDGNsb3NlZF9wb3J0cxgJIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0Ei4KDHR1bm5lbF9wYXRocxgKIAMoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoEhYKDnR1bm5lbF9mYWlsdXJlGAsgASgJEhUKDXBvcnRfZmFpbHVyZXMYDCADKAkSMgoQY2xvc2VkX3VkcF9wb3J0cxgNIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0EjMKD2FkZHJlc3NfY2xhc2hlcxgUIAMoCzIaLmh5cGVyY29yZS52MS5BZGRyZXNzQ2xhc2gSFgoOcmVmdXNlc19jb3BpZXMYHiABKAgSFQoNcmVmdXNlZF9wYXRocxgyIAMoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMt0BCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCghQbGFuTG9zcxIdLmh5cGVyY29yZS52MS5QbGFuTG9zc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9zc1BsYW4SSQoLRGVjbGFyZUxvc3QSIC5oeXBlcmNvcmUudjEuRGVjbGFyZUxvc3RSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NTdGVwMAEymQMKD0xvc3NQZWVyU2VydmljZRI8CgVQcm9iZRIaLmh5cGVyY29yZS52MS5Qcm9iZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTm9kZVByb2JlEmEKEFJlc3RvcmVBYmFuZG9uZWQSJS5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlEkwKCUxpc3RNb3ZlcxIeLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RNb3Zlc1Jlc3BvbnNlEkYKB0VuZE1vdmUSHC5oeXBlcmNvcmUudjEuRW5kTW92ZVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRW5kTW92ZVJlc3BvbnNlEk8KCkxpc3RDb3BpZXMSHy5oeXBlcmNvcmUudjEuTGlzdENvcGllc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_tunnel]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcijwEKB0ZpbmRpbmcSDgoGc3RhdHVzGAEgASgJEg0KBXRvcGljGAIgASgJEg8KB3N1YmplY3QYAyABKAkSDAoEdGV4dBgEIAEoCRIOCgZyZW1lZHkYBSABKAkSDwoHb3V0Y29tZRgGIAEoCRITCgttYXhfbG9zc19tcxgHIAEoBBIQCghjb21tYW5kcxgIIAMoCSISChBHZXRPdXRhZ2VSZXF1ZXN0Ip0BCgZPdXRhZ2USJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuRG93bk5vZGUSFgoObGFja3NfbWFqb3JpdHkYAiABKAgSKAoJd29ya2xvYWRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLk91dGxvb2sSKgoHdm9sdW1lcxgEIAMoCzIZLmh5cGVyY29yZS52MS5NaXNzaW5nQ29weSI4CghEb3duTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhIKCmlzX3N0b3BwZWQYAyABKAgiaAoHT3V0bG9vaxIKCgJpZBgBIAEoCRITCgthcHBsaWNhdGlvbhgCIAEoCRIMCgRuYW1lGAMgASgJEg8KB25vZGVfaWQYBCABKAkSDwoHb3V0Y29tZRgFIAEoCRIMCgR0ZXh0GAYgASgJIlIKC01pc3NpbmdDb3B5Eg4KBnZvbHVtZRgBIAEoCRINCgVvd25lchgCIAEoCRIPCgdub2RlX2lkGAMgASgJEhMKC2NvcGllc19sZWZ0GAQgASgNIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCJGCgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCRINCgVwYXRocxgKIAMoCSKyBAoJTm9kZVByb2JlEg4KBm5vd19tcxgBIAEoAxIXCg9kaXNrX2ZyZWVfYnl0ZXMYAiABKAQSGAoQZGlza190b3RhbF9ieXRlcxgDIAEoBBIUCgxkaXNrX3Jlc2VydmUYBCABKAESGQoRbmVlZHNfbm9fbWFqb3JpdHkYBSABKAgSEgoKaGFzX3Jlc3RpYxgGIAEoCBIPCgdyZWZ1c2FsGAcgASgJEhUKDWltYWdlX2RpZ2VzdHMYCCADKAkSLgoMY2xvc2VkX3BvcnRzGAkgAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSLgoMdHVubmVsX3BhdGhzGAogAygLMhguaHlwZXJjb3JlLnYxLlR1bm5lbFBhdGgSFgoOdHVubmVsX2ZhaWx1cmUYCyABKAkSFQoNcG9ydF9mYWlsdXJlcxgMIAMoCRIyChBjbG9zZWRfdWRwX3BvcnRzGA0gAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSMwoPYWRkcmVzc19jbGFzaGVzGBQgAygLMhouaHlwZXJjb3JlLnYxLkFkZHJlc3NDbGFzaBIWCg5yZWZ1c2VzX2NvcGllcxgeIAEoCBIVCg1yZWZ1c2VkX3BhdGhzGDIgAygJEhMKC2VtcHR5X3BhdGhzGDMgAygJEhEKCWFkZHJlc3NlcxgVIAMoCRImCgZsaW1pdHMYFiADKAsyFi5oeXBlcmNvcmUudjEuTGltaXRVc2UiWgoITGltaXRVc2USDAoEbmFtZRgBIAEoCRIMCgR1c2VkGAIgASgBEgsKA21heBgDIAEoARIOCgZyZW1lZHkYBCABKAkSFQoNaXNfb2ZfY2x1c3RlchgFIAEoCCIsCgxBZGRyZXNzQ2xhc2gSDAoEdGV4dBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiKwoKQ2xvc2VkUG9ydBIPCgdub2RlX2lkGAEgASgJEgwKBHBvcnQYAiABKA0imwEKF1Jlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0Ej4KBWF0X21zGAEgAygLMi8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0LkF0TXNFbnRyeRITCgtvZmZzaXRlX2lkcxgCIAMoCRorCglBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIaChhSZXN0b3JlQWJhbmRvbmVkUmVzcG9uc2UiJAoQTGlzdE1vdmVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSI+ChFMaXN0TW92ZXNSZXNwb25zZRIpCgVtb3ZlcxgBIAMoCzIaLmh5cGVyY29yZS52MS5SZWNlaXZlZE1vdmUiSwoMUmVjZWl2ZWRNb3ZlEgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRINCgVhdF9tcxgEIAEoASJPCg5FbmRNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDwoHaXNfa2VwdBgEIAEoCCIRCg9FbmRNb3ZlUmVzcG9uc2UiEwoRTGlzdENvcGllc1JlcXVlc3QimQEKEkxpc3RDb3BpZXNSZXNwb25zZRI8CgZzdGFtcHMYASADKAsyLC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlLlN0YW1wc0VudHJ5EhYKDnJlZnVzZXNfY29waWVzGAIgASgIGi0KC1N0YW1wc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEyoAIKC0xvc3NTZXJ2aWNlEkAKBUNoZWNrEhouaHlwZXJjb3JlLnYxLkNoZWNrUmVxdWVzdBobLmh5cGVyY29yZS52MS5DaGVja1Jlc3BvbnNlEkEKCUdldE91dGFnZRIeLmh5cGVyY29yZS52MS5HZXRPdXRhZ2VSZXF1ZXN0GhQuaHlwZXJjb3JlLnYxLk91dGFnZRJBCghQbGFuTG9zcxIdLmh5cGVyY29yZS52MS5QbGFuTG9zc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9zc1BsYW4SSQoLRGVjbGFyZUxvc3QSIC5oeXBlcmNvcmUudjEuRGVjbGFyZUxvc3RSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NTdGVwMAEymQMKD0xvc3NQZWVyU2VydmljZRI8CgVQcm9iZRIaLmh5cGVyY29yZS52MS5Qcm9iZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTm9kZVByb2JlEmEKEFJlc3RvcmVBYmFuZG9uZWQSJS5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlEkwKCUxpc3RNb3ZlcxIeLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RNb3Zlc1Jlc3BvbnNlEkYKB0VuZE1vdmUSHC5oeXBlcmNvcmUudjEuRW5kTW92ZVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRW5kTW92ZVJlc3BvbnNlEk8KCkxpc3RDb3BpZXMSHy5oeXBlcmNvcmUudjEuTGlzdENvcGllc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_tunnel]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -122,6 +122,176 @@ export const FindingSchema: GenMessage<Finding> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 2);
 
 /**
+ * @generated from message hypercore.v1.GetOutageRequest
+ */
+export type GetOutageRequest = Message<"hypercore.v1.GetOutageRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.GetOutageRequest.
+ * Use `create(GetOutageRequestSchema)` to create a new message.
+ */
+export const GetOutageRequestSchema: GenMessage<GetOutageRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 3);
+
+/**
+ * Empty while all members are live.
+ *
+ * @generated from message hypercore.v1.Outage
+ */
+export type Outage = Message<"hypercore.v1.Outage"> & {
+  /**
+   * @generated from field: repeated hypercore.v1.DownNode nodes = 1;
+   */
+  nodes: DownNode[];
+
+  /**
+   * Whether the answering node reaches at most half of the members. It may then be the one that is cut off.
+   *
+   * @generated from field: bool lacks_majority = 2;
+   */
+  lacksMajority: boolean;
+
+  /**
+   * @generated from field: repeated hypercore.v1.Outlook workloads = 3;
+   */
+  workloads: Outlook[];
+
+  /**
+   * Mirrored volumes that have a copy on one of the nodes.
+   *
+   * @generated from field: repeated hypercore.v1.MissingCopy volumes = 4;
+   */
+  volumes: MissingCopy[];
+};
+
+/**
+ * Describes the message hypercore.v1.Outage.
+ * Use `create(OutageSchema)` to create a new message.
+ */
+export const OutageSchema: GenMessage<Outage> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 4);
+
+/**
+ * @generated from message hypercore.v1.DownNode
+ */
+export type DownNode = Message<"hypercore.v1.DownNode"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * Whether its agent was stopped on purpose. Its containers may still run.
+   *
+   * @generated from field: bool is_stopped = 3;
+   */
+  isStopped: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.DownNode.
+ * Use `create(DownNodeSchema)` to create a new message.
+ */
+export const DownNodeSchema: GenMessage<DownNode> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 5);
+
+/**
+ * What happens next to a workload that an unreachable node affects.
+ *
+ * @generated from message hypercore.v1.Outlook
+ */
+export type Outlook = Message<"hypercore.v1.Outlook"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * Its application and service; for a workload of `spawn`, only `name` is set.
+   *
+   * @generated from field: string application = 2;
+   */
+  application: string;
+
+  /**
+   * @generated from field: string name = 3;
+   */
+  name: string;
+
+  /**
+   * Id of the unreachable node.
+   *
+   * @generated from field: string node_id = 4;
+   */
+  nodeId: string;
+
+  /**
+   * "serves" (other replicas answer in its place), "switches" (another node starts it) or "waits" (for its node or an operator).
+   *
+   * @generated from field: string outcome = 5;
+   */
+  outcome: string;
+
+  /**
+   * The details, as a phrase that can follow its name, such as "switching to the copy on n2".
+   *
+   * @generated from field: string text = 6;
+   */
+  text: string;
+};
+
+/**
+ * Describes the message hypercore.v1.Outlook.
+ * Use `create(OutlookSchema)` to create a new message.
+ */
+export const OutlookSchema: GenMessage<Outlook> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 6);
+
+/**
+ * @generated from message hypercore.v1.MissingCopy
+ */
+export type MissingCopy = Message<"hypercore.v1.MissingCopy"> & {
+  /**
+   * Name of the volume, and the application or workload that uses it; empty if none does.
+   *
+   * @generated from field: string volume = 1;
+   */
+  volume: string;
+
+  /**
+   * @generated from field: string owner = 2;
+   */
+  owner: string;
+
+  /**
+   * Id of the unreachable node.
+   *
+   * @generated from field: string node_id = 3;
+   */
+  nodeId: string;
+
+  /**
+   * Number of its copies that are reachable and in sync.
+   *
+   * @generated from field: uint32 copies_left = 4;
+   */
+  copiesLeft: number;
+};
+
+/**
+ * Describes the message hypercore.v1.MissingCopy.
+ * Use `create(MissingCopySchema)` to create a new message.
+ */
+export const MissingCopySchema: GenMessage<MissingCopy> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 7);
+
+/**
  * @generated from message hypercore.v1.PlanLossRequest
  */
 export type PlanLossRequest = Message<"hypercore.v1.PlanLossRequest"> & {
@@ -138,7 +308,7 @@ export type PlanLossRequest = Message<"hypercore.v1.PlanLossRequest"> & {
  * Use `create(PlanLossRequestSchema)` to create a new message.
  */
 export const PlanLossRequestSchema: GenMessage<PlanLossRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 3);
+  messageDesc(file_hypercore_v1_loss, 8);
 
 /**
  * @generated from message hypercore.v1.LossPlan
@@ -186,7 +356,7 @@ export type LossPlan = Message<"hypercore.v1.LossPlan"> & {
  * Use `create(LossPlanSchema)` to create a new message.
  */
 export const LossPlanSchema: GenMessage<LossPlan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 4);
+  messageDesc(file_hypercore_v1_loss, 9);
 
 /**
  * @generated from message hypercore.v1.LostNode
@@ -208,7 +378,7 @@ export type LostNode = Message<"hypercore.v1.LostNode"> & {
  * Use `create(LostNodeSchema)` to create a new message.
  */
 export const LostNodeSchema: GenMessage<LostNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 5);
+  messageDesc(file_hypercore_v1_loss, 10);
 
 /**
  * @generated from message hypercore.v1.LostVolume
@@ -258,7 +428,7 @@ export type LostVolume = Message<"hypercore.v1.LostVolume"> & {
  * Use `create(LostVolumeSchema)` to create a new message.
  */
 export const LostVolumeSchema: GenMessage<LostVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 6);
+  messageDesc(file_hypercore_v1_loss, 11);
 
 /**
  * @generated from message hypercore.v1.LostWorkload
@@ -291,7 +461,7 @@ export type LostWorkload = Message<"hypercore.v1.LostWorkload"> & {
  * Use `create(LostWorkloadSchema)` to create a new message.
  */
 export const LostWorkloadSchema: GenMessage<LostWorkload> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 7);
+  messageDesc(file_hypercore_v1_loss, 12);
 
 /**
  * @generated from message hypercore.v1.DeclareLostRequest
@@ -317,7 +487,7 @@ export type DeclareLostRequest = Message<"hypercore.v1.DeclareLostRequest"> & {
  * Use `create(DeclareLostRequestSchema)` to create a new message.
  */
 export const DeclareLostRequestSchema: GenMessage<DeclareLostRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 8);
+  messageDesc(file_hypercore_v1_loss, 13);
 
 /**
  * @generated from message hypercore.v1.LossStep
@@ -341,7 +511,7 @@ export type LossStep = Message<"hypercore.v1.LossStep"> & {
  * Use `create(LossStepSchema)` to create a new message.
  */
 export const LossStepSchema: GenMessage<LossStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 9);
+  messageDesc(file_hypercore_v1_loss, 14);
 
 /**
  * @generated from message hypercore.v1.ProbeRequest
@@ -374,7 +544,7 @@ export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
  * Use `create(ProbeRequestSchema)` to create a new message.
  */
 export const ProbeRequestSchema: GenMessage<ProbeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 10);
+  messageDesc(file_hypercore_v1_loss, 15);
 
 /**
  * @generated from message hypercore.v1.NodeProbe
@@ -507,7 +677,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
  * Use `create(NodeProbeSchema)` to create a new message.
  */
 export const NodeProbeSchema: GenMessage<NodeProbe> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 11);
+  messageDesc(file_hypercore_v1_loss, 16);
 
 /**
  * How much is used of something that can run out.
@@ -550,7 +720,7 @@ export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
  * Use `create(LimitUseSchema)` to create a new message.
  */
 export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 12);
+  messageDesc(file_hypercore_v1_loss, 17);
 
 /**
  * @generated from message hypercore.v1.AddressClash
@@ -574,7 +744,7 @@ export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
  * Use `create(AddressClashSchema)` to create a new message.
  */
 export const AddressClashSchema: GenMessage<AddressClash> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 13);
+  messageDesc(file_hypercore_v1_loss, 18);
 
 /**
  * @generated from message hypercore.v1.ClosedPort
@@ -596,7 +766,7 @@ export type ClosedPort = Message<"hypercore.v1.ClosedPort"> & {
  * Use `create(ClosedPortSchema)` to create a new message.
  */
 export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 14);
+  messageDesc(file_hypercore_v1_loss, 19);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedRequest
@@ -622,7 +792,7 @@ export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequ
  * Use `create(RestoreAbandonedRequestSchema)` to create a new message.
  */
 export const RestoreAbandonedRequestSchema: GenMessage<RestoreAbandonedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 15);
+  messageDesc(file_hypercore_v1_loss, 20);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedResponse
@@ -635,7 +805,7 @@ export type RestoreAbandonedResponse = Message<"hypercore.v1.RestoreAbandonedRes
  * Use `create(RestoreAbandonedResponseSchema)` to create a new message.
  */
 export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 16);
+  messageDesc(file_hypercore_v1_loss, 21);
 
 /**
  * @generated from message hypercore.v1.ListMovesRequest
@@ -654,7 +824,7 @@ export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
  * Use `create(ListMovesRequestSchema)` to create a new message.
  */
 export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 17);
+  messageDesc(file_hypercore_v1_loss, 22);
 
 /**
  * @generated from message hypercore.v1.ListMovesResponse
@@ -671,7 +841,7 @@ export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
  * Use `create(ListMovesResponseSchema)` to create a new message.
  */
 export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 18);
+  messageDesc(file_hypercore_v1_loss, 23);
 
 /**
  * @generated from message hypercore.v1.ReceivedMove
@@ -707,7 +877,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
  * Use `create(ReceivedMoveSchema)` to create a new message.
  */
 export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 19);
+  messageDesc(file_hypercore_v1_loss, 24);
 
 /**
  * @generated from message hypercore.v1.EndMoveRequest
@@ -743,7 +913,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
  * Use `create(EndMoveRequestSchema)` to create a new message.
  */
 export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 20);
+  messageDesc(file_hypercore_v1_loss, 25);
 
 /**
  * @generated from message hypercore.v1.EndMoveResponse
@@ -756,7 +926,7 @@ export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
  * Use `create(EndMoveResponseSchema)` to create a new message.
  */
 export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 21);
+  messageDesc(file_hypercore_v1_loss, 26);
 
 /**
  * @generated from message hypercore.v1.ListCopiesRequest
@@ -769,7 +939,7 @@ export type ListCopiesRequest = Message<"hypercore.v1.ListCopiesRequest"> & {
  * Use `create(ListCopiesRequestSchema)` to create a new message.
  */
 export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 22);
+  messageDesc(file_hypercore_v1_loss, 27);
 
 /**
  * @generated from message hypercore.v1.ListCopiesResponse
@@ -795,7 +965,7 @@ export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
  * Use `create(ListCopiesResponseSchema)` to create a new message.
  */
 export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 23);
+  messageDesc(file_hypercore_v1_loss, 28);
 
 /**
  * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.
@@ -812,6 +982,16 @@ export const LossService: GenService<{
     methodKind: "unary";
     input: typeof CheckRequestSchema;
     output: typeof CheckResponseSchema;
+  },
+  /**
+   * Reports which nodes are unreachable now, and what happens next to their workloads. Changes nothing.
+   *
+   * @generated from rpc hypercore.v1.LossService.GetOutage
+   */
+  getOutage: {
+    methodKind: "unary";
+    input: typeof GetOutageRequestSchema;
+    output: typeof OutageSchema;
   },
   /**
    * Returns what DeclareLost would do. Changes nothing.

@@ -1,0 +1,137 @@
+/**
+ * What happens next while nodes are unreachable. The answer is the {@linkcode Forecast} of their death, so it cannot differ from what
+ * `hypercore check` has predicted.
+ *
+ * @module
+ */
+import { create } from "@bufbuild/protobuf";
+import { type Outage, OutageSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { copiesOf, isMirrored, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import type { Register } from "../../../storage/volumes/core/register.ts";
+import { ownerOf } from "./findings.ts";
+import { type Fate, Forecast } from "./forecast.ts";
+import {
+  durationText,
+  liveMirrors,
+  type NodeInfo,
+  nodeName,
+  type Snapshot,
+  type WorkloadInfo,
+} from "./snapshot.ts";
+
+/** See `Outlook` in loss.proto. */
+interface Next {
+  outcome: "serves" | "switches" | "waits";
+  text: string;
+}
+
+/** Returns the unreachable nodes, what happens next to the workloads that they affect, and the volumes that lack their copies. */
+export function outageOf(snapshot: Snapshot): Outage {
+  const down = [...snapshot.nodes.values()].filter(isDown);
+  const owners = new Map(
+    snapshot.workloads.flatMap((each) => each.volumes.map((volume) => [volume, ownerOf(each).subject])),
+  );
+  const outlooks = new Map(outlooksOf(snapshot, down).map((each) => [each.workload.state.id, each]));
+  return create(OutageSchema, {
+    nodes: down.map(({ id, name, life }) => ({ id, name, isStopped: life === "left" })),
+    lacksMajority: !isMajority(snapshot.headcount),
+    workloads: Array.from(outlooks, ([id, { workload: { name, request: { replica } }, ...next }]) => (
+      { id, application: replica?.application, name: replica?.service ?? name, ...next }
+    )),
+    volumes: snapshot.volumes.flatMap((volume) =>
+      copiesOf(volume.register).filter(({ nodeId }) => isDown(snapshot.nodes.get(nodeId))).map((copy) => ({
+        volume: volume.register.name,
+        owner: owners.get(volume),
+        nodeId: copy.nodeId,
+        copiesLeft: copiesLeft(snapshot, volume.register),
+      }))
+    ),
+  });
+}
+
+/** Returns the workloads that belong on an unreachable node, and that no other node has started. */
+export function strandedWorkloads({ workloads, nodes }: Snapshot): WorkloadInfo[] {
+  return workloads.filter((each) => isDown(nodes.get(homeOf(each) ?? "")));
+}
+
+function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
+  const stranded = new Set(strandedWorkloads(snapshot));
+  // After a restart of the agents, only the records say where a replica was, and whether it is mirrored.
+  const workloads = snapshot.workloads.map((each) => {
+    if (each.nodeId !== undefined || !stranded.has(each)) return each;
+    const mirrored = each.volumes.length > 0 && each.volumes.every(({ register }) => isMirrored(register));
+    return { ...each, nodeId: homeOf(each), state: { ...each.state, mirrored, status: "running" } };
+  });
+  const used = new Set([
+    ...stranded.values().map(homeOf),
+    ...snapshot.volumes.flatMap(({ register }) => [...register.voters, ...copiesOf(register)])
+      .map(({ nodeId }) => nodeId),
+  ]);
+  const fates = down.filter(({ id }) => used.has(id))
+    .flatMap((node) => fatesOf(node, { snapshot, workloads }));
+  return [
+    ...fates.map((fate) => ({ workload: fate.workload, nodeId: fate.nodeId, ...nextOf(fate, snapshot) })),
+    ...workloads.filter(({ formerNodeId = "" }) => isDown(snapshot.nodes.get(formerNodeId))).map((each) => (
+      { workload: each, nodeId: each.formerNodeId, ...starting(snapshot, each.nodeId!) }
+    )),
+  ];
+}
+
+/** Returns the forecast for the death of a node, from the cluster as it would be if that node were still live. */
+function fatesOf(
+  node: NodeInfo,
+  { snapshot, workloads }: { snapshot: Snapshot; workloads: WorkloadInfo[] },
+): Fate[] {
+  const nodes = new Map(snapshot.nodes).set(node.id, { ...node, life: "live" });
+  const headcount = { ...snapshot.headcount, alive: snapshot.headcount.alive + 1 };
+  // Only the mirrors know whether the machine still writes. If it does, the wait is longest.
+  const absence = { agent: node.life === "left" ? "stopped" : "failed", writes: "arriving" } as const;
+  return new Forecast({ ...snapshot, nodes, headcount, workloads }).ofNode(node.id, absence)
+    .filter(({ workload, outcome }) => workload.nodeId === node.id || outcome === "waits");
+}
+
+function nextOf(fate: Fate, snapshot: Snapshot): Next {
+  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, reason, afterMs = 0, maxLossMs } =
+    fate;
+  const register = volumes.at(0)?.register, name = nodeName(snapshot, nodeId);
+  if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
+    // Another node has taken its volumes already.
+    const short = volumes.map(({ register }) => register)
+      .find((each) => isMirrored(each) && copiesLeft(snapshot, each) < minCopiesOf(each));
+    if (short === undefined) return starting(snapshot, register.holder);
+    return { outcome: "waits", text: `waiting until volume ${short.name} has ${minCopiesOf(short)} copies` };
+  }
+  if (outcome === "serves") return { outcome, text: "still served by the replicas on other nodes" };
+  if (outcome === "lost") return { outcome: "waits", text: `waiting for its data on ${name} (${reason})` };
+  if (outcome === "waits") return { outcome: "waits", text: `waiting, because ${reason}` };
+  const caveat = reason === undefined ? "" : `, but ${reason}`;
+  if (register === undefined) return { outcome: "switches", text: `starting on another node${caveat}` };
+  const after = durationText(afterMs);
+  if (!state.mirrored) {
+    const loss = maxLossMs === undefined ? "" : `, which loses up to ${durationText(maxLossMs)} of changes`;
+    const text = `to be restored from a backup once ${name} has been away for ${after}${loss}${caveat}`;
+    return { outcome: "switches", text };
+  }
+  const mirrors = liveMirrors(snapshot, register).map(({ nodeName }) => nodeName).join(" or ");
+  const wait = afterMs === 0 ? "" : ` (after ${after} if ${name} still runs it without its agent)`;
+  return { outcome: "switches", text: `switching to the copy on ${mirrors}${wait}${caveat}` };
+}
+
+function starting(snapshot: Snapshot, nodeId: string): Next {
+  return { outcome: "switches", text: `starting on ${nodeName(snapshot, nodeId)}` };
+}
+
+/** Returns the id of the node that runs a workload, or else of the one with its data. */
+function homeOf({ nodeId, folderNodeId, volumes }: WorkloadInfo): string | undefined {
+  return nodeId ?? folderNodeId ?? volumes.at(0)?.register.holder;
+}
+
+function copiesLeft({ nodes }: Snapshot, register: Register): number {
+  return copiesOf(register).filter(({ isInSync, nodeId }) => isInSync && nodes.get(nodeId)?.life === "live")
+    .length;
+}
+
+function isDown(node: NodeInfo | undefined): boolean {
+  return node?.life === "unreachable" || node?.life === "left";
+}

@@ -1,0 +1,81 @@
+import assert from "node:assert/strict";
+import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
+import { outageOf } from "./outage.ts";
+import { Scene } from "./testing.ts";
+
+const RESTORED = { backup: { everySeconds: 900, restoreAfterSeconds: 600 } };
+
+/** Adds the replica shop/db.1, whose volume has copies on n1 and n2. */
+function mirrored(scene: Scene, fields = {}, minCopies = 1) {
+  const volume = scene.volume("pg"), { register } = volume;
+  const copies = [[register.copyId, "n1"], ["mirror", "n2"]]
+    .map(([id, nodeId]) => ({ id, nodeId, nodeName: nodeId, isInSync: true }));
+  register.mirroring = { ...PLAIN, wanted: 2, minCopies, copies };
+  const workload = scene.run("shop/db.1", fields, { volumes: [volume] });
+  workload.state.mirrored = true;
+  scene.set(["n2"], { probe: { imageDigests: [""] } });
+  return { workload, register, copies };
+}
+
+/** Lets n2 take over the volume of {@linkcode mirrored}. */
+function takeOver({ register, copies }: ReturnType<typeof mirrored>): void {
+  Object.assign(register, { holder: "n2", copyId: "mirror" });
+  copies[0].isInSync = false;
+}
+
+Deno.test("an outage says for each kind of workload what happens next", () => {
+  const web = (scene: Scene, fields = {}, info = {}) => scene.run("shop/web.1", fields, info);
+  const plain = (scene: Scene, fields = {}, backups = {}, info = {}) =>
+    scene.run("shop/db.1", fields, { volumes: [scene.volume("pg", backups)], ...info });
+  const rows: [RegExp, (scene: Scene) => unknown][] = [
+    [/^switches: starting on another node$/, web],
+    [/^serves/, (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" })]],
+    [/^switches: starting on n3$/, (s) => web(s, {}, { nodeId: "n3", formerNodeId: "n1" })],
+    [/^waits: .* restart policy is "no"$/, (s) => web(s, { restart: "no" })],
+    [/^waits: .* no other node has .* 2048 MiB/, (s) => web(s, { memory: 2048 })],
+    [
+      /^waits: .* 1 of 3 members are not a majority$/,
+      (s) => [web(s), s.set(["n2"], { life: "unreachable" })],
+    ],
+    [/^switches: switching to the copy on n2$/, (s) => mirrored(s, { ports: { 80: 80 } })],
+    [/^switches: switching to the copy on n2 \(after 2m if n1 still runs it without its agent\)$/, mirrored],
+    [/^switches: switching to the copy on n2/, (s) => mirrored(s).workload.nodeId = undefined],
+    [/^switches: starting on n2$/, (s) => takeOver(mirrored(s))],
+    [/^waits: waiting until volume pg has 2 copies$/, (s) => takeOver(mirrored(s, {}, 2))],
+    [/^waits: .* no other copy in sync/, (s) => mirrored(s).copies[1].isInSync = false],
+    [/^waits: waiting for its data on n1 \(volume pg has no backup on another node\)$/, plain],
+    [/^waits: waiting for its data on n1/, (s) => plain(s, {}, {}, { nodeId: undefined })],
+    [/^waits: .* not restored automatically$/, (s) => plain(s, {}, { n2: [5] })],
+    [/^switches: .* away for 10m, which loses up to 15m/, (s) => plain(s, RESTORED, { n2: [5] })],
+  ];
+  for (const [expected, arrange] of rows) {
+    const scene = new Scene(3);
+    arrange(scene);
+    scene.set(["n1"], { life: "unreachable" });
+    const lines = outageOf(scene).workloads.map(({ outcome, text }) => `${outcome}: ${text}`);
+    assert.match(lines.join("\n"), expected);
+  }
+});
+
+Deno.test("a workload without a mirror waits for an agent that was stopped", () => {
+  const scene = new Scene(3);
+  scene.run("mail");
+  scene.set(["n1"], { life: "left" });
+  const { nodes: [node], workloads: [{ name, application, text }], lacksMajority } = outageOf(scene);
+  assert.deepEqual([node.name, node.isStopped, lacksMajority], ["n1", true, false]);
+  assert.deepEqual([name, application, text], ["mail", "", "waiting, because its agent is stopped"]);
+});
+
+Deno.test("the death of a mirror affects a workload only if it needs that copy", () => {
+  const outage = (minCopies: number) => {
+    const scene = new Scene(3);
+    mirrored(scene, {}, minCopies);
+    assert.deepEqual(outageOf(scene).nodes, []);
+    scene.set(["n2"], { life: "unreachable" });
+    scene.set(["n3"], { refusesCopies: true, probe: { refusesCopies: true } });
+    return outageOf(scene);
+  };
+  const { workloads, volumes: [{ volume, owner, nodeId, copiesLeft }] } = outage(1);
+  assert.deepEqual([workloads, volume, owner, nodeId, copiesLeft], [[], "pg", "shop", "n2", 1]);
+  assert.match(outage(2).workloads[0].text, /too few nodes are left for the 2 copies/);
+});
