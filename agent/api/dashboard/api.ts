@@ -5,6 +5,8 @@ import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { LogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -29,6 +31,8 @@ export const api = {
   workloads: createClient(WorkloadService, transport),
   admin: createClient(ClusterAdminService, transport),
   apps: createClient(AppService, transport),
+  history: createClient(HistoryService, transport),
+  logs: createClient(LogService, transport),
   loss: createClient(LossService, transport),
   terminals: createClient(TerminalService, transport),
   volumes: createClient(VolumeService, transport),
@@ -43,6 +47,11 @@ export function isLoggedOut(error: unknown): boolean {
 /** Reports whether a call failed because the agent could not be reached. */
 export function isUnreachable(error: unknown): boolean {
   return [Code.Unknown, Code.Unavailable].includes(ConnectError.from(error).code);
+}
+
+/** Reports whether a call failed because the role or the scope of the token does not permit it. */
+export function isDenied(error: unknown): boolean {
+  return ConnectError.from(error).code === Code.PermissionDenied;
 }
 
 /** Returns the error message of a failed call, as shown to the user. */

@@ -14,10 +14,16 @@ export const MAX_EVENTS = 1_000;
 export class Cluster {
   readonly nodes = new Map<string, NodeView>();
   readonly workloads = new Map<string, WorkloadView>();
-  /** Timeline of the cluster's events, newest first. */
+  /** The events that the stream has sent, newest first. */
   events: readonly ClusterEvent[] = [];
-  /** Number of events received so far. Lists use it to derive a unique key for each event. */
-  eventCount = 0;
+  /** Number of connections so far. Other calls are repeated when it changes, because their answers can be outdated. */
+  connections = 0;
+  /** Whether the page is hidden, and has closed its streams. A browser has only six connections to an agent for all its tabs. */
+  isPaused = false;
+  /** Number of times that a node has joined or returned. */
+  returns = 0;
+  /** Time of the latest update by the browser's clock, milliseconds since the epoch; zero before the first. */
+  heardMs = 0;
   /** Round-trip times between nodes; empty in large clusters. */
   links: readonly Link[] = [];
   readonly metrics: MetricsStore;
@@ -33,13 +39,17 @@ export class Cluster {
   /** Applies an update. The first update of a connection replaces the whole state. */
   apply(update: DashboardUpdate, { isFirst, nowMs }: { isFirst: boolean; nowMs: number }): void {
     if (isFirst) {
+      this.connections++;
+      this.isPaused = false;
       this.nodes.clear();
       this.workloads.clear();
       this.events = this.links = [];
       this.metrics.clear();
     }
+    this.heardMs = nowMs;
     this.#aheadMs = Number(update.nowMs) - nowMs;
     for (const node of update.nodes) {
+      if (!isFirst && node.status === "live" && this.nodes.get(node.id)?.status !== "live") this.returns++;
       this.nodes.set(node.id, node);
       if (node.status !== "live") this.metrics.drop(node.id);
     }
@@ -53,7 +63,6 @@ export class Cluster {
       this.metrics.drop(id);
     }
     if (update.events.length > 0) {
-      this.eventCount += update.events.length;
       this.events = [...update.events.toReversed(), ...this.events].slice(0, MAX_EVENTS);
     }
     if (update.links.length > 0) this.links = update.links;
@@ -70,6 +79,11 @@ export class Cluster {
   /** Name of the node that serves the dashboard. */
   get servedBy(): string {
     return this.nodes.values().find(({ isSelf }) => isSelf)?.name ?? location.host;
+  }
+
+  /** The nodes that are not live. */
+  get downNodes(): NodeView[] {
+    return this.nodes.values().filter(({ status }) => status !== "live").toArray();
   }
 
   nodeName(id: string): string {

@@ -2,6 +2,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { api, isLoggedOut } from "./api.ts";
 import { Cluster } from "./cluster.ts";
 import { MetricsStore } from "./metrics.ts";
+import { untilSilent } from "./silence.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 4_000;
@@ -45,7 +46,8 @@ export class Connection {
       const stream = this.#stream = new AbortController();
       let isFirst = true;
       try {
-        for await (const update of api.dashboard.watch({}, { signal: stream.signal })) {
+        const updates = untilSilent((signal) => api.dashboard.watch({}, { signal }), stream.signal);
+        for await (const update of updates) {
           this.cluster.apply(update, { isFirst, nowMs: Date.now() });
           isFirst = false;
           this.#become("connected");
@@ -55,7 +57,8 @@ export class Connection {
         if (isLoggedOut(error)) return this.#become("logged-out");
       }
       // A hidden page disconnects on purpose, and reconnects when it is visible again.
-      if (!stream.signal.aborted) this.#become("lost");
+      this.cluster.isPaused ||= stream.signal.aborted;
+      this.#become(stream.signal.aborted ? this.status : "lost");
       await this.#pause(backoffMs(retries, { firstMs: FIRST_PAUSE_MS, maxMs: MAX_PAUSE_MS }));
     }
   }

@@ -41,21 +41,41 @@ export function formatMs(ms: number): string {
 }
 
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
-const DATE = new Intl.DateTimeFormat(undefined, {
-  dateStyle: "short",
-  timeStyle: "medium",
-  hourCycle: "h23",
-});
-const DAY_MS = 86_400_000;
+const DAY = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric", month: "short" });
 
-/** Formats a time, such as "14:05:09". Includes the date if the time is more than a day ago. */
+/** Formats the time of day in the browser's time zone, such as "14:05:09". */
+export function formatClock(ms: number): string {
+  return CLOCK.format(ms);
+}
+
+/** Formats the day of a time: "Today", "Yesterday", or such as "Mon 28 Dec", with the year if that is another one. */
+export function formatDay(ms: number, nowMs: number): string {
+  const date = new Date(ms), now = new Date(nowMs);
+  const yesterday = new Date(now.getFullYear(), now.getMonth(), now.getDate() - 1);
+  if (date.toDateString() === now.toDateString()) return "Today";
+  if (date.toDateString() === yesterday.toDateString()) return "Yesterday";
+  return DAY.format(ms) + (date.getFullYear() === now.getFullYear() ? "" : ` ${date.getFullYear()}`);
+}
+
+/** Formats a time, such as "14:05:09", with its day unless that is today. */
 export function formatTime(ms: number, nowMs: number): string {
-  return (nowMs - ms < DAY_MS ? CLOCK : DATE).format(ms);
+  const day = formatDay(ms, nowMs);
+  return day === "Today" ? formatClock(ms) : `${day} ${formatClock(ms)}`;
 }
 
 /** Formats a count with its noun, such as "1 node" or "2 nodes". */
 export function formatCount(count: number, thing: string): string {
   return `${count} ${thing}${count === 1 ? "" : "s"}`;
+}
+
+/** Maximum number of names in a sentence; the others are only counted. */
+const MAX_NAMES = 3;
+const LIST = new Intl.ListFormat("en-GB");
+
+/** Formats the first few of some names, such as "n1 and n2" or "a, b, c and 7 more". */
+export function formatNames(names: readonly string[]): string {
+  const more = names.length - MAX_NAMES;
+  return LIST.format(more > 1 ? [...names.slice(0, MAX_NAMES), `${more} more`] : names);
 }
 
 /** Maximum length of a name in the map of the cluster. Longer ones would overlap or be cut off at its edge. */

@@ -6,6 +6,8 @@ import { type ComponentChildren, render } from "preact";
 import { useCallback, useEffect, useReducer, useRef, useState } from "preact/hooks";
 import { Icon, type IconName } from "./components/icon.tsx";
 import { Notices } from "./components/action.tsx";
+import type { Cluster } from "./cluster.ts";
+import { formatTime } from "./format.ts";
 import { Connection } from "./connection.ts";
 import { AppList } from "./pages/app_list.tsx";
 import { AppPage } from "./pages/app_page.tsx";
@@ -127,16 +129,30 @@ function Frame(
           </button>
         </div>
       </header>
-      <main id="main" ref={main} tabIndex={-1}>
-        {status === "lost" && (
-          <p class="banner" role="alert">
-            The connection to {cluster.servedBy} is lost, and this page is out of date. Connecting again…
-          </p>
-        )}
+      <main id="main" class={status} ref={main} tabIndex={-1}>
+        {status === "lost" && <LostBanner cluster={cluster} />}
         {status === "connecting" ? <p class="empty">Connecting…</p> : children}
       </main>
       <Notices />
     </div>
+  );
+}
+
+/** Says that the page is out of date, and how to go on if its node has died. A session is valid only on the node that opened it. */
+function LostBanner({ cluster }: { cluster: Cluster }) {
+  const others = cluster.nodes.values().filter(({ isSelf, status }) => !isSelf && status === "live")
+    .map(({ name }) => name).toArray().sort();
+  return (
+    <p class="banner" role="alert">
+      <strong>The connection to {cluster.servedBy} is lost.</strong>{" "}
+      {cluster.heardMs > 0 && `This page shows the state of ${formatTime(cluster.heardMs, Date.now())}. `}
+      Connecting again… {others.length > 0 && (
+        <>
+          If {cluster.servedBy} is down, run <code>hypercore dashboard</code> on another node, such as{" "}
+          {others[0]}.
+        </>
+      )}
+    </p>
   );
 }
 

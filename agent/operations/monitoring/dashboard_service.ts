@@ -86,6 +86,8 @@ class ScopedChanges {
 
 /** Interval at which the cluster state is polled for changes while dashboards are open, milliseconds. */
 const COMPARE_MS = 500;
+/** Number of polls without a change after which an empty message tells the browsers that this node is alive. */
+const KEEPALIVE_POLLS = 10;
 
 /** Delta of the cluster state since the previous message to a dashboard. The first message contains the complete state. */
 interface ClusterChanges {
@@ -112,6 +114,7 @@ class ClusterFeed {
   readonly #nodes = new Map<string, { summary: NodeSummary; view: NodeView }>();
   readonly #workloads = new Map<string, { instance: ListedInstance; view: WorkloadView }>();
   #eventCount = 0;
+  #quietPolls = 0;
   #timer: ReturnType<typeof setInterval> | undefined;
 
   constructor(options: ClusterFeedOptions) {
@@ -157,7 +160,10 @@ class ClusterFeed {
     };
     this.#compareNodes(changes);
     this.#compareWorkloads(changes);
-    if (Object.values(changes).some(({ length }) => length > 0)) this.#readers.publish(changes);
+    const isEmpty = Object.values(changes).every(({ length }) => length === 0);
+    if (isEmpty && ++this.#quietPolls < KEEPALIVE_POLLS) return;
+    this.#quietPolls = 0;
+    this.#readers.publish(changes);
   }
 
   #compareNodes(changes: ClusterChanges): void {

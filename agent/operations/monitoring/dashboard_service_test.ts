@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { createContextValues, type HandlerContext } from "@connectrpc/connect";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { tokenScope } from "../../api/scope.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { CLIENT, type Principal } from "../../rpc/principal.ts";
@@ -31,4 +32,22 @@ Deno.test("a token's scope omits histories of other ids, but keeps those of its 
   };
   assert.deepEqual(await read({ name: "all", role: "read" }), ["n1", "a1", "b2", "c3"]);
   assert.deepEqual(await read({ name: "ci", role: "read", scope: "web" }), ["a1"]);
+});
+
+Deno.test("a dashboard hears from its node also while nothing changes", async () => {
+  using time = new FakeTime();
+  const none = () => ({ metrics: [], links: [] });
+  const service = dashboardService(fake<DashboardOptions>({
+    core: { nodes: () => [], list: () => [] },
+    events: { after: () => ({ events: [], count: 0 }) },
+    metrics: { start() {}, stop() {}, latest: none, take: none },
+  }));
+  const stop = new AbortController();
+  const values = createContextValues().set(CLIENT, { principal: { name: "all", role: "read" }, host: "" });
+  const updates = service.watch({} as never, { values, signal: stop.signal } as HandlerContext)
+    [Symbol.asyncIterator]();
+  const first = (await updates.next()).value, second = updates.next();
+  await time.tick(5_000);
+  assert.ok((await second).value.nowMs > first.nowMs);
+  stop.abort();
 });

@@ -1,38 +1,56 @@
 import { useEffect, useRef, useState } from "preact/hooks";
-import { reasonOf } from "../api.ts";
+import { isDenied, isUnreachable, reasonOf } from "../api.ts";
 
 /** Minimum interval between two calls from the same component to the agent, in milliseconds. */
 const PAUSE_MS = 1_000;
+/** Delay before a call that did not reach the agent is repeated, milliseconds. */
+const RETRY_MS = 3_000;
+/** Timeout of a call, milliseconds. */
+const TIMEOUT_MS = 60_000;
 
 export interface Fetched<T> {
   /** Response to the latest successful call; absent before the first one. */
   value?: T;
   problem?: string;
+  /** Whether the problem is that the token does not permit the call. */
+  isDenied?: boolean;
 }
 
 /**
  * Hook that calls the agent when the component is mounted, and again whenever `version` changes. Derive `version` from the cluster
- * state that affects the response.
+ * state that affects the response. A call in progress is completed first: in an outage, changes can come faster than answers.
  */
 export function useFetched<T>(call: (signal: AbortSignal) => Promise<T>, version: unknown): Fetched<T> {
   const [fetched, setFetched] = useState<Fetched<T>>({});
-  const lastMs = useRef(-PAUSE_MS);
+  const state = useRef({ call, isDue: false, isBusy: false, abort: new AbortController() }).current;
+  state.call = call;
+  useEffect(() => () => state.abort.abort(), []);
   useEffect(() => {
-    const abort = new AbortController();
-    const timer = setTimeout(async () => {
-      lastMs.current = performance.now();
-      try {
-        setFetched({ value: await call(abort.signal) });
-      } catch (error) {
-        if (!abort.signal.aborted) setFetched(({ value }) => ({ value, problem: reasonOf(error) }));
+    const { signal } = state.abort;
+    const work = async () => {
+      state.isBusy = true;
+      while (state.isDue && !signal.aborted) {
+        state.isDue = false;
+        let pause = delay(PAUSE_MS);
+        try {
+          setFetched({ value: await state.call(AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)])) });
+        } catch (error) {
+          if (signal.aborted) return;
+          setFetched(({ value }) => ({ value, problem: reasonOf(error), isDenied: isDenied(error) }));
+          if (isUnreachable(error)) [state.isDue, pause] = [true, delay(RETRY_MS)];
+        }
+        await pause;
       }
-    }, Math.max(0, lastMs.current + PAUSE_MS - performance.now()));
-    return () => {
-      clearTimeout(timer);
-      abort.abort();
+      state.isBusy = false;
     };
+    state.isDue = true;
+    if (!state.isBusy) void work();
   }, [version]);
   return fetched;
+}
+
+function delay(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms));
 }
 
 /** Hook that returns a version for {@linkcode useFetched} that changes at an interval while the page is visible. */

@@ -10,10 +10,12 @@ const REFRESH_MS = 30_000;
 /** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */
 export function AppBackups({ application }: { application: string }) {
   const [madeAtMs, setMadeAtMs] = useState<bigint>();
-  const { value, problem } = useFetched(
+  const { value, problem, isDenied } = useFetched(
     (signal) => api.apps.listBackups({ application }, { signal }),
     `${madeAtMs} ${usePeriod(REFRESH_MS)}`,
   );
+  // Backups are closed to tokens with a scope.
+  if (isDenied) return null;
   return (
     <section>
       <h2>Backups</h2>

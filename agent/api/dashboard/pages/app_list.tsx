@@ -2,6 +2,7 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { linkTo } from "../route.ts";
+import { Icon } from "../components/icon.tsx";
 import { Status } from "../components/status.tsx";
 import { useFetched } from "../components/use_fetched.ts";
 
@@ -52,8 +53,10 @@ function AppCard({ app: { name, status, problem, revision, services, urls } }: {
 
 /** Links to the addresses of an application. */
 export function Urls({ urls }: { urls: readonly string[] }) {
+  if (urls.length === 0) return null;
   return (
     <p class="urls">
+      <Icon name="globe" />
       {urls.map((url) => (
         /^https?:\/\//.test(url)
           ? <a key={url} href={url} rel="noreferrer" target="_blank">{url.split("//")[1]}</a>
@@ -72,5 +75,7 @@ export function versionOf(cluster: Cluster, application?: string): string {
     each.application !== "" && (application === undefined || each.application === application)
   ).map(({ id, status, health }) => `${id} ${status} ${health}`);
   const notes = cluster.events.filter(({ event }) => event.case === "note").length;
-  return `${[...replicas].sort().join()} ${notes}`;
+  return `${[...replicas].sort().join()} ${notes} ${cluster.connections} ${
+    cluster.downNodes.map(({ id }) => id)
+  }`;
 }

@@ -1,3 +1,4 @@
+import { useState } from "preact/hooks";
 import type {
   RevisionState,
   RolloutEvent,
@@ -8,22 +9,34 @@ import type {
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
 import { AppBackups } from "./app_backups.tsx";
+import { AppCopies } from "./app_copies.tsx";
+import { AppLog, type LogChoice } from "./app_log.tsx";
+import { Incidents } from "./incident_list.tsx";
 import { Urls, versionOf } from "./app_list.tsx";
 import type { Cluster } from "../cluster.ts";
 import { formatTime } from "../format.ts";
 import { removalText } from "./removal_text.ts";
 import { linkTo } from "../route.ts";
 import { Status } from "../components/status.tsx";
-import { useFetched } from "../components/use_fetched.ts";
+import { AppTroubles } from "./trouble_list.tsx";
+import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { WorkloadTable } from "./workload_list.tsx";
 
-/** Page of an application: its services, replicas and revisions. */
+/** Interval at which the state is fetched without a visible change, milliseconds. A token with a scope receives no events. */
+const REFRESH_MS = 10_000;
+
+/** Page of an application: its addresses, troubles, incidents, copies, log, replicas and revisions. */
 export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
   const { value: app, problem } = useFetched(
     async (signal) => (await api.apps.list({ application: name }, { signal })).applications[0],
-    versionOf(cluster, name),
+    `${usePeriod(REFRESH_MS)} ${versionOf(cluster, name)}`,
   );
   const replicas = cluster.workloads.values().filter(({ application }) => application === name).toArray();
+  const [log, setLog] = useState<LogChoice>({ service: "" });
+  const showLog = (choice: LogChoice) => {
+    setLog(choice);
+    document.getElementById("log")?.scrollIntoView();
+  };
   return (
     <>
       <p class="trail">
@@ -38,14 +51,19 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
           </div>
         )}
       </div>
-      {problem && <p class="problem" role="alert">{problem}</p>}
-      {app && app.problem !== "" && <p class="problem">{app.problem}</p>}
-      {app?.troubles.map((text) => <p key={text} class="problem">{text}</p>)}
       {app && <Urls urls={app.urls} />}
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {app && <AppTroubles cluster={cluster} app={app} />}
       {app && (
-        <ul class="cards">
-          {app.services.map((service) => <ServiceCard key={service.name} name={name} service={service} />)}
-        </ul>
+        <>
+          <Incidents cluster={cluster} application={name} onShowLog={showLog} />
+          <h2>Services</h2>
+          <ul class="cards">
+            {app.services.map((service) => <ServiceCard key={service.name} name={name} service={service} />)}
+          </ul>
+          <AppCopies cluster={cluster} app={app} />
+          <AppLog cluster={cluster} app={app} choice={log} onChoose={setLog} />
+        </>
       )}
       <h2>Replicas</h2>
       <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica runs.</p>} />
@@ -72,7 +90,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
 }
 
 function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
-  const { replicas, ready, image, volumes, restoredAtMs } = service;
+  const { replicas, ready, image } = service;
   return (
     <li class="card">
       <div class="head">
@@ -80,14 +98,6 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
         <span class={ready < replicas ? "warn" : "good"}>{ready} of {replicas} ready</span>
       </div>
       <small>{image}</small>
-      {Object.entries(volumes).map(([volume, node]) => (
-        <small key={volume}>{volume.startsWith("/") ? "Folder" : "Volume"} {volume} on {node}</small>
-      ))}
-      {Object.entries(restoredAtMs).map(([volume, atMs]) => (
-        <small key={volume} class="bad">
-          Volume {volume} is restored as of {new Date(Number(atMs)).toLocaleString()}
-        </small>
-      ))}
       <ActionButton
         label="Scale"
         title={`Scale ${service.name} of ${name}`}

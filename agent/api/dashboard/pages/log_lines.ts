@@ -2,6 +2,7 @@
 export const MAX_LINES = 2_000;
 /** Maximum length of an incomplete line, characters. Some programs print dots or progress for hours without a line break. */
 export const MAX_LINE_LENGTH = 10_000;
+const NEWLINE = 0x0a;
 
 export interface LogLine {
   /** Line number; the first received line has number 1. */
@@ -9,24 +10,34 @@ export interface LogLine {
   text: string;
   /** Time when the line was written, in milliseconds since the epoch. */
   atMs: number;
+  /** Its container, such as "web.1 n2". */
+  source: string;
 }
 
-/** The latest lines of a log, assembled from chunks that can end anywhere. */
+/** The latest lines of several containers, assembled from chunks that can end anywhere. */
 export class LogLines {
   lines: readonly LogLine[] = [];
-  readonly #decoder = new TextDecoder();
-  /** Number of complete lines. */
+  /** The incomplete last line of each source that has one, without its line break. */
+  readonly #rests = new Map<string, { decoder: TextDecoder; text: string; number?: number }>();
+  /** Number of lines so far. */
   #count = 0;
-  /** Incomplete last line, without its line break. */
-  #rest = "";
 
-  add(data: Uint8Array, atMs: number): void {
-    const lines = this.#rest === "" ? [...this.lines] : this.lines.slice(0, -1);
-    const parts = (this.#rest + this.#decoder.decode(data, { stream: true })).split("\n");
-    this.#rest = latest(parts.pop()!).slice(-MAX_LINE_LENGTH);
-    for (const text of parts) lines.push({ number: ++this.#count, text: clean(text), atMs });
-    if (this.#rest !== "") lines.push({ number: this.#count + 1, text: clean(this.#rest), atMs });
-    this.lines = lines.slice(-MAX_LINES);
+  add(data: Uint8Array, { atMs, source }: Pick<LogLine, "atMs" | "source">): void {
+    const { decoder, text: before, number: shown } = this.#rests.get(source) ??
+      { decoder: new TextDecoder(), text: "" };
+    const lines = this.lines.filter(({ number }) => number !== shown);
+    const parts = (before + decoder.decode(data, { stream: true })).split("\n");
+    const rest = latest(parts.pop()!).slice(-MAX_LINE_LENGTH);
+    const added = [...parts, ...rest === "" ? [] : [rest]].map((text, at) => (
+      { number: (at === 0 ? shown : undefined) ?? ++this.#count, text: clean(text), atMs, source }
+    ));
+    if (data.at(-1) === NEWLINE) this.#rests.delete(source);
+    else {this.#rests.set(source, {
+        decoder,
+        text: rest,
+        number: rest === "" ? undefined : added.at(-1)!.number,
+      });}
+    this.lines = lines.concat(added).slice(-MAX_LINES);
   }
 }
 

@@ -3,12 +3,13 @@ import assert from "node:assert/strict";
 import { LogLines, MAX_LINE_LENGTH, MAX_LINES } from "./log_lines.ts";
 
 const encoder = new TextEncoder();
+const WEB = { atMs: 0, source: "web.1 n1" };
 
 Deno.test("log lines are assembled from chunks of any size, without colours", () => {
   const bytes = encoder.encode("first\n\n\x1b[31mrote Größe\x1b[0m\r\nlast");
   for (let size = 1; size <= bytes.length; size++) {
     const log = new LogLines();
-    for (let at = 0; at < bytes.length; at += size) log.add(bytes.subarray(at, at + size), 7);
+    for (let at = 0; at < bytes.length; at += size) log.add(bytes.subarray(at, at + size), WEB);
     const seen = log.lines.map(({ number, text }) => `${number} ${text}`);
     assert.deepEqual(seen, ["1 first", "2 ", "3 rote Größe", "4 last"], `${size}`);
   }
@@ -16,7 +17,7 @@ Deno.test("log lines are assembled from chunks of any size, without colours", ()
 
 Deno.test("the browser keeps a limited number of log lines", () => {
   const log = new LogLines();
-  log.add(encoder.encode("line\n".repeat(MAX_LINES + 5)), 0);
+  log.add(encoder.encode("line\n".repeat(MAX_LINES + 5)), WEB);
   assert.equal(log.lines.length, MAX_LINES);
   assert.equal(log.lines[0].number, 6);
 });
@@ -24,15 +25,24 @@ Deno.test("the browser keeps a limited number of log lines", () => {
 Deno.test("a progress bar is one line with its latest state, as in a terminal", () => {
   const log = new LogLines();
   const texts = () => log.lines.map(({ text }) => text);
-  for (let frame = 1; frame <= 3; frame++) log.add(encoder.encode(`frame=${frame}\r`), 0);
+  for (let frame = 1; frame <= 3; frame++) log.add(encoder.encode(`frame=${frame}\r`), WEB);
   assert.deepEqual(texts(), ["frame=3"]);
-  log.add(encoder.encode("frame=4\r\ndone\n10 %\r20 %\n"), 0);
+  log.add(encoder.encode("frame=4\r\ndone\n10 %\r20 %\n"), WEB);
   assert.deepEqual(texts(), ["frame=4", "done", "20 %"]);
 });
 
 Deno.test("the browser keeps only the end of a line without a line break", () => {
   const log = new LogLines();
-  for (let n = 0; n < 20; n++) log.add(encoder.encode(`${n}`.padEnd(MAX_LINE_LENGTH / 10, ".")), 0);
+  for (let n = 0; n < 20; n++) log.add(encoder.encode(`${n}`.padEnd(MAX_LINE_LENGTH / 10, ".")), WEB);
   assert.equal(log.lines[0].text.length, MAX_LINE_LENGTH);
   assert.match(log.lines[0].text, /^10\.[^]*19\.+$/);
+});
+
+Deno.test("an incomplete line is continued only by its own container", () => {
+  const log = new LogLines();
+  log.add(encoder.encode("one\ntw"), WEB);
+  log.add(encoder.encode("ready\n"), { atMs: 0, source: "db.1 n2" });
+  log.add(encoder.encode("o\n"), WEB);
+  const seen = log.lines.map(({ source, text }) => `${source}: ${text}`);
+  assert.deepEqual(seen, ["web.1 n1: one", "db.1 n2: ready", "web.1 n1: two"]);
 });

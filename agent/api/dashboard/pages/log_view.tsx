@@ -1,22 +1,23 @@
-import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { api, isUnreachable, reasonOf } from "../api.ts";
-import { formatTime } from "../format.ts";
+import type { ComponentChildren } from "preact";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import type { Cluster } from "../cluster.ts";
+import { formatNames, formatTime } from "../format.ts";
 import { Icon } from "../components/icon.tsx";
-import { type LogLine, LogLines } from "./log_lines.ts";
+import type { LogLine } from "./log_lines.ts";
 import { memo } from "../components/memo.ts";
+import { type LogQuery, useLog } from "./use_log.ts";
 
-/** Number of existing log lines that are fetched when the view opens. */
-const TAIL = 500;
-/** Minimum interval between two renderings of new lines, milliseconds. */
-const DRAW_MS = 200;
-/** Delay before reconnecting after a connection loss, in milliseconds. */
-const RETRY_MS = 1_000;
 /** Maximum distance from the end of the log at which the view still follows new lines, in pixels. */
 const NEAR_END = 40;
 
-/** Log of a workload with a search field. Scrolls to new lines unless the user has scrolled up. */
-export function LogView({ id }: { id: string }) {
-  const { lines, problem } = useLog(id);
+/**
+ * Log of an application, a service or a workload, with a search field and further controls in `children`. Scrolls to new lines unless the
+ * user has scrolled up.
+ */
+export function LogView(
+  { cluster, children, ...query }: LogQuery & { cluster: Cluster; children?: ComponentChildren },
+) {
+  const { lines, missing, problem, status } = useLog(query, cluster);
   const [search, setSearch] = useState("");
   const [isFollowing, setFollowing] = useState(true);
   const box = useRef<HTMLDivElement>(null);
@@ -32,8 +33,22 @@ export function LogView({ id }: { id: string }) {
     const { scrollTop, scrollHeight, clientHeight } = box.current!;
     setFollowing(scrollHeight - clientHeight - scrollTop < NEAR_END);
   };
+  if (status === "denied") {
+    return (
+      <section class="log" id="log">
+        <h2>Log</h2>
+        <p class="hint">Logs can contain secrets, so reading them takes a token with the role operate.</p>
+      </section>
+    );
+  }
+  const today = new Date(cluster.agentTime(Date.now())).setHours(12, 0, 0, 0);
+  const empty = status === "loading"
+    ? "Loading…"
+    : query.untilMs
+    ? "No lines from that time."
+    : "No output yet.";
   return (
-    <section class="log">
+    <section class="log" id="log">
       <div class="tools">
         <h2>Log</h2>
         <label class="search">
@@ -46,6 +61,7 @@ export function LogView({ id }: { id: string }) {
             onInput={(event) => setSearch(event.currentTarget.value)}
           />
         </label>
+        {children}
         {wanted !== "" && <span class="count" role="status">{shown.length} lines</span>}
         {!isFollowing && (
           <button type="button" onClick={() => setFollowing(true)}>
@@ -55,6 +71,13 @@ export function LogView({ id }: { id: string }) {
         )}
       </div>
       {problem !== "" && <p class="problem" role="alert">{problem}</p>}
+      {missing.map(({ node, reason, names }) => (
+        <p key={node} class="warn" role="status">
+          {node} could not be asked: {reason}. {names.length > 0
+            ? `The lines of ${formatNames(names)} are missing.`
+            : "Lines that were written there are missing."}
+        </p>
+      ))}
       <div
         ref={box}
         class="lines"
@@ -63,23 +86,27 @@ export function LogView({ id }: { id: string }) {
         aria-label="Lines of the log"
         onScroll={scrolled}
       >
-        {shown.length === 0 && (
-          <p class="empty">{wanted === "" ? "No output yet." : `No line contains “${search}”.`}</p>
+        {shown.length === 0 && problem === "" && (
+          <p class="empty">{wanted === "" ? empty : `No line contains “${search}”.`}</p>
         )}
-        {shown.map((line) => <Line key={line.number} line={line} wanted={wanted} />)}
+        {shown.map((line) => <Line key={line.number} line={line} wanted={wanted} today={today} />)}
       </div>
     </section>
   );
 }
 
-const Line = memo(({ line: { text, atMs }, wanted }: { line: LogLine; wanted: string }) => {
-  return (
-    <div>
-      <time>{formatTime(atMs, atMs)}</time>
-      <code>{wanted === "" ? text : marked(text, wanted)}</code>
-    </div>
-  );
-});
+/** `today` is any time of the current day, so that it rarely changes. */
+const Line = memo(
+  ({ line: { text, atMs, source }, wanted, today }: { line: LogLine; wanted: string; today: number }) => {
+    return (
+      <div>
+        <time>{formatTime(atMs, today)}</time>
+        <span class="source">{source}</span>
+        <code>{wanted === "" ? text : marked(text, wanted)}</code>
+      </div>
+    );
+  },
+);
 
 /** Highlights all occurrences of `wanted` in `text`, ignoring case. `wanted` must be in lower case. */
 function marked(text: string, wanted: string) {
@@ -91,50 +118,4 @@ function marked(text: string, wanted: string) {
     end = at + wanted.length;
   }
   return [...parts, text.slice(end)];
-}
-
-/**
- * Hook that returns the log of a workload and re-renders the component when new lines arrive. Reconnects after a restart of the
- * agent.
- */
-function useLog(id: string): { lines: readonly LogLine[]; problem: string } {
-  const [lines, setLines] = useState<readonly LogLine[]>([]);
-  const [problem, setProblem] = useState("");
-  useEffect(() => {
-    const abort = new AbortController();
-    const log = new LogLines();
-    let timer: ReturnType<typeof setTimeout> | undefined;
-    const draw = () => {
-      timer = undefined;
-      setLines(log.lines);
-    };
-    const follow = async () => {
-      const request = { id, follow: true, timestamps: true };
-      let position: { tail?: number; after?: string } = { tail: TAIL };
-      while (!abort.signal.aborted) {
-        try {
-          const chunks = api.workloads.streamLogs({ ...request, ...position }, { signal: abort.signal });
-          for await (const { data, position: after, writtenMs } of chunks) {
-            setProblem("");
-            if (data.length === 0) continue;
-            log.add(data, Number(writtenMs ?? Date.now()));
-            position = { after };
-            timer ??= setTimeout(draw, DRAW_MS);
-          }
-          return;
-        } catch (error) {
-          if (abort.signal.aborted) return;
-          setProblem(reasonOf(error));
-          if (!isUnreachable(error)) return;
-          await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
-        }
-      }
-    };
-    void follow();
-    return () => {
-      abort.abort();
-      clearTimeout(timer);
-    };
-  }, [id]);
-  return { lines, problem };
 }

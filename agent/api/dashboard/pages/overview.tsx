@@ -5,8 +5,9 @@ import { ClusterMap, MAX_MAP_NODES } from "./cluster_map.tsx";
 import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { Meter, Status } from "../components/status.tsx";
-import { Problems } from "./problems.tsx";
-import { EventList } from "./timeline.tsx";
+import { ClusterTroubles } from "./trouble_list.tsx";
+import { Incidents } from "./incident_list.tsx";
+import { LatestEvents } from "./timeline.tsx";
 
 /** Maximum number of events on the overview. */
 const SHOWN = 8;
@@ -33,7 +34,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   return (
     <>
       <h1>Cluster</h1>
-      <Problems cluster={cluster} />
+      <ClusterTroubles cluster={cluster} />
       <dl class="tiles">
         <Tile
           title="Nodes"
@@ -57,6 +58,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
           detail={errorShare === 0 ? "no errors" : `${(errorShare * 100).toPrecision(2)} % errors`}
         />
       </dl>
+      <Incidents cluster={cluster} />
       {live.length > 1 && nodes.length <= MAX_MAP_NODES && (
         <section class="panel">
           <h2>Who reaches whom</h2>
@@ -71,7 +73,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
       </ul>
       <section class="panel">
         <h2>Latest events</h2>
-        <EventList cluster={cluster} count={SHOWN} />
+        <LatestEvents cluster={cluster} count={SHOWN} />
         <p>
           <a href={linkTo("events")}>All events</a>
         </p>

@@ -1,20 +1,32 @@
-import { useState } from "preact/hooks";
+import { Fragment } from "preact";
+import { useMemo, useState } from "preact/hooks";
 import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { Icon } from "../components/icon.tsx";
 import { memo } from "../components/memo.ts";
 import { More } from "../components/more.tsx";
 import type { Tone } from "../components/status.tsx";
-import { formatTime } from "../format.ts";
+import { useFetched, usePeriod } from "../components/use_fetched.ts";
+import { formatClock, formatDay } from "../format.ts";
+import { mergeEvents } from "./past.ts";
 import { linkTo } from "../route.ts";
 
 /** Number of events that are added at a time while the user scrolls. */
 const PAGE_EVENTS = 40;
+/** Number of stored events that are fetched at first, and when the user has scrolled through those. */
+const [FIRST_EVENTS, ALL_EVENTS] = [1_000, 10_000];
+/** Interval at which stored events are fetched again if the stream has none, as for a token with a scope; milliseconds. */
+const REFRESH_MS = 30_000;
 
 /** Events of the cluster, newest first, with a search field. */
 export function Timeline({ cluster }: { cluster: Cluster }) {
   const [search, setSearch] = useState("");
   const [count, setCount] = useState(PAGE_EVENTS);
+  const [limit, setLimit] = useState(FIRST_EVENTS);
+  const { events, isTruncated, problem } = useEvents(cluster, limit);
+  const rows = rowsOf(events, { cluster, search, count: count + 1 });
+  const hasMore = rows.length > count;
   return (
     <>
       <h1>Events</h1>
@@ -30,42 +42,82 @@ export function Timeline({ cluster }: { cluster: Cluster }) {
           />
         </label>
       </div>
-      <EventList cluster={cluster} search={search} count={count} />
-      {cluster.events.length > count && <More shown={count} onMore={() => setCount(count + PAGE_EVENTS)} />}
+      {problem && <p class="problem" role="alert">Past events may be missing. {problem}</p>}
+      <EventList cluster={cluster} rows={rows.slice(0, count)} search={search} />
+      {(hasMore || (isTruncated && limit < ALL_EVENTS)) && (
+        <More
+          shown={count + Number(hasMore)}
+          onMore={() => hasMore ? setCount(count + PAGE_EVENTS) : setLimit(ALL_EVENTS)}
+        />
+      )}
+      {!hasMore && isTruncated && events.length >= ALL_EVENTS && (
+        <p class="hint">
+          <code>hypercore events --since 7d APP</code> shows older events.
+        </p>
+      )}
     </>
   );
 }
 
-/** List of the latest `count` events whose text contains `search`. */
-export function EventList(
-  { cluster, search = "", count }: { cluster: Cluster; search?: string; count: number },
-) {
-  const nowMs = cluster.agentTime(Date.now());
+/** List of the latest `count` events. */
+export function LatestEvents({ cluster, count }: { cluster: Cluster; count: number }) {
+  const { events } = useEvents(cluster, PAGE_EVENTS);
+  return <EventList cluster={cluster} rows={rowsOf(events, { cluster, search: "", count })} />;
+}
+
+/** Hook that returns the latest `limit` stored events and those that the stream has sent since, newest first. */
+function useEvents(cluster: Cluster, limit: number) {
+  const period = usePeriod(REFRESH_MS);
+  const { value, problem } = useFetched(
+    (signal) => api.history.listEvents({ limit }, { signal }),
+    `${limit} ${cluster.connections} ${cluster.events.length === 0 ? period : ""}`,
+  );
+  const events = useMemo(() => mergeEvents(value?.events ?? [], cluster.events), [value, cluster.events]);
+  return { events, isTruncated: value?.truncated === true, problem };
+}
+
+type Row = EventText & { key: string; atMs: number };
+
+/** Describes the first `count` events whose text contains `search`. */
+function rowsOf(
+  events: readonly ClusterEvent[],
+  { cluster, search, count }: { cluster: Cluster; search: string; count: number },
+): Row[] {
   const wanted = search.toLowerCase();
-  const shown = [];
-  for (const [index, event] of cluster.events.entries()) {
-    if (shown.length === count) break;
+  const rows = new Map<string, Row>();
+  for (const event of events) {
+    if (rows.size === count) break;
     const text = describeEvent(event, cluster);
-    if (text === undefined || !`${text.subject} ${text.text} ${event.node}`.toLowerCase().includes(wanted)) {
-      continue;
-    }
-    shown.push({ key: cluster.eventCount - index, atMs: Number(event.atMs), ...text });
+    if (text === undefined) continue;
+    const words = `${text.subject} ${text.text} ${event.node}`, key = `${event.atMs} ${words}`;
+    if (words.toLowerCase().includes(wanted)) rows.set(key, { key, atMs: Number(event.atMs), ...text });
   }
-  if (shown.length === 0) return <p class="empty">No events{search && ` match “${search}”`}.</p>;
+  return [...rows.values()];
+}
+
+function EventList(
+  { cluster, rows, search = "" }: { cluster: Cluster; rows: readonly Row[]; search?: string },
+) {
+  if (rows.length === 0) return <p class="empty">No events{search && ` match “${search}”`}.</p>;
+  const nowMs = cluster.agentTime(Date.now());
+  const days = Map.groupBy(rows, ({ atMs }) => formatDay(atMs, nowMs));
   return (
-    <ol class="timeline">
-      {shown.map(({ key, atMs, ...text }) => (
-        <Event key={key} atMs={atMs} time={formatTime(atMs, nowMs)} {...text} />
+    <>
+      {Array.from(days, ([day, rows]) => (
+        <Fragment key={day}>
+          <p class="day">{day}</p>
+          <ol class="timeline">{rows.map(({ key, ...row }) => <Event key={key} {...row} />)}</ol>
+        </Fragment>
       ))}
-    </ol>
+    </>
   );
 }
 
 const Event = memo((
-  { atMs, time, tone, subject, link, text }: EventText & { atMs: number; time: string },
+  { atMs, tone, subject, link, text }: EventText & { atMs: number },
 ) => (
   <li class={tone}>
-    <time dateTime={new Date(atMs).toISOString()}>{time}</time>
+    <time dateTime={new Date(atMs).toISOString()}>{formatClock(atMs)}</time>
     <span class="event">
       {link === undefined ? <strong>{subject}</strong> : <a href={link}>{subject}</a>} {text}
     </span>
@@ -102,7 +154,7 @@ const TONES: Readonly<Record<string, Tone>> = {
 };
 
 /** Describes an event of the cluster; returns undefined for events that are not shown to users. */
-function describeEvent({ node, event }: ClusterEvent, cluster: Cluster): EventText | undefined {
+function describeEvent({ node, name, event }: ClusterEvent, cluster: Cluster): EventText | undefined {
   const toNode = { subject: node, link: linkTo("nodes", node) };
   switch (event.case) {
     case "member":
@@ -113,7 +165,7 @@ function describeEvent({ node, event }: ClusterEvent, cluster: Cluster): EventTe
       const what = type.replaceAll("-", " ");
       return {
         tone: TONES[type] ?? "idle",
-        subject: cluster.workloadTitle(id),
+        subject: name || cluster.workloadTitle(id),
         link: cluster.workloads.has(id) ? linkTo("workloads", id) : undefined,
         text: detail.startsWith(what) ? `${detail}, ${node}` : `${what} on ${node}${detail && `: ${detail}`}`,
       };
@@ -121,7 +173,9 @@ function describeEvent({ node, event }: ClusterEvent, cluster: Cluster): EventTe
     case "user":
       return { tone: "idle", subject: event.value.name, text: "custom event" };
     case "note":
-      return { ...toNode, tone: "busy", text: event.value };
+      // The event of the member says the same.
+      if (["failed", "left"].some((what) => event.value === `Node "${node}" ${what}`)) return undefined;
+      return { ...toNode, tone: "busy", text: `– ${event.value}` };
     default:
       return undefined;
   }

@@ -29,7 +29,7 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
         </p>
         <h1>{title}</h1>
         <p class="empty">This workload was stopped.</p>
-        <LogView id={id} />
+        <LogView cluster={cluster} name={id} />
       </>
     );
   }
@@ -62,7 +62,7 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       <Attributes cluster={cluster} workload={workload} />
       <Requests cluster={cluster} id={id} />
       <TerminalSection id={id} />
-      <LogView id={id} />
+      <LogView cluster={cluster} name={id} />
     </>
   );
 }

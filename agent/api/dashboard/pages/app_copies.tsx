@@ -1,0 +1,48 @@
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { api } from "../api.ts";
+import type { Cluster } from "../cluster.ts";
+import { useFetched, usePeriod } from "../components/use_fetched.ts";
+import { dataOf } from "./copies.ts";
+
+/** Interval at which backups and the progress of copies are fetched from all nodes, milliseconds. */
+const REFRESH_MS = 15_000;
+
+/** The volumes and folders of an application: where their copies are, and which have none. */
+export function AppCopies({ cluster, app }: { cluster: Cluster; app: AppState }) {
+  const places = app.services.flatMap(({ volumes, copies }) => [volumes, copies].flatMap(Object.entries));
+  const { value, problem } = useFetched(
+    async (signal) => places.length === 0 ? [] : (await api.volumes.list({}, { signal })).volumes,
+    `${usePeriod(REFRESH_MS)} ${places}`,
+  );
+  const data = dataOf(app, {
+    volumes: value ?? [],
+    live: new Set(cluster.nodes.values().filter(({ status }) => status === "live").map(({ name }) => name)),
+    nowMs: cluster.agentTime(Date.now()),
+  });
+  if (data.length === 0) return null;
+  return (
+    <section class="copies">
+      <h2>Copies of its data</h2>
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      <ul class="cards wide">
+        {data.map(({ key, title, services, tone, verdict, places, notes }) => (
+          <li key={key} class="card">
+            <div class="head">
+              <strong>{title}</strong>
+              <span class={tone}>{verdict}</span>
+            </div>
+            <small>Used by {services.join(", ")}</small>
+            <div>
+              {places.map(({ node, state, tone }) => (
+                <span key={node} class={`status ${tone}`}>
+                  {state === "" ? `only on ${node}` : `${node} ${state}`}
+                </span>
+              ))}
+            </div>
+            {notes.length > 0 && <small>{notes.join(" ")}</small>}
+          </li>
+        ))}
+      </ul>
+    </section>
+  );
+}

@@ -1,0 +1,50 @@
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Cluster } from "../cluster.ts";
+import { formatTime } from "../format.ts";
+import { LogView } from "./log_view.tsx";
+
+/** A part of an application's log. */
+export interface LogChoice {
+  /** Empty for all services. */
+  service: string;
+  /** Milliseconds since the epoch; absent for the latest lines. */
+  untilMs?: number;
+}
+
+/** Log of an application or of one of its services, now or until a time in the past. */
+export function AppLog(
+  { cluster, app, choice: { service, untilMs }, onChoose }: {
+    cluster: Cluster;
+    app: AppState;
+    choice: LogChoice;
+    onChoose: (choice: LogChoice) => void;
+  },
+) {
+  // An incident can name a service that has been removed since.
+  const services = [...new Set([...app.services.map(({ name }) => name), service])].filter(Boolean);
+  return (
+    <LogView cluster={cluster} name={service === "" ? app.name : `${app.name}/${service}`} untilMs={untilMs}>
+      {services.length > 1 && (
+        <select
+          aria-label="Service"
+          value={service}
+          onChange={({ currentTarget }) => onChoose({ service: currentTarget.value, untilMs })}
+        >
+          <option value="">All services</option>
+          {services.map((name) => <option key={name} value={name}>{name}</option>)}
+        </select>
+      )}
+      {untilMs !== undefined && (
+        <>
+          <strong>Until {formatTime(untilMs, cluster.agentTime(Date.now()))}</strong>
+          <button
+            type="button"
+            onClick={() => onChoose({ service })}
+          >
+            Show the latest lines
+          </button>
+        </>
+      )}
+    </LogView>
+  );
+}

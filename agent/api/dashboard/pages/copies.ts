@@ -1,0 +1,113 @@
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { Tone } from "../components/status.tsx";
+import { formatDuration, formatNames } from "../format.ts";
+
+/** A volume or folder of an application, and how safe it is. */
+export interface AppData {
+  /** Name of the volume, or path of the folder. */
+  key: string;
+  title: string;
+  /** Names of the services that use it. */
+  services: string[];
+  tone: Tone;
+  /** Such as "2 copies in sync" or "No copy". */
+  verdict: string;
+  /** The nodes that store it. `state` is empty for data that is not mirrored, while its node is reachable. */
+  places: { node: string; state: string; tone: Tone }[];
+  notes: string[];
+}
+
+export interface CopyFacts {
+  /** The cluster's volumes, with details that only their nodes know; empty until these have answered. */
+  volumes: readonly Volume[];
+  /** Names of the live nodes. A failure shows here sooner than in the rest. */
+  live: ReadonlySet<string>;
+  nowMs: number;
+}
+
+/** Returns the volumes and folders of an application, those that are least safe first. */
+export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
+  const uses = services.flatMap((service) => Object.keys(service.volumes).map((key) => ({ key, service })));
+  const data = Array.from(Map.groupBy(uses, ({ key }) => key), ([key, users]): AppData => {
+    const [{ service: { volumes, copies, restoredAtMs } }] = users;
+    const volume = facts.volumes.find(({ name, node }) => name === key && node !== "");
+    const safety = key in copies
+      ? mirrored(copies[key], { ...facts, volume })
+      : single(volumes[key], { ...facts, volume, isFolder: key.startsWith("/") });
+    const restored = key in restoredAtMs
+      ? [`It was restored from the backup of ${new Date(Number(restoredAtMs[key])).toLocaleString()}.`]
+      : [];
+    return {
+      key,
+      title: titleOf(key, volume),
+      services: users.map(({ service }) => service.name),
+      ...safety,
+      notes: [...safety.notes, ...restored, ...(volume?.warnings ?? []).map((text) => `Warning: ${text}.`)],
+    };
+  });
+  const order = ["bad", "warn", "good"];
+  return data.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone) || a.title.localeCompare(b.title));
+}
+
+type Safety = Pick<AppData, "tone" | "verdict" | "places" | "notes">;
+
+/** `text` is an entry of `ServiceState.copies`, such as "n1 in sync, n2 missing". */
+function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume }): Safety {
+  const places = text.split(", ").map((entry): AppData["places"][number] => {
+    const [node, ...words] = entry.split(" ");
+    const listed = volume?.copies.find((copy) => copy.node === node);
+    if (!live.has(node) || words.join(" ") === "missing") return { node, state: "unreachable", tone: "bad" };
+    // Only the list knows of a mirror that has rebooted, and that its holder has not dropped yet.
+    if (words.join(" ") === "in sync" && listed?.state !== "catching up") {
+      return { node, state: "in sync", tone: "good" };
+    }
+    const progress = listed?.progress ? ` (${Math.floor(100 * listed.progress)} %)` : "";
+    return { node, state: `catching up${progress}`, tone: "warn" };
+  });
+  const good = places.filter(({ tone }) => tone === "good");
+  const wanted = volume?.wantedCopies || places.length;
+  if (good.length >= Math.max(2, wanted)) {
+    return { tone: "good", verdict: `${good.length} copies in sync`, places, notes: [] };
+  }
+  const verdict = wanted === 1 ? "No copy" : `${good.length} of ${wanted} copies in sync`;
+  const notes = good.length === 1 ? [`New writes are only on ${good[0].node}.`] : [];
+  const needed = volume?.minCopies ?? 1;
+  return {
+    tone: good.length > 1 ? "warn" : "bad",
+    verdict,
+    places,
+    notes: good.length < needed && needed > 1 ? [`Writes wait until ${needed} copies are in sync.`] : notes,
+  };
+}
+
+function single(
+  node: string,
+  { volume, live, nowMs, isFolder }: CopyFacts & { volume?: Volume; isFolder: boolean },
+): Safety {
+  const isDown = !live.has(node), backup = volume?.backups.at(-1);
+  const notes = [];
+  if (backup !== undefined) {
+    const age = formatDuration(nowMs - Number(backup.atMs));
+    notes.push(`Its newest backup is ${age} old, on ${formatNames(backup.nodes)}.`);
+  } else if (isFolder) notes.push("Backups do not include folders.");
+  else if (volume !== undefined) notes.push("No other node has a backup of it.");
+  notes.push(
+    (volume?.wantedCopies ?? 0) > 1
+      ? "It is not mirrored yet."
+      : `"hypercore up --copies 2" mirrors it to a second node.`,
+  );
+  return {
+    tone: isDown ? "bad" : "warn",
+    verdict: "No copy",
+    places: [{ node, state: isDown ? "unreachable" : "", tone: isDown ? "bad" : "idle" }],
+    notes,
+  };
+}
+
+/** Volumes that an image declares have generated names (runtime/volumes/names.ts), which mean nothing to users. */
+function titleOf(key: string, volume: Volume | undefined): string {
+  if (key.startsWith("/")) return `Folder ${key}`;
+  if (!/^(slot-)?[0-9a-f]{12,24}-[0-9a-f]{8}$/.test(key)) return key;
+  return volume?.target ? `Volume at ${volume.target}` : "Volume of the image";
+}

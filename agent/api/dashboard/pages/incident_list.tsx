@@ -1,0 +1,107 @@
+import { useState } from "preact/hooks";
+import type { Incident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { api } from "../api.ts";
+import type { Cluster } from "../cluster.ts";
+import { useFetched, usePeriod } from "../components/use_fetched.ts";
+import { formatTime } from "../format.ts";
+import { linkTo } from "../route.ts";
+import { versionOf } from "./app_list.tsx";
+import type { LogChoice } from "./app_log.tsx";
+import { type Episode, episodesOf, periodOf } from "./past.ts";
+
+/** Number of episodes that are shown without a click. */
+const SHOWN = 5;
+/** Number of incidents that are fetched; the agent sends no more. */
+const LIMIT = 200;
+/** Interval at which incidents are fetched without a visible change, milliseconds. */
+const REFRESH_MS = 10_000;
+/** Time after the start of an incident until which its log is shown, milliseconds. The times of lines can be two seconds late. */
+const LOG_AFTER_MS = 5_000;
+
+interface IncidentsProps {
+  cluster: Cluster;
+  /** Absent for the incidents of all applications and workloads. */
+  application?: string;
+  onShowLog?: (choice: LogChoice) => void;
+}
+
+/** The latest incidents: when, what failed, what the cluster did, and for how long nothing served. */
+export function Incidents({ cluster, application, onShowLog }: IncidentsProps) {
+  const [count, setCount] = useState(SHOWN);
+  const { value, problem } = useFetched(
+    (signal) => api.history.listIncidents({ name: application, limit: LIMIT }, { signal }),
+    `${usePeriod(REFRESH_MS)} ${versionOf(cluster, application)}`,
+  );
+  const episodes = episodesOf(value?.incidents ?? []), nowMs = cluster.agentTime(Date.now());
+  return (
+    <section class="panel">
+      <h2>Incidents</h2>
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {value?.incidents.length === 0 && (
+        <p class="hint">
+          None. The history of {cluster.servedBy} begins at{" "}
+          {formatTime(Number(value.recordedSinceMs), nowMs)}.
+        </p>
+      )}
+      <ol class="incidents">
+        {episodes.slice(0, count).map((episode) => (
+          <EpisodeItem
+            key={`${episode.startedAtMs} ${episode.title} ${episode.incidents[0].application}`}
+            {...{ cluster, episode, application, onShowLog }}
+          />
+        ))}
+      </ol>
+      {episodes.length > count && (
+        <button type="button" class="quiet" onClick={() => setCount(Infinity)}>
+          Show {episodes.length - count} earlier
+        </button>
+      )}
+      {value?.truncated && episodes.length <= count && <p class="hint">These are the latest {LIMIT}.</p>}
+    </section>
+  );
+}
+
+function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProps & { episode: Episode }) {
+  const { title, startedAtMs, endedAtMs, incidents } = episode, [{ kind, services }] = incidents;
+  // The lines that explain a failed update come at its end.
+  const untilMs = (kind === "failed-update" ? endedAtMs ?? startedAtMs : startedAtMs) + LOG_AFTER_MS;
+  const tone = endedAtMs === undefined
+    ? "bad"
+    : incidents.some(({ outageMs }) => outageMs > 0n)
+    ? "warn"
+    : "idle";
+  return (
+    <li>
+      <div class="head">
+        <span class={`status ${tone}`}>{title}</span>
+        <time dateTime={new Date(startedAtMs).toISOString()}>
+          {periodOf(episode, cluster.agentTime(Date.now()))}
+        </time>
+        {onShowLog && (
+          <button
+            type="button"
+            onClick={() => onShowLog({ service: services.length === 1 ? services[0] : "", untilMs })}
+          >
+            Log at that time
+          </button>
+        )}
+      </div>
+      {incidents.map((incident) => (
+        <p key={incident.application}>
+          {application === undefined && <Owner cluster={cluster} incident={incident} />}
+          {application === undefined && ": "}
+          {incident.failure} {incident.response} <strong>{incident.impact}</strong>
+        </p>
+      ))}
+    </li>
+  );
+}
+
+/** Name of an incident's application or workload, as a link if it still exists. */
+function Owner({ cluster, incident: { application: name } }: { cluster: Cluster; incident: Incident }) {
+  const found = cluster.workloads.values().find((each) =>
+    (each.application || each.name || each.id) === name
+  );
+  const link = found && (found.application === "" ? linkTo("workloads", found.id) : linkTo("apps", name));
+  return <>{link ? <a href={link}>{name}</a> : name}</>;
+}
