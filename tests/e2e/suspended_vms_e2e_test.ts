@@ -137,10 +137,9 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
       });
     await sleeps();
     begin("port-forward", id, "16379:6379");
-    await cluster.until(
-      "it answers",
-      async () => await redis("GET count", "127.0.0.1/16379") === `${SLEEPS}`,
-    );
+    const listening = () => n2.host.run("ss", "-Hltn", "sport = 16379");
+    await until("it listens", async () => (await listening()).stdout !== "");
+    assert.equal(await redis("GET count", "127.0.0.1/16379"), `${SLEEPS}`);
     await sleeps();
     begin("attach", id, "--no-stdin", "--no-sig-proxy");
     await cluster.until("it is awake", async () => (await findOn(n2, id))?.status === "running");
