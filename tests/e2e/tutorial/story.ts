@@ -95,7 +95,12 @@ async function loseNode(reader: Reader): Promise<void> {
   const switchOn = await machines.pullPlug(dead), startMs = performance.now();
   await visit(reader);
   console.log(`${node} lost its power ${Math.round((performance.now() - startMs) / 1000)} s ago`);
-  await follow(reader, page.next("apps counter"), (command) => machines.run(dead === 0 ? 1 : 0, command));
+  const survivor = dead === 0 ? 1 : 0;
+  await until(
+    "the incident is over",
+    async () => / to [\d:]+ UTC/.test(await machines.agent(survivor).ok("apps", "counter")),
+  );
+  await follow(reader, page.next("apps counter"), (command) => machines.run(survivor, command));
   await switchOn();
   await isWhole(NODES.map((index) => machines.agent(index)));
 }
