@@ -90,12 +90,15 @@ export class History {
     /** The last lines so far, newest first. */
     let last: { log: ListedLog; writtenMs: bigint; count: number }[] = [];
     let missing = tail;
+    /** Number of lines that were read of each log. */
+    const sizes = new Map<ListedLog, number>();
     for (const log of logs.toReversed().sort((a, b) => endOf(b) - endOf(a))) {
       if (missing === 0 && endOf(log) <= last.at(-1)!.writtenMs) break;
       const parts = [];
       for await (const { data, writtenMs } of this.#lines(log, { tail, sinceMs, untilMs })) {
         parts.push({ log, writtenMs, count: countLines(data) });
       }
+      sizes.set(log, parts.reduce((sum, { count }) => sum + count, 0));
       missing = tail;
       last = [...last, ...parts.reverse()].sort((a, b) => Number(b.writtenMs - a.writtenMs)).flatMap(
         (part) => {
@@ -108,6 +111,8 @@ export class History {
     }
     const counts = new Map<ListedLog, number>();
     for (const { log, count } of last) counts.set(log, (counts.get(log) ?? 0) + count);
+    // A log that is wanted from its start may have grown since it was counted, and would then lose its first lines.
+    for (const [log, size] of sizes) if ((counts.get(log) ?? 0) === size) counts.set(log, tail);
     return counts;
   }
 

@@ -30,7 +30,7 @@ type FakeLog = ContainerLog & { times: number[] };
 
 interface FakeNode {
   logs: FakeLog[];
-  fault?: "old" | "silent" | "stalls";
+  fault?: "old" | "silent" | "stalls" | "grows";
 }
 
 function log(id: string, times: number[], fields: Partial<ContainerLog> = {}): FakeLog {
@@ -127,6 +127,7 @@ class Cluster {
       yield { data: new TextEncoder().encode(`${time}\n`), position: "", writtenMs: BigInt(time) };
       if (fault === "stalls") await sleep(100 * NEXT_LINES_MS, signal);
     }
+    if (fault === "grows") logs[0].times.push(logs[0].times.at(-1)! + 1);
     this.#streams--;
   }
 }
@@ -142,6 +143,14 @@ Deno.test("the lines of containers that ran at the same time are merged, also fo
   assert.deepEqual(await cluster.read(), all);
   for (let tail = 1; tail <= 10; tail++) assert.deepEqual(await cluster.read({ tail }), all.slice(-tail));
   assert.deepEqual(await cluster.read({ tail: 0 }), []);
+});
+
+Deno.test("a log that grows while its tail is counted keeps its first lines", async () => {
+  const cluster = new Cluster({
+    n1: { logs: [log("a", [1, 2])] },
+    n2: { logs: [log("serving", [3, 4], RUNNING)], fault: "grows" },
+  });
+  assert.deepEqual(await cluster.read({ tail: 10 }), ["1", "2", "3", "4", "5"]);
 });
 
 Deno.test("a long history is read with few streams at a time", async () => {
