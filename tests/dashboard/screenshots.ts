@@ -1,5 +1,6 @@
 /** Takes the screenshots in docs/images/ of a cluster with simulated load: `deno task screenshots`. */
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
+import { TAG } from "../../agent/cluster/state/core/tags.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -57,7 +58,7 @@ async function takeCluster(browser: Browser): Promise<void> {
   const proxies = NAMES.map(() => new BusyProxy());
   await using cluster = await startNodes(
     NAMES,
-    (name) => ({ parts: { proxy: proxies[NAMES.indexOf(name)] } }),
+    (name) => ({ cluster: { respawn: true }, parts: { proxy: proxies[NAMES.indexOf(name)] } }),
   );
   const { nodes } = cluster;
   const { running } = nodes[0];
@@ -65,6 +66,11 @@ async function takeCluster(browser: Browser): Promise<void> {
     proxy.ids = () => running.cluster.core.list().map(({ workload }) => workload.id);
   }
   simulateLoad(nodes);
+  // The check would warn that the simulated proxies have not opened their ports.
+  using ports = new DisposableStack();
+  for (const { running: { cluster: { membership: { self } } } } of nodes) {
+    ports.use(Deno.listen({ hostname: self.address.host, port: Number(self.tags[TAG.hopPort]) }));
+  }
   for (const [name, imageRef] of Object.entries(WORKLOADS)) {
     await running.calls.spawn(create(VmSpawnRequestSchema, { name, imageRef, memory: 256 }));
   }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { sleep } from "../../runtime/lib/async.ts";
+import { Browser } from "../support/browser.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { listOn, LiveCluster, step } from "./live_cluster.ts";
@@ -197,6 +198,16 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
       "the client's outage began before the reported one",
     );
     await check(others[1]);
+  });
+
+  await step(t, "so does the start page of the dashboard, with one click at most", async () => {
+    await using browser = await Browser.start((...command) => others[0].host.spawn(...command));
+    const page = await browser.open((await others[0].ok("dashboard")).trim());
+    const period = "\\s+\\w+ [\\d:]{8}[^\\n]*\\s+shop: [^\\n]*";
+    await page.sees(new RegExp(`${node} failed${period}Nothing served "web" for up to \\d`));
+    if ((await page.text()).includes("Show earlier incidents")) await page.click("Show earlier incidents");
+    await page.sees(new RegExp(`Failed update${period}rolled back to revision 1. There was no outage`));
+    await page.sees(new RegExp(`Out of memory${period}Nothing served "web" for about \\d`));
   });
 
   await step(t, "so does the dead node after its return", async () => {

@@ -53,7 +53,7 @@ export function Incidents({ cluster, application, onShowLog }: IncidentsProps) {
       </ol>
       {episodes.length > count && (
         <button type="button" class="quiet" onClick={() => setCount(Infinity)}>
-          Show {episodes.length - count} earlier
+          Show earlier incidents
         </button>
       )}
       {value?.truncated && episodes.length <= count && <p class="hint">These are the latest {LIMIT}.</p>}
@@ -75,7 +75,7 @@ function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProp
       <div class="head">
         <span class={`status ${tone}`}>{title}</span>
         <time dateTime={new Date(startedAtMs).toISOString()}>
-          {periodOf(episode, cluster.agentTime(Date.now()))}
+          {periodOf(episode, cluster.agentTime(cluster.heardMs))}
         </time>
         {onShowLog && (
           <button

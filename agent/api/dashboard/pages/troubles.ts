@@ -274,13 +274,21 @@ function ofFindings({ findings, outage }: Symptoms, down: readonly DownNode[]): 
   return [...present, {
     tone: "warn",
     title: `At risk if ${down.length > 0 ? "another" : "a"} node dies`,
-    lines: linesOf(risks.map((each) => ({
-      name: each.subject,
-      route: each.topic === "application" ? ["apps", each.subject] : undefined,
-      text: `${each.text} → ${remedyOf(each)}`,
-    }))),
+    lines: Array.from(Map.groupBy(risks, (each) => `${each.outcome} ${remedyOf(each)}`).values(), (same) => ({
+      subjects: same.map(({ topic, subject }) => (
+        { name: subject, route: topic === "application" ? ["apps", subject] : undefined }
+      )),
+      text: `${same.length === 1 ? same[0].text : RISKS[same[0].outcome]} → ${remedyOf(same[0])}`,
+    })),
   }];
 }
+
+/** What the death of their node does to several applications, by the outcome of the forecast. */
+const RISKS: Readonly<Record<string, string>> = {
+  lost: "would lose data",
+  waits: "would stay down",
+  returns: "may not return intact",
+};
 
 /** Joins the subjects that have the same text. */
 function linesOf(statements: readonly (Subject & { text: string })[]): Line[] {

@@ -36,7 +36,9 @@ function symptomsOf({ n1 = "failed", shop = {}, outage, findings = [] }: Scene):
     workloads: new Map(workloads.map((each) => [each.id, each])),
     apps: [app],
     outage: outage && create(OutageSchema, outage),
-    findings: findings.map((each) => create(FindingSchema, { status: "warning", ...each })),
+    findings: findings.map((each) =>
+      create(FindingSchema, { status: "warning", remedy: "mirror it", ...each })
+    ),
   };
 }
 
@@ -136,7 +138,9 @@ Deno.test("workloads with one status, and findings with one text, are one troubl
       ...["a", "b"].map((subject) => ({ topic: "application", subject, outcome: "lost", text: subject })),
     ],
   });
-  assert.deepEqual(troublesOf({ ...symptoms, apps: [] }).map(({ title }) => title), [
+  const troubles = troublesOf({ ...symptoms, apps: [] });
+  assert.deepEqual(linesOf(troubles[2]), ["a, b: would lose data → mirror it"]);
+  assert.deepEqual(troubles.map(({ title }) => title), [
     "2 workloads have failed",
     "n1 and n2: it is full",
     "At risk if a node dies",
