@@ -203,7 +203,8 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     logTag: () =>
       logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),
-        isAdopted: (workload) => apps.adopted(workload) !== undefined,
+        // The first test is much faster, and this runs for each kept log at each change of the state.
+        isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
       }),
     volumeFailover,
     log,

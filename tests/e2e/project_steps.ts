@@ -53,9 +53,22 @@ export async function projectSteps(
     assert.match(started.err, /your edit of file \/note is not applied/);
     assert.equal(await ok("exec", "db", "cat", "/kept"), "a c second\n");
   });
-  await t.step("down -v leaves no replica, job or volume, and down can be repeated", async () => {
+  await t.step("the log of a service has the lines from before an update", async () => {
+    await ok("up", "-d");
+    assert.equal(await ok("exec", "db", "sh", "-c", "test -e /kept || echo replaced"), "replaced\n");
+    await ok("kill", "-s", "HUP", "db");
+    await until(
+      "it has both",
+      async () => await ok("logs", "--since", "12h", "db") === "reloaded\nreloaded\n",
+    );
+  });
+  await t.step("down -v leaves no replica, job, volume or log, and down can be repeated", async () => {
     await ok("down", "-v", "-t", "0", "--remove-orphans");
     assert.doesNotMatch(await agent.ok("ps") + await agent.ok("volume", "ls"), /diary/);
+    await until(
+      "no log is kept",
+      () => !Deno.readDirSync(`${agent.dataDir}/ended-logs`).some(({ name }) => name.includes("diary+")),
+    );
     await ok("down");
   });
 }
