@@ -63,6 +63,11 @@ Deno.test("every node has the incidents and events, also a new one after their n
 
   await step(t, "a restart on request is none, and a failed update is one", async () => {
     await cli(other, "restart", id);
+    await until("both know that it serves again", () =>
+      nodes.every(({ running }) => {
+        const [{ workload: { restarts, health } }] = running.cluster.core.replicas("shop");
+        return restarts === 2 && health === "healthy";
+      }));
     await deploy(other, "shop", "web:missing");
     for (const node of nodes) {
       const { failure, response, impact } = await ended(node, "shop", "failed-update");
@@ -125,5 +130,7 @@ Deno.test("every node has the incidents and events, also a new one after their n
     );
     assert.doesNotMatch(events, new RegExp(`blog|${id}`));
     assert.equal(await cli(n3, "events", "--since", "7d", "--until", "1d", "shop"), "");
+    const soon = new Date(Date.now() + 300).toISOString();
+    assert.ok((await cli(n3, "events", "--since", "7d", "--until", soon, "shop")).includes("oom-killed"));
   });
 });

@@ -99,7 +99,9 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
           const { incidents = [] } = JSON.parse(
             (await agent.call("hypercore.v1.HistoryService/ListIncidents")).text,
           );
-          return incidents[0]?.kind === kind && incidents[0].endedAtMs !== undefined;
+          return incidents.some((each: { kind: string; endedAtMs?: string }) =>
+            each.kind === kind && each.endedAtMs
+          );
         })
       ),
     );
@@ -143,7 +145,7 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
       startMs: Date.parse(each.startedAt),
       endMs: Date.parse(each.endedAt ?? ""),
     }))
-      .filter(({ startMs }) => startMs < at.stop).reverse();
+      .filter(({ startMs }) => startMs < at.stop).sort((a, b) => a.endMs - b.endMs);
     assert.deepEqual(night.map(({ kind }) => kind), ["out-of-memory", "failed-update", "node-down"], text);
     const [oom, update, death] = night, gap = client.longestGap(at.cut);
     console.log(
@@ -222,5 +224,45 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     );
     const { text, events } = await check(victim);
     console.log(`${text}\n${events}`);
+  });
+
+  /** Returns the deaths of nodes since a time, as an agent reports them. */
+  const deathsSince = async (agent: LiveAgent, sinceMs: number) => {
+    const incidents: Incident[] = JSON.parse(await agent.ok("apps", "shop", "--json")).incidents;
+    return incidents.filter(({ kind, endedAt }) =>
+      kind === "node-down" && (endedAt === null || Date.parse(endedAt) > sinceMs)
+    );
+  };
+
+  await step(t, "a node that was cut off takes back what it has concluded", async () => {
+    await cluster.until("one container is left", async () => (await listOn(victim))[0].node !== node);
+    const cutMs = Date.now();
+    await lan.unplug([agents.indexOf(victim)]);
+    await cluster.until(
+      "it blames another node",
+      async () => /without a majority/.test(await victim.ok("apps", "shop")),
+    );
+    await lan.plug([agents.indexOf(victim)]);
+    await cluster.isWhole();
+    await cluster.until("it knows better", async () => (await deathsSince(victim, cutMs)).length === 0);
+  });
+
+  await step(t, "a power failure of all nodes, which none has seen, gets bounds", async () => {
+    await Promise.all(agents.map((agent) => agent.killMachine()));
+    const deadMs = Date.now();
+    for (const agent of agents) await agent.loseState();
+    const bootMs = Date.now();
+    await Promise.all(agents.map((agent) => agent.run()));
+    for (const agent of agents) {
+      await cluster.until(`${agent.name} reports it`, async () => {
+        const [{ startedAt = "", endedAt = null, outageMs = 0 } = {}, further] = await deathsSince(
+          agent,
+          deadMs,
+        );
+        return further === undefined && endedAt !== null && Date.parse(startedAt) <= deadMs &&
+          outageMs >= bootMs - deadMs;
+      });
+    }
+    console.log(await victim.ok("apps", "shop"));
   });
 });

@@ -115,8 +115,9 @@ export function historyForPeers(
         .filter(({ startedAtMs, endedAtMs }) =>
           worstBetween(mine, startedAtMs, endedAtMs || nowMs) < Visibility.FULL
         );
-      const events = (await store.events()).map((event) => ({ ...event, atMs: event.atMs + offsetMs }))
-        .filter(({ atMs }) => isBetterCovered(atMs, { mine, theirs }));
+      const events = (await store.events((atMs) => isBetterCovered(atMs + offsetMs, { mine, theirs }))).map((
+        event,
+      ) => ({ ...event, atMs: event.atMs + offsetMs }));
       // It does not vouch for the future.
       yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
       for (let i = 0; i < Math.max(incidents.length, events.length); i += BATCH) {

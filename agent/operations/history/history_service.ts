@@ -56,8 +56,10 @@ function historyService(store: Store): ServiceImpl<typeof HistoryService> {
           `Cannot list the events of ${names.length} names: give at most ${MAX_EVENT_NAMES}`,
         );
       }
-      const visible = within(await store.events(), scopeOf(context))
-        .filter(({ atMs }) => atMs >= sinceMs && (untilMs === 0n || atMs <= untilMs));
+      const visible = within(
+        await store.events((atMs) => atMs >= sinceMs && (untilMs === 0n || atMs <= untilMs)),
+        scopeOf(context),
+      );
       const found = names.length === 0 ? visible : eventsOf(visible, { names, incidents: store.incidents() });
       const events = found.slice(-Math.min(limit || DEFAULT_EVENTS, MAX_LISTED_EVENTS)).map(clusterEvent);
       return { events, truncated: found.length > events.length };

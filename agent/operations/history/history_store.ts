@@ -6,12 +6,13 @@ import {
   StoredIncidentSchema,
   Visibility,
 } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { collectGarbage } from "../../../runtime/deno/free_memory.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { bestOf, continued, type Coverage, leadMs } from "./core/coverage.ts";
 import { MAX_EVENT_FILE_BYTES } from "./core/limits.ts";
-import { mergeEvents, mergeIncidents } from "./core/merge.ts";
+import { isNearGap, isSuperseded, mergeIncidents, missingEvents } from "./core/merge.ts";
 import { topicOf } from "./core/observation.ts";
 import { keptEvents, keptIncidents, lineOf } from "./core/retention.ts";
 import { LineFile } from "./line_file.ts";
@@ -20,6 +21,9 @@ import { LineFile } from "./line_file.ts";
 const KEPT = 0.75;
 /** Growth of the file of incidents after which their earlier versions are removed from it, bytes. */
 const INCIDENT_SLACK_BYTES = 256 << 10;
+
+/** Number of events or incidents in memory at once after which a garbage collection pays. */
+const MANY_ENTRIES = 1_000;
 
 /** The end of the previous agent. */
 export interface LastRun {
@@ -39,8 +43,7 @@ export interface Excerpt {
 export interface HistoryStoreOptions {
   /** Milliseconds since the epoch. */
   nowMs: () => number;
-  /** {@linkcode MAX_EVENT_FILE_BYTES} by default. */
-  maxEventBytes?: number;
+
   log: Log;
 }
 
@@ -58,14 +61,15 @@ export class HistoryStore implements AsyncDisposable {
   #incidentBytes = 0;
   #coverage: Coverage = [];
   #saving = Promise.resolve();
+  #hasGarbage = false;
 
   constructor(dir: string, options: HistoryStoreOptions) {
-    const { maxEventBytes = MAX_EVENT_FILE_BYTES, log } = options;
+    const { log } = options;
     this.#dir = dir;
     this.#options = options;
     this.#events = new LineFile(`${dir}/events.jsonl`, {
-      maxBytes: () => maxEventBytes,
-      shrink: async (read) => this.#trim(eventsIn(await read())),
+      maxBytes: () => MAX_EVENT_FILE_BYTES,
+      shrink: async (read) => this.#trim(this.#parse(await read())),
       log,
     });
     this.#incidentFile = new LineFile(`${dir}/incidents.jsonl`, {
@@ -109,8 +113,10 @@ export class HistoryStore implements AsyncDisposable {
     this.#saveCoverage();
   }
 
-  /** Records that the agent still runs. */
+  /** Records that the agent still runs. Also frees the memory of a large read, which an idle agent would keep. */
   touch(): void {
+    if (this.#hasGarbage) collectGarbage();
+    this.#hasGarbage = false;
     const now = new Date(this.#options.nowMs());
     // The file is missing if the disk was full.
     Deno.utime(this.#coveragePath, now, now).catch(() => this.#saveCoverage());
@@ -120,9 +126,9 @@ export class HistoryStore implements AsyncDisposable {
     this.#events.append(lineOf(event));
   }
 
-  /** Returns all events, oldest first. */
-  async events(): Promise<StoredEvent[]> {
-    return eventsIn(await this.#events.read());
+  /** Returns the events whose time `isWanted` accepts, oldest first. */
+  async events(isWanted: (atMs: number) => boolean = () => true): Promise<StoredEvent[]> {
+    return this.#parse(await this.#events.read((line) => isWanted((line as StoredEvent).atMs)));
   }
 
   /** Returns the incidents of a subject, or all. */
@@ -149,13 +155,17 @@ export class HistoryStore implements AsyncDisposable {
     const before = this.incidents(), merged = mergeIncidents([before, other.incidents], comparison);
     if (new Set(merged).symmetricDifference(new Set(before)).size > 0) {
       this.#setIncidents(merged);
-      await this.#incidentFile.rewrite(() => Promise.resolve(this.incidents().map(lineOf)));
+      await this.#incidentFile.edit({ isKept: () => false, added: () => this.incidents().map(lineOf) });
     }
     const best = bestOf(comparison.mine, other.coverage);
     if (leadMs([best, comparison.mine], { fromMs: 0, toMs: comparison.nowMs }) === 0) return;
-    await this.#events.rewrite(async (read) =>
-      this.#trim(mergeEvents([eventsIn(await read()), other.events], comparison))
-    );
+    const nearby = await this.events((atMs) => isNearGap(atMs, comparison));
+    const added = missingEvents([nearby, other.events], comparison);
+    this.#hasGarbage ||= added.length > MANY_ENTRIES;
+    await this.#events.edit({
+      isKept: (line) => !isSuperseded(line as StoredEvent, comparison),
+      added: () => added.map(lineOf),
+    });
     this.#coverage = bestOf(this.#coverage, other.coverage);
     this.#saveCoverage();
   }
@@ -187,20 +197,21 @@ export class HistoryStore implements AsyncDisposable {
       );
   }
 
+  #parse(lines: readonly object[]): StoredEvent[] {
+    this.#hasGarbage ||= lines.length > MANY_ENTRIES;
+    return lines.map((line) => create(StoredEventSchema, line)).sort((a, b) => a.atMs - b.atMs);
+  }
+
   #trim(events: readonly StoredEvent[]): string[] {
-    const { maxEventBytes = MAX_EVENT_FILE_BYTES, nowMs } = this.#options;
-    return keptEvents(events, { maxBytes: maxEventBytes * KEPT, nowMs: nowMs() });
+    return keptEvents(events, { maxBytes: MAX_EVENT_FILE_BYTES * KEPT, nowMs: this.#options.nowMs() });
   }
 
   /** Keeps those of the incidents that the bounds allow. Returns their lines. */
   #setIncidents(incidents: readonly StoredIncident[]): string[] {
     const kept = keptIncidents(incidents, this.#options.nowMs()), lines = kept.map(lineOf);
+    this.#hasGarbage ||= kept.length > MANY_ENTRIES;
     this.#incidents = Map.groupBy(kept, ({ subject }) => subject);
     this.#incidentBytes = lines.reduce((sum, { length }) => sum + length, 0);
     return lines;
   }
-}
-
-function eventsIn(lines: readonly object[]): StoredEvent[] {
-  return lines.map((line) => create(StoredEventSchema, line));
 }

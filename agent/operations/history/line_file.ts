@@ -1,11 +1,14 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { ignoreMissing, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 
 /** Time for which new lines are collected before they are written, milliseconds. */
 const BATCH_MS = 250;
 /** Maximum number of lines that wait for a slow disk. Further ones are dropped. */
-export const MAX_UNWRITTEN_LINES = 20_000;
+const MAX_UNWRITTEN_LINES = 20_000;
+const READ_BYTES = 64 << 10;
+
+type Filter = (object: object) => boolean;
 
 export interface LineFileOptions {
   /** Size beyond which `shrink` replaces the content, bytes. It is called after each write. */
@@ -39,16 +42,23 @@ export class LineFile implements AsyncDisposable {
     this.#timer ??= setTimeout(() => void this.#inTurn(() => this.#flush()), BATCH_MS);
   }
 
-  /** Returns all objects, also those that are not written yet. Skips damaged lines. */
-  read(): Promise<object[]> {
-    return this.#inTurn(async () => [...await this.#read(), ...parse(this.#unwritten)]);
+  /** Returns the objects that `isWanted` accepts, also those that are not written yet. Skips damaged lines. */
+  read(isWanted: Filter = () => true): Promise<object[]> {
+    return this.#inTurn(
+      async () => [...await this.#read(isWanted), ...this.#unwritten.flatMap(parse).filter(isWanted)],
+    );
   }
 
-  /** Replaces the content by what `change` makes of it. */
-  rewrite(change: LineFileOptions["shrink"]): Promise<void> {
+  /** Removes the objects that `isKept` refuses, and adds lines. Throws if the file cannot be written. */
+  edit({ isKept, added }: { isKept: Filter; added: () => readonly string[] }): Promise<void> {
+    const kept = async function* (batches: AsyncIterable<string[]>) {
+      for await (const lines of batches) yield encode(lines.filter((line) => parse(line).some(isKept)));
+      yield encode(added());
+    };
     return this.#inTurn(async () => {
       await this.#flush();
-      await this.#replace(change);
+      await this.#replace(ReadableStream.from(kept(this.#batches())));
+      await this.#shrinkIfFull();
     });
   }
 
@@ -62,42 +72,63 @@ export class LineFile implements AsyncDisposable {
     return result;
   }
 
-  async #read(): Promise<object[]> {
-    return parse((await readIfExists(this.#path) ?? "").split("\n"));
+  /** Yields the lines a few at a time, because the heap keeps the size that a whole file has given it. */
+  async *#batches(): AsyncGenerator<string[]> {
+    using file = await Deno.open(this.#path).catch(ignoreMissing);
+    const buffer = new Uint8Array(READ_BYTES), decoder = new TextDecoder();
+    let rest = "";
+    for (let count = await file?.read(buffer); count; count = await file!.read(buffer)) {
+      const lines = (rest + decoder.decode(buffer.subarray(0, count), { stream: true })).split("\n");
+      rest = lines.pop()!;
+      yield lines;
+    }
   }
 
-  async #replace(change: LineFileOptions["shrink"]): Promise<void> {
-    const lines = await change(() => this.#read());
-    await writeAtomically(this.#path, lines.map((line) => `${line}\n`).join(""), {
-      draft: `${this.#path}.new`,
-    });
+  async #read(isWanted: Filter): Promise<object[]> {
+    const found: object[] = [];
+    for await (const lines of this.#batches()) found.push(...lines.flatMap(parse).filter(isWanted));
+    return found;
+  }
+
+  #replace(content: Uint8Array | ReadableStream<Uint8Array>): Promise<void> {
+    return writeAtomically(this.#path, content, { draft: `${this.#path}.new` });
+  }
+
+  async #shrinkIfFull(): Promise<void> {
+    const { maxBytes, shrink } = this.#options;
+    if ((await Deno.stat(this.#path)).size <= maxBytes()) return;
+    await this.#replace(encode(await shrink(() => this.#read(() => true))));
   }
 
   async #flush(): Promise<void> {
-    const { maxBytes, shrink, log } = this.#options, lines = this.#unwritten;
+    const lines = this.#unwritten;
     clearTimeout(this.#timer);
     [this.#timer, this.#unwritten] = [undefined, []];
     if (lines.length === 0) return;
     try {
-      const text = `${this.#isClean ? "" : "\n"}${lines.join("\n")}\n`;
-      await Deno.writeTextFile(this.#path, text, { append: true, mode: 0o600 });
-      if ((await Deno.stat(this.#path)).size > maxBytes()) await this.#replace(shrink);
+      await Deno.writeFile(this.#path, encode(this.#isClean ? lines : ["", ...lines]), {
+        append: true,
+        mode: 0o600,
+      });
+      await this.#shrinkIfFull();
       [this.#isClean, this.#hasFailed] = [true, false];
     } catch (error) {
       if (!this.#hasFailed) {
-        log.warn("cannot write the history", { file: this.#path, error: reasonOf(error) });
+        this.#options.log.warn("cannot write the history", { file: this.#path, error: reasonOf(error) });
       }
       [this.#isClean, this.#hasFailed] = [false, true];
     }
   }
 }
 
-function parse(lines: readonly string[]): object[] {
-  return lines.flatMap((line) => {
-    try {
-      return line.startsWith("{") ? [JSON.parse(line)] : [];
-    } catch {
-      return []; // a crash or a full disk has cut it off
-    }
-  });
+function encode(lines: readonly string[]): Uint8Array {
+  return new TextEncoder().encode(lines.map((line) => `${line}\n`).join(""));
+}
+
+function parse(line: string): object[] {
+  try {
+    return line.startsWith("{") ? [JSON.parse(line)] : [];
+  } catch {
+    return []; // a crash or a full disk has cut it off
+  }
 }

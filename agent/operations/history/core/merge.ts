@@ -25,25 +25,37 @@ export function isBetterCovered(
   return visibilityAt(theirs, atMs) > visibilityAt(mine, atMs);
 }
 
+/** Reports whether this node's events of a moment may be repeated among those that fill its gaps. */
+export function isNearGap(atMs: number, { mine, theirs }: Comparison): boolean {
+  return [-SAME_EVENT_MS, 0, SAME_EVENT_MS].some((shiftMs) =>
+    isBetterCovered(atMs + shiftMs, { mine, theirs })
+  );
+}
+
 /**
- * Returns this node's events with those of another node, oldest first. For the times that the other one has covered better, its events
- * replace all but those about the node `self`: a node that was cut off has taken all others for failed.
+ * Reports whether one of this node's events gives way to those of the other node, which has covered its time better. A node that was
+ * cut off has taken all others for failed, but it knows best about itself, which is `self`.
  */
-export function mergeEvents(
+export function isSuperseded(
+  { node, atMs }: StoredEvent,
+  comparison: Comparison & { self: string },
+): boolean {
+  return node !== comparison.self && isBetterCovered(atMs, comparison);
+}
+
+/** Returns the events of the other node that fill this one's gaps. */
+export function missingEvents(
   [mine, theirs]: [readonly StoredEvent[], readonly StoredEvent[]],
   comparison: Comparison & { self: string },
 ): StoredEvent[] {
-  const kept = mine.filter(({ node, atMs }) =>
-    node === comparison.self || !isBetterCovered(atMs, comparison)
-  );
+  // Each node reports the notes that all derive under its own name.
   const keyOf = ({ kind, node, id, what }: StoredEvent) =>
     `${kind} ${kind === "note" ? "" : node} ${id} ${what}`;
-  const known = Map.groupBy(kept, keyOf);
-  const added = theirs.filter((event) =>
+  const known = Map.groupBy(mine.filter((event) => !isSuperseded(event, comparison)), keyOf);
+  return theirs.filter((event) =>
     isBetterCovered(event.atMs, comparison) &&
     !known.get(keyOf(event))?.some(({ atMs }) => Math.abs(atMs - event.atMs) < SAME_EVENT_MS)
   );
-  return [...kept, ...added].sort((a, b) => a.atMs - b.atMs);
 }
 
 /** Returns this node's incidents with those of another node. Of two accounts of one incident, the better informed one remains. */

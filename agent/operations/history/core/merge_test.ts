@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { StoredEventSchema, Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { bestOf, continued, type Coverage } from "./coverage.ts";
 import { MAX_PERIODS } from "./limits.ts";
-import { mergeEvents, mergeIncidents } from "./merge.ts";
+import { isSuperseded, mergeIncidents, missingEvents } from "./merge.ts";
 import { replica, told, Witness } from "./testing.ts";
 
 const { NONE, MINORITY, FULL } = Visibility;
@@ -76,11 +76,16 @@ Deno.test("the events of a gap are those of the other node, and a node's own onc
     texts.map((text) => text.split(" ")).map(([seconds, node, what]) =>
       create(StoredEventSchema, { atMs: Number(seconds) * 1000, node, what })
     );
-  const all = mergeEvents([
-    events("10 n2 joined", "90 n1 started", "110 n2 failed", "150 n1 exited"),
-    events("11 n2 joined", "91 n1 started", "110 n1 failed"),
-  ], { mine: coverage({ 0: FULL, 80: MINORITY }), theirs: ALWAYS, nowMs: 200_000, self: "n1" });
-  assert.deepEqual(all, events("10 n2 joined", "90 n1 started", "110 n1 failed", "150 n1 exited"));
+  const mine = events("10 n2 joined", "90 n1 started", "110 n2 failed", "150 n1 exited");
+  const theirs = events("11 n2 joined", "91 n1 started", "110 n1 failed");
+  const comparison = {
+    mine: coverage({ 0: FULL, 80: MINORITY }),
+    theirs: ALWAYS,
+    nowMs: 200_000,
+    self: "n1",
+  };
+  assert.deepEqual(mine.filter((event) => isSuperseded(event, comparison)), events("110 n2 failed"));
+  assert.deepEqual(missingEvents([mine, theirs], comparison), events("110 n1 failed"));
 });
 
 Deno.test("a coverage has a limited number of periods, and keeps its beginning", () => {

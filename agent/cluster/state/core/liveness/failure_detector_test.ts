@@ -47,6 +47,18 @@ Deno.test("rule 2f: no node becomes stale by a doubt alone", () => {
   for (const each of bench.cores.values()) assert.equal(each.sizes.watchedNodes, WATCHERS);
 });
 
+Deno.test("all nodes date a failure by the last heartbeat, also those that get none", () => {
+  const bench = settled(12);
+  bench.advance(60_000);
+  const diedMs = bench.nowMs;
+  bench.cut.add("n003");
+  bench.advance(30_000);
+  for (const [id, each] of bench.cores) {
+    const earlyMs = diedMs - each.reads.presence("n003").lastAliveMs!;
+    assert.ok(id === "n003" || earlyMs >= 0 && earlyMs <= HEARTBEAT_MS, `${id}: ${earlyMs}`);
+  }
+});
+
 Deno.test("rule 2c: a node finds a change that it has missed by comparing summaries", () => {
   const bench = settled(12), owner = bench.cores.get("n000")!;
   // Not even the owner's watchers receive the change, or the heartbeat that follows it.
