@@ -103,6 +103,9 @@ function nextOf(fate: Fate, snapshot: Snapshot): Next {
     return { outcome: "waits", text: `waiting until volume ${short.name} has ${minCopiesOf(short)} copies` };
   }
   if (outcome === "serves") return { outcome, text: "still served by the replicas on other nodes" };
+  if (home === nodeId && !state.mirrored && snapshot.nodes.get(nodeId)?.life === "left") {
+    return { outcome: "waits", text: `waiting for the agent of ${name}, and may still run there` };
+  }
   if (outcome === "lost") return { outcome: "waits", text: `waiting for its data on ${name} (${reason})` };
   if (outcome === "waits") return { outcome: "waits", text: `waiting, because ${reason}` };
   const caveat = reason === undefined ? "" : `, but ${reason}`;
