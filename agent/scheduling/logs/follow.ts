@@ -87,10 +87,12 @@ class Following implements AsyncDisposable {
 
   /** Starts the reads that are due. Returns the outages that the client must be told. */
   search(): LogEvent[] {
-    const active = new Map(
-      this.#selection.sources().filter(({ isActive }) => isActive).map((source) => [keyOf(source), source]),
-    );
-    for (const [key, source] of this.#hasExpired ? [] : active) {
+    for (const source of this.#hasExpired ? [] : this.#selection.sources()) {
+      const key = keyOf(source);
+      // A job, or a container that crashes at once, can have ended before this node has heard of it.
+      const isUnread = source.isCurrent && !this.#followers.has(key) &&
+        !this.#options.core.isStopped(source.id);
+      if (!source.isActive && !isUnread) continue;
       const follower = this.#followers.get(key) ?? { source, range: this.#startOf(source), state: "due" };
       // A workload can get a new container on the same node, as after a failed update.
       if (follower.state === "ended") follower.state = "due";
