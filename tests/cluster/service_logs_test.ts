@@ -4,6 +4,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
@@ -183,6 +184,25 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     await n1.running.calls.stop("one");
     assert.deepEqual([(await ended).out, (await ended).code], [expected, 0]);
     assert.equal((await logs("one")).out, expected);
+  });
+
+  await t.step("the log of a workload's first update is kept if that fails", async () => {
+    await n1.call("cluster.services.api.ClusterService/Spawn", {
+      imageRef: "two:1",
+      name: "two",
+      memory: 64,
+      node: "n1",
+      health: { test: ["CMD", "true"] },
+    });
+    const create = engines.n1.create;
+    engines.n1.create = async (spec, options) => {
+      await create(spec, options);
+      await engines.n1.remove(spec.id);
+      throw new RuntimeError("invalid", "Cannot start it");
+    };
+    assert.match((await problemOf(apps.update({ id: "two", imageRef: "two:2" })))!, /Cannot start it/);
+    engines.n1.create = create;
+    assert.equal((await logs("two")).out, "two:1 on n1\ntwo:2 on n1\n");
   });
 
   await t.step("a follower ends at a given time", async () => {

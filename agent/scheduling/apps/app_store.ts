@@ -216,7 +216,7 @@ export class AppStore
 
   /** Returns the values of `Replica.application_id` in the revisions that count now. They differ only after a partition. */
   idsOf(name: string): string[] {
-    return this.#current(name).map(applicationIdOf);
+    return this.#current(name).map(applicationIdOf).filter((id) => id !== "");
   }
 
   /** Returns the desired revision, unless another serves after its failure, then the serving one. */

@@ -143,8 +143,12 @@ export function replicaOn(
   return release?.replicaIds[node === undefined ? 0 : release.nodes.findIndex(({ id }) => id === node.id)];
 }
 
-/** Returns what tells an application from earlier ones of its name. All its revisions have the same secret key, and no others do. */
+/**
+ * Returns what tells an application from earlier ones of its name. All its revisions have the same secret key, and no others do. Empty
+ * for the revision that version 0.1.0 has made of a workload, which has no key.
+ */
 export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): string {
+  if (contentKey.length === 0) return "";
   return createHmac("sha256", contentKey).update("application").digest("hex").slice(0, 12);
 }
 
