@@ -103,8 +103,44 @@ Deno.test("warnings about data and exposure are merged, and never left for --ver
   assert.equal(JSON.parse((await project.run(services, "--json")).out).warnings.length, 2 * names.length + 1);
 });
 
+Deno.test("a dropped protection, and the data warnings of version 0.1.0, are printed beyond the five notes", async () => {
+  const old = [
+    "db uses /srv/db of n2; what it wrote on n1 is not copied",
+    "mail stays on n1 (unreachable), where its data in /srv/mail is",
+  ];
+  await using project = await projectWith({ notes: old }, {
+    networks: {
+      default: {
+        driver_opts: {
+          "com.docker.network.bridge.host_binding_ipv4": "127.0.0.1",
+          "com.docker.network.bridge.enable_icc": false,
+        },
+      },
+    },
+  });
+  const lines = await project.deploy({
+    a: { image: "a", cpuset: "0", group_add: ["1"], dns_search: "a", external_links: ["b"], label_file: "c" },
+    web: {
+      image: "web",
+      user: ":",
+      ports: ["80"],
+      labels: {
+        "traefik.http.routers.a.rule": "Host(`a.test`)",
+        "traefik.http.routers.a.middlewares": "sso@file",
+      },
+      "x-hypercore": { routes: [{ domain: "a.test" }] },
+    },
+  });
+  const warnings = lines.filter((line) => line.startsWith("warning: ")).join("\n");
+  for (
+    const part of [...old, "runs as root", "its restriction applies only", "on all addresses", "enable_icc"]
+  ) {
+    assert(warnings.includes(part), `${part}: ${lines.join("\n")}`);
+  }
+});
+
 /** Creates a project, and an agent that deploys it with this plan. `deploy` returns the lines of standard error. */
-async function projectWith(plan: MessageInitShape<typeof PlanSchema>) {
+async function projectWith(plan: MessageInitShape<typeof PlanSchema>, topLevel: object = {}) {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const api = stack.use(
@@ -121,7 +157,7 @@ async function projectWith(plan: MessageInitShape<typeof PlanSchema>) {
   );
   const world = { env: { HOME: "/home/user" } }, file = `${dir}/compose.yaml`;
   const run = async (services: object, ...flags: string[]) => {
-    await Deno.writeTextFile(file, JSON.stringify({ services }));
+    await Deno.writeTextFile(file, JSON.stringify({ services, ...topLevel }));
     const outcome = await runCli(["deploy", "-f", file, "-p", "shop", "--api", api.address, ...flags], world);
     assert.equal(outcome.code, 0, outcome.err);
     return outcome;

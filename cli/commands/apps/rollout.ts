@@ -17,6 +17,8 @@ import { NotePrinter } from "./notes.ts";
 
 /** Maximum length of a printed problem or log line. */
 const MAX_LINE_LENGTH = 2_000;
+/** Matches the warnings about data that an agent of version 0.1.0 sends as notes. */
+const OLD_DATA_WARNING = /; what it wrote on \S+ is not copied| \(unreachable\).*, where its data in /;
 
 /** API call that changes an application, and the options for printing its progress. */
 export interface Rollout {
@@ -57,7 +59,9 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
         }
         await notes.print([
           ...notesOf("detail", plan.details),
-          ...notesOf("action", plan.notes),
+          ...plan.notes.flatMap((text) =>
+            notesOf(OLD_DATA_WARNING.test(text) ? "warning" : "action", [text])
+          ),
           ...notesOf("warning", plan.warnings),
         ]);
       }

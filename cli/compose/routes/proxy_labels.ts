@@ -61,7 +61,9 @@ function isReplaced({ target, label, restriction }: LabelRoute, notes: Notes): b
       "x-hypercore.domains would serve the service without this restriction; remove one of them, or add x-hypercore.routes",
     );
   }
-  notes.detail(label, `no domain is created from this label, because x-hypercore names the service's ${key}`);
+  const text = `no domain is created from this label, because x-hypercore names the service's ${key}`;
+  if (restriction === undefined) notes.detail(label, text);
+  else notes.exposure(label, `${text}; its restriction applies only if those routes have it too`);
   return true;
 }
 

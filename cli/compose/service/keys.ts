@@ -85,7 +85,7 @@ export const PROCESS_KEYS: KeyReaders = {
     // Unset variables in "${UID}:${GID}" leave empty parts.
     template.user = text.replace(/^:/, "0:").replace(/^([^:]+):$/, "$1");
     if (text.startsWith(":")) {
-      project.notes.action(value, "the user is empty, so the service runs as root, as in Docker");
+      project.notes.exposure(value, "the user is empty, so the service runs as root, as in Docker");
     }
   },
   working_dir(value, { template }) {

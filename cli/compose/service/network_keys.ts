@@ -4,7 +4,7 @@ import { parseNetworkName } from "../../parse/values.ts";
 import { externalName } from "./external.ts";
 import { readPorts } from "./ports.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
-import type { Wording } from "../notes.ts";
+import type { Notes, Wording } from "../notes.ts";
 import {
   booleanOf,
   entriesOf,
@@ -13,6 +13,7 @@ import {
   isNull,
   itemsOf,
   parsedBy,
+  plain,
   textOf,
   textsOf,
   type Value,
@@ -103,6 +104,21 @@ function withoutFixedAddress(service: string): Wording {
   };
 }
 
+/** Warns of the `driver_opts` of a network with which Docker restricts who can reach its services. */
+function noteMissingProtections(options: Value, notes: Notes): void {
+  const address = entryOf(options, "com.docker.network.bridge.host_binding_ipv4");
+  if (address !== undefined && plain(address) !== "0.0.0.0") {
+    notes.warning(
+      address,
+      "it has no effect: a port is open on all addresses, unless its entry in ports names one",
+    );
+  }
+  const isOpen = entryOf(options, "com.docker.network.bridge.enable_icc");
+  if (isOpen !== undefined && /^(0|f|false)$/i.test(String(plain(isOpen)))) {
+    notes.warning(isOpen, "it has no effect: the services of a network can reach each other");
+  }
+}
+
 /** Returns the cluster-wide name of a network that the Compose file defines. */
 function networkOf(value: Value, key: string, { name, model, notes }: Project): string {
   const definition = entriesOf(entryOf(model, "networks")).get(key);
@@ -118,6 +134,7 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
       option.startsWith("x-")
     ) continue;
     if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
+    if (option === "driver_opts") noteMissingProtections(entry, notes);
     notes[option === "driver" ? "action" : "detail"](
       entry,
       "it has no effect; services of a network reach each other by name",
