@@ -78,6 +78,8 @@ export interface NetworkWing {
   followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
   /** Lets names and routes lead to the workloads of all nodes. Call it after the features have started. */
   serve(): Promise<void>;
+  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
+  hasBypasses: boolean;
   /** Hands over the way in, and lets the proxies of other nodes reach this node's containers without it. Call it while the node still serves. */
   prepareStop(): Promise<void>;
 }
@@ -170,6 +172,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     entry,
     tunnel,
     discovery,
+    hasBypasses,
     routes(own) {
       const { routes, ...published } = own, served = core.routePlan.published();
       const changes = cluster.routes.changes(ownRoutes = routes);

@@ -36,7 +36,7 @@ export interface OperationsOptions
   domainNetwork: DomainNetwork;
   cluster: ClusterWing;
   manager: WorkloadManager;
-  network: Pick<NetworkWing, "tunnel">;
+  network: Pick<NetworkWing, "tunnel" | "hasBypasses">;
   storage: StorageWing;
   scheduling: SchedulingWing;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
@@ -47,7 +47,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   const { config, nodeId, version, stack, log } = node;
   const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
   const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;
-  const { tunnel } = options.network;
+  const { tunnel, hasBypasses } = options.network;
   const { volumes, registers, restic, backups, imageRecords } = options.storage;
   const { desired, apps, placement, placement: { placer }, moves } = options.scheduling;
   const { offsite } = stack.add(openOffsite({
@@ -139,7 +139,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     }),
   );
   stack.add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
-  stack.add(openHistory(node, { cluster, apps: desired.apps, watcher: apps.watcher }));
+  stack.add(openHistory(node, { cluster, apps: desired.apps, watcher: apps.watcher, hasBypasses }));
   const { createLogin } = later;
   stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
 }

@@ -83,6 +83,8 @@ Deno.test("every node has the incidents and events, also a new one after their n
 
   await step(t, "a token with a scope gets only the past of its applications", async () => {
     const methods = other.running.methods(HistoryService);
+    const value = `Cannot reschedule workload "${id}": the host port "5432" belongs to other/db.1`;
+    other.running.cluster.events.emit(other.name, { case: "note", value }, { name: "shop" });
     const seenBy = async (name: string) => {
       const principal = { name, role: "read" as const, scope: name },
         scope = tokenScope(principal, other.running.cluster.view);
@@ -95,10 +97,23 @@ Deno.test("every node has the incidents and events, also a new one after their n
         create(ListIncidentsRequestSchema, { name: "shop" }),
         context,
       );
+      assert.deepEqual(
+        events.filter(({ event }) => event?.case === "note" && event.value.includes("belongs to")),
+        [],
+      );
       return [[...new Set(events.map(({ name }) => name))].sort(), incidents.length];
     };
     assert.deepEqual(await seenBy("shop"), [["shop", "shop/web.1"], 2]);
     assert.deepEqual(await seenBy("blog"), [["blog", "blog/web.1"], 0]);
+  });
+
+  await step(t, "a new application has no incidents of a removed one with its name", async () => {
+    const blog = await replicaOf("blog");
+    nodes.find(({ name }) => name === blog.nodeName)!.engine.oom(blog.workload.id);
+    await ended(other, "blog", "out-of-memory");
+    await cli(other, "remove", "blog");
+    await deploy(other, "blog", "web:1");
+    assert.match(await cli(other, "apps", "blog"), /\nNo incidents since /);
   });
 
   await step(t, "a node that joins after a shutdown reports all that", async () => {

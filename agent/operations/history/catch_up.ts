@@ -63,7 +63,7 @@ export class CatchUp {
       !isSelf && life === "live" && header !== undefined && member?.tags[TAG.history] !== undefined &&
       !answered.has(id) && (failures.get(id) ?? 0) < MAX_ATTEMPTS
     ).sort((a, b) => Number(a.header!.incarnation - b.header!.incarnation));
-    for (const { id, name } of sources.slice(0, SOURCES - answered.size)) {
+    for (const { id, name } of chooseSources(sources, SOURCES - answered.size)) {
       try {
         await this.#ask(id);
         answered.add(id);
@@ -95,6 +95,16 @@ export class CatchUp {
     await store.merge(excerpt, nodeName);
     onMerged();
   }
+}
+
+/**
+ * Chooses up to `count` of the nodes, which are sorted by the start of their agents. It draws them from the oldest quarter, because each
+ * answer reads megabytes, and all nodes ask at once after a partition.
+ */
+export function chooseSources<T>(oldestFirst: readonly T[], count: number): T[] {
+  const pool = oldestFirst.slice(0, Math.max(count, Math.ceil(oldestFirst.length / 4)));
+  while (pool.length > count) pool.splice(Math.floor(Math.random() * pool.length), 1);
+  return pool;
 }
 
 /** Returns the service for other nodes. It answers once `started` has resolved. */

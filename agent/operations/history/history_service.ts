@@ -3,13 +3,16 @@ import {
   HistoryService,
   ListEventsRequestSchema,
   ListIncidentsRequestSchema,
+  type StoredIncident,
 } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type ClientApi, clientApi } from "../../rpc/access.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules, type Scope } from "../../rpc/scope.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { MAX_HISTORY_AGE_MS } from "./core/limits.ts";
-import { clusterEvent, eventsOf, incidentsOf } from "./core/past_events.ts";
+import { isOfPredecessor } from "./core/observation.ts";
+import { clusterEvent, eventsOf, incidentsOf, withoutReason } from "./core/past_events.ts";
 import { describeAll } from "./core/sentences.ts";
 import type { HistoryStore } from "./history_store.ts";
 
@@ -22,12 +25,13 @@ export const MAX_EVENT_NAMES = 256;
 const DEFAULT_INCIDENTS = 10, DEFAULT_EVENTS = 1_000;
 
 type Store = Pick<HistoryStore, "coverage" | "events" | "incidents">;
+type Apps = Pick<AppStore, "idsOf">;
 
 /** Serves this node's history to clients. */
-export function historyApi(store: Store): ClientApi {
+export function historyApi(store: Store, apps: Apps): ClientApi {
   const rule = { role: "read", scope: "any" } as const;
   return clientApi(HistoryService, {
-    methods: historyService(store),
+    methods: historyService(store, apps),
     access: { listIncidents: rule, listEvents: rule },
     fields: [
       rules(ListIncidentsRequestSchema, all("free", "name limit")),
@@ -36,11 +40,14 @@ export function historyApi(store: Store): ClientApi {
   });
 }
 
-function historyService(store: Store): ServiceImpl<typeof HistoryService> {
+function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistoryService> {
   return {
     listIncidents({ name, limit }, context) {
       const nowMs = Date.now(), visible = within(store.incidents(), scopeOf(context));
-      const found = describeAll(name === "" ? visible : incidentsOf(visible, name), nowMs);
+      const found = describeAll(
+        current(name === "" ? visible : incidentsOf(visible, name), { apps, nowMs }),
+        nowMs,
+      );
       const incidents = found.slice(0, Math.min(limit || DEFAULT_INCIDENTS, MAX_LISTED_INCIDENTS));
       const sinceMs = Math.max(store.coverage.at(0)?.fromMs ?? nowMs, nowMs - MAX_HISTORY_AGE_MS);
       return {
@@ -56,15 +63,32 @@ function historyService(store: Store): ServiceImpl<typeof HistoryService> {
           `Cannot list the events of ${names.length} names: give at most ${MAX_EVENT_NAMES}`,
         );
       }
+      // The file is trimmed only when it is full.
+      const fromMs = Math.max(Number(sinceMs), Date.now() - MAX_HISTORY_AGE_MS), scope = scopeOf(context);
       const visible = within(
-        await store.events((atMs) => atMs >= sinceMs && (untilMs === 0n || atMs <= untilMs)),
-        scopeOf(context),
+        await store.events((atMs) => atMs >= fromMs && (untilMs === 0n || atMs <= untilMs)),
+        scope,
       );
       const found = names.length === 0 ? visible : eventsOf(visible, { names, incidents: store.incidents() });
-      const events = found.slice(-Math.min(limit || DEFAULT_EVENTS, MAX_LISTED_EVENTS)).map(clusterEvent);
+      const events = found.slice(-Math.min(limit || DEFAULT_EVENTS, MAX_LISTED_EVENTS))
+        .map((event) => clusterEvent(scope === undefined ? event : withoutReason(event)));
       return { events, truncated: found.length > events.length };
     },
   };
+}
+
+/** Leaves out the incidents that are too old, and those of a removed application whose name another one has now. */
+function current(
+  incidents: StoredIncident[],
+  { apps, nowMs }: { apps: Apps; nowMs: number },
+): StoredIncident[] {
+  const recent = incidents.filter(({ endedAtMs }) =>
+    endedAtMs === 0 || endedAtMs > nowMs - MAX_HISTORY_AGE_MS
+  );
+  return [...Map.groupBy(recent, ({ subject }) => subject)].flatMap(([subject, own]) => {
+    const ids = apps.idsOf(subject);
+    return own.filter((each) => !isOfPredecessor(each, ids));
+  });
 }
 
 function within<T extends { name: string }>(entries: T[], scope: Scope | undefined): T[] {

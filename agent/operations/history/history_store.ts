@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import {
+  PeriodSchema,
   type StoredEvent,
   StoredEventSchema,
   type StoredIncident,
@@ -15,6 +16,7 @@ import { MAX_EVENT_FILE_BYTES } from "./core/limits.ts";
 import { isNearGap, isSuperseded, mergeIncidents, missingEvents } from "./core/merge.ts";
 import { topicOf } from "./core/observation.ts";
 import { keptEvents, keptIncidents, lineOf } from "./core/retention.ts";
+import { isWellFormed } from "./core/well_formed.ts";
 import { LineFile } from "./line_file.ts";
 
 /** Size to which the full file of events is trimmed, as a fraction of its maximum. */
@@ -83,7 +85,9 @@ export class HistoryStore implements AsyncDisposable {
   async load(): Promise<LastRun | undefined> {
     try {
       await makeDirectory(this.#dir, { mode: 0o700 });
-      const lines = (await this.#incidentFile.read()).map((line) => create(StoredIncidentSchema, line));
+      const lines = (await this.#incidentFile.read((line) => isWellFormed(StoredIncidentSchema, line))).map((
+        line,
+      ) => create(StoredIncidentSchema, line));
       const latest = new Map(lines.map((each) => [`${topicOf(each)} ${each.startedAtMs}`, each]));
       this.#setIncidents([
         ...latest.values().map((each) => each.endedAtMs > 0 ? each : { ...each, hasGap: true }),
@@ -91,6 +95,9 @@ export class HistoryStore implements AsyncDisposable {
       const text = await readIfExists(this.#coveragePath);
       if (text === undefined) return undefined;
       const { periods, stoppedAtMs } = JSON.parse(text) as { periods: Coverage; stoppedAtMs?: number };
+      if (![...periods, { fromMs: stoppedAtMs }].every((each) => isWellFormed(PeriodSchema, each))) {
+        throw new Error("coverage.json is damaged");
+      }
       const files = [this.#coveragePath, `${this.#dir}/events.jsonl`];
       const stats = await Promise.all(files.map((path) => Deno.stat(path).catch(ignoreMissing)));
       const aliveMs = stoppedAtMs ?? Math.max(...stats.map((stat) => stat?.mtime?.getTime() ?? 0));
@@ -149,8 +156,16 @@ export class HistoryStore implements AsyncDisposable {
     this.#incidentFile.append(line);
   }
 
-  /** Fills the gaps in this history with that of another node. `self` is this node's name. Throws if the files cannot be written. */
-  async merge(other: Excerpt, self: string): Promise<void> {
+  /**
+   * Fills the gaps in this history with that of another node, except its malformed entries. `self` is this node's name. Throws if the
+   * files cannot be written.
+   */
+  async merge({ coverage, incidents, events }: Excerpt, self: string): Promise<void> {
+    const other = {
+      coverage: coverage.filter((each) => isWellFormed(PeriodSchema, each)),
+      incidents: incidents.filter((each) => isWellFormed(StoredIncidentSchema, each)),
+      events: events.filter((each) => isWellFormed(StoredEventSchema, each)),
+    };
     const comparison = { mine: this.#coverage, theirs: other.coverage, nowMs: this.#options.nowMs(), self };
     const before = this.incidents(), merged = mergeIncidents([before, other.incidents], comparison);
     if (new Set(merged).symmetricDifference(new Set(before)).size > 0) {
@@ -199,7 +214,9 @@ export class HistoryStore implements AsyncDisposable {
 
   #parse(lines: readonly object[]): StoredEvent[] {
     this.#hasGarbage ||= lines.length > MANY_ENTRIES;
-    return lines.map((line) => create(StoredEventSchema, line)).sort((a, b) => a.atMs - b.atMs);
+    return lines.filter((line) => isWellFormed(StoredEventSchema, line)).map((line) =>
+      create(StoredEventSchema, line)
+    ).sort((a, b) => a.atMs - b.atMs);
   }
 
   #trim(events: readonly StoredEvent[]): string[] {

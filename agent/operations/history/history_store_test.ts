@@ -12,7 +12,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { historyForPeers } from "./catch_up.ts";
+import { chooseSources, historyForPeers } from "./catch_up.ts";
 import { MAX_EVENT_FILE_BYTES, MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./core/limits.ts";
 import { storedEvent } from "./core/past_events.ts";
 import { keptEvents, keptIncidents } from "./core/retention.ts";
@@ -129,13 +129,14 @@ Deno.test("a node gets the history of another one on its own clock", async () =>
 Deno.test("responses have a limited number of events and incidents, and say so", async () => {
   const methods = historyApi({
     coverage: [],
-    incidents: () => Array.from({ length: MAX_LISTED_INCIDENTS + 1 }, (_, n) => incident("shop", n + 1)),
-    events: () => Promise.resolve(Array.from({ length: MAX_LISTED_EVENTS + 1 }, (_, n) => event("a", "", n))),
-  }).methods as ServiceImpl<typeof HistoryService>;
+    incidents: () => Array.from({ length: MAX_LISTED_INCIDENTS + 1 }, (_, n) => incident("shop", NOW_MS - n)),
+    events: () =>
+      Promise.resolve(Array.from({ length: MAX_LISTED_EVENTS + 1 }, (_, n) => event("a", "", NOW_MS + n))),
+  }, { idsOf: () => [] }).methods as ServiceImpl<typeof HistoryService>;
   const list = async (request: { limit?: number; names?: string[] }) =>
     await methods.listEvents(create(ListEventsRequestSchema, request), CONTEXT);
   const { events = [], truncated } = await list({ limit: 1e6 });
-  assert.deepEqual([events.length, events[0].atMs, truncated], [MAX_LISTED_EVENTS, 1n, true]);
+  assert.deepEqual([events.length, events[0].atMs, truncated], [MAX_LISTED_EVENTS, BigInt(NOW_MS + 1), true]);
   await assert.rejects(list({ names: Array(MAX_EVENT_NAMES + 1).fill("a") }), /give at most/);
   const listed = await methods.listIncidents(create(ListIncidentsRequestSchema, { limit: 1e6 }), CONTEXT);
   assert.deepEqual([listed.incidents?.length, listed.truncated], [MAX_LISTED_INCIDENTS, true]);
@@ -151,4 +152,50 @@ Deno.test("stored events have no payloads and no output of health checks", () =>
   ] as const).map((event) => storedEvent({ atMs: 1n, event }, (name) => name === "shop"));
   assert.doesNotMatch(JSON.stringify(stored), /hunter2|payload/);
   assert.deepEqual(stored.map(({ name }) => name), ["", "", "shop", "shop", ""]);
+});
+
+Deno.test("malformed entries of a file or of another node are left out", async () => {
+  await using files = await folder();
+  const open = { subject: "shop", kind: "crash", startedAtMs: NOW_MS };
+  const write = (file: string, ...lines: object[]) =>
+    Deno.writeTextFile(`${files.dir}/${file}`, lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  await write("incidents.jsonl", { ...open, replicas: 5 }, { ...open, startedAtMs: "x" });
+  await write("events.jsonl", { atMs: NOW_MS, name: 5 }, { atMs: 1e300 });
+  await write("coverage.json", { periods: [], stoppedAtMs: "x" });
+  await using store = await files.open();
+  await store.merge({
+    coverage: [{ fromMs: NaN, visibility: Visibility.FULL }, { fromMs: 1, visibility: Visibility.FULL }],
+    incidents: [incident("shop", NaN, 0), incident("blog", NOW_MS)],
+    events: [event("a", "", Infinity), event("b")],
+  }, "n2");
+  assert.deepEqual([store.lastRun, store.coverage.length, store.incidents(), await store.events()], [
+    undefined,
+    1,
+    [incident("blog", NOW_MS)],
+    [event("b")],
+  ]);
+});
+
+Deno.test("responses leave out what is too old, and the incidents of an earlier application with the name", async () => {
+  const oldMs = NOW_MS - MAX_HISTORY_AGE_MS - 2,
+    of = (applicationId: string, atMs: number) => ({ ...incident("shop", atMs), applicationId });
+  const methods = historyApi({
+    coverage: [],
+    incidents: () => [of("second", oldMs), of("first", NOW_MS - 9), of("second", NOW_MS)],
+    events: () => Promise.resolve([]),
+  }, { idsOf: () => ["second"] }).methods as ServiceImpl<typeof HistoryService>;
+  const { incidents = [] } = await methods.listIncidents(create(ListIncidentsRequestSchema), CONTEXT);
+  assert.deepEqual(incidents.map(({ startedAtMs }) => Number(startedAtMs)), [NOW_MS]);
+  await using files = await folder();
+  await using store = await files.open();
+  for (const atMs of [oldMs, NOW_MS]) store.addEvent(event("a", "", atMs));
+  const stored = historyApi(store, { idsOf: () => [] }).methods as ServiceImpl<typeof HistoryService>;
+  assert.equal((await stored.listEvents(create(ListEventsRequestSchema), CONTEXT)).events?.length, 1);
+});
+
+Deno.test("the nodes of a large cluster do not all ask the same ones for the past", () => {
+  assert.deepEqual(chooseSources([0, 1, 2, 3, 4], 3), [0, 1, 2]);
+  const nodes = Array.from({ length: 400 }, (_, n) => n),
+    asked = nodes.flatMap(() => chooseSources(nodes, 3));
+  assert.deepEqual([asked.length, new Set(asked).size > 50, Math.max(...asked) < 100], [1_200, true, true]);
 });

@@ -21,10 +21,15 @@ export interface HistoryOptions {
   cluster: ClusterWing;
   apps: AppStore;
   watcher: Pick<AppWatcher, "listen">;
+  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
+  hasBypasses: boolean;
 }
 
 /** Opens the history in the folder `history` of the data directory. Its start reads the files, and begins to write. */
-export function openHistory(node: NodeContext, { cluster, apps, watcher }: HistoryOptions): Feature {
+export function openHistory(
+  node: NodeContext,
+  { cluster, apps, watcher, hasBypasses }: HistoryOptions,
+): Feature {
   const { config: { dataDir, nodeName, cluster: { respawn } }, nodeId, startedMs, log } = node;
   const { core, events, network, durable, members: { enrolled } } = cluster;
   const closing = new AbortController(), started = Promise.withResolvers<void>();
@@ -36,6 +41,7 @@ export function openHistory(node: NodeContext, { cluster, apps, watcher }: Histo
     apps,
     store,
     respawns: respawn,
+    hasBypasses,
     seesCluster: () => core.hasMajority && (core.headcount.alive > 1 || !isAwaiting()),
     onReturn: () => catchUp.restart(),
     log,
@@ -48,7 +54,7 @@ export function openHistory(node: NodeContext, { cluster, apps, watcher }: Histo
   const stack = new AsyncDisposableStack(), stopListening = events.listen((event) => recorder.event(event));
   watcher.listen((application) => recorder.changed(application));
   return {
-    clientApis: [historyApi(store)],
+    clientApis: [historyApi(store, apps)],
     peerApis: [peerApi(HistoryPeerService, { methods: historyForPeers(store, started.promise) })],
     async start() {
       const lastRun = await store.load();

@@ -2,6 +2,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { SHUTTING_DOWN } from "../../workloads/shutdown.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";
@@ -14,12 +15,14 @@ const OLD_ROLLOUT_MS = 60_000;
 
 export interface ObserverOptions {
   core: Pick<ClusterCore, "reads" | "replicas">;
-  apps: Pick<AppStore, "record" | "revision" | "rollout">;
+  apps: Pick<AppStore, "idsOf" | "record" | "revision" | "rollout">;
   /** Start of this agent, milliseconds since the epoch. */
   startedMs: number;
   lastRun: LastRun | undefined;
   /** Whether workloads outside applications fail over. */
   respawns: boolean;
+  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
+  hasBypasses: boolean;
 }
 
 /** Makes observations of applications and workloads from this node's view of the cluster and its records. */
@@ -97,6 +100,7 @@ export class Observer {
     return {
       subject: name,
       name,
+      applicationIds: apps.idsOf(name),
       services,
       rollout: {
         revision: numberOf(revision),
@@ -122,7 +126,7 @@ export class Observer {
   }
 
   #absenceOf({ nodeId, isLive, workload }: ListedInstance, nowMs: number): Absence | undefined {
-    const { core, lastRun, startedMs } = this.#options, shutdown = this.#shutdowns.get(nodeId);
+    const { core, lastRun, startedMs, hasBypasses } = this.#options, shutdown = this.#shutdowns.get(nodeId);
     const isStopping = workload.reason === SHUTTING_DOWN;
     if (isLive && shutdown === undefined && !isStopping) return undefined;
     const { life, incarnation, lastAliveMs } = core.reads.presence(nodeId);
@@ -133,7 +137,10 @@ export class Observer {
       return unseen(lastRun);
     }
     const kind = life === "left" ? "agent-stopped" : "node-down";
-    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs) };
+    // As in agent/network/entry/core/bypass.ts.
+    const isBypassed = hasBypasses && life === "left" && Boolean(core.reads.tag(nodeId, TAG.entry)) &&
+      !workload.sourceRequest?.sleepAfterMs;
+    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), isBypassed };
   }
 }
 

@@ -22,10 +22,12 @@ export interface RecorderOptions {
   /** Start of this agent, milliseconds since the epoch. */
   startedMs: number;
   core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list">;
-  apps: Pick<AppStore, "names" | "record" | "revision" | "rollout">;
+  apps: Pick<AppStore, "names" | "idsOf" | "record" | "revision" | "rollout">;
   store: HistoryStore;
   /** Whether workloads outside applications fail over. */
   respawns: boolean;
+  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
+  hasBypasses: boolean;
   /** Reports whether this node reaches a majority of the cluster. */
   seesCluster: () => boolean;
   /** Called when this node sees the cluster again, and may have missed something. */
@@ -54,8 +56,9 @@ export class Recorder implements Disposable {
 
   /** Begins to write, once the store is loaded and this node has had time to join. */
   start(lastRun: LastRun | undefined): void {
-    const { core, apps, store, nodeName, startedMs, respawns } = this.#options, early = this.#early ?? [];
-    const observer = this.#observer = new Observer({ core, apps, startedMs, respawns, lastRun }),
+    const { core, apps, store, nodeName, startedMs, respawns, hasBypasses } = this.#options,
+      early = this.#early ?? [];
+    const observer = this.#observer = new Observer({ core, apps, startedMs, respawns, hasBypasses, lastRun }),
       nowMs = Date.now();
     this.#early = undefined;
     early.forEach((event) => this.event(event));

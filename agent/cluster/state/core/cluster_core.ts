@@ -336,7 +336,7 @@ export class ClusterCore {
   }
 
   /** Further queries, for the history of incidents. */
-  get reads(): Pick<Reads, "instances" | "presence" | "workloadIds"> {
+  get reads(): Pick<Reads, "instances" | "presence" | "tag" | "workloadIds"> {
     return this.#reads;
   }
 

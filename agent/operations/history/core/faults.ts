@@ -14,6 +14,8 @@ export interface Fault {
   reason: string;
   /** Set if this node has not seen it begin. An absence has then begun at `sinceMs` or later, anything else at that time or earlier. */
   isUnseen?: boolean;
+  /** See {@linkcode Absence.isBypassed}. */
+  isBypassed?: boolean;
 }
 
 /** What is remembered of a replica from one observation to the next. */
@@ -31,7 +33,8 @@ export function examine(
 ): { fault?: Fault; memory?: Memory } {
   if (instance === undefined) return {};
   const { node, state, absence } = instance, known = before?.node === node ? before : undefined;
-  if (absence !== undefined) {
+  // A replica that has ended for good loses nothing with its node.
+  if (absence !== undefined && state.status !== "failed") {
     return { fault: { id, node, state, ...absence, count: 0, reason: "" }, memory: known };
   }
   const kind = hasCrashed(state) ? "crash" : isUnhealthy(state) ? "unhealthy" : undefined;

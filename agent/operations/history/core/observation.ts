@@ -9,6 +9,8 @@ export interface Observation {
   subject: string;
   /** Name of the application or workload; empty if it has none. */
   name: string;
+  /** Tell the application from an earlier one with its name. There are several only after a partition. */
+  applicationIds?: readonly string[];
   /** The services of the revision that serves. A workload is one service without a name. */
   services: readonly ObservedService[];
   rollout?: ObservedRollout;
@@ -39,6 +41,8 @@ export interface Absence {
   sinceMs: number;
   /** Set if this node has not seen it happen, so that `sinceMs` is only the earliest possible time. */
   isUnseen?: boolean;
+  /** Set if its agent was stopped, and the proxies of the other nodes reach the container without it. */
+  isBypassed?: boolean;
 }
 
 export interface ObservedRollout {
@@ -80,6 +84,11 @@ export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {
   return kind === "node-down" || kind === "node-shutdown" || kind === "agent-stopped";
 }
 
+/** Reports whether an incident concerns an application that was removed, and whose name the one with these ids has now. */
+export function isOfPredecessor({ applicationId }: StoredIncident, ids: readonly string[] = []): boolean {
+  return applicationId !== "" && ids.length > 0 && !ids.includes(applicationId);
+}
+
 /** Returns a text that is the same for incidents which are one if they overlap in time. */
 export function topicOf(
   incident: Pick<StoredIncident, "subject" | "service" | "kind" | "node" | "revision">,
@@ -96,6 +105,6 @@ export function isHarmless({ kind, service, endedAtMs, outageMs }: StoredInciden
 
 /** Returns a text as the history may keep it: short, and without the output or query string of a health check, which can have secrets. */
 export function withoutSecrets(text: string): string {
-  return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/, "$1$2")
+  return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2")
     .slice(0, MAX_HISTORY_TEXT_LENGTH);
 }

@@ -44,8 +44,8 @@ export function progressOf(
   const instance = affected.find(({ isAvailable }) => !isAvailable)?.instance;
   if (instance === undefined) return result("pending");
   const { state, absence } = instance;
+  if (state.status === "failed") return result("gave-up");
   if (absence === undefined) {
-    if (state.status === "failed") return result("gave-up");
     const isBlocked = state.status === "backing-off" && !state.reason.startsWith("ended: ");
     if (isBlocked) return result("blocked", withoutSecrets(state.reason));
     const isKept = incident.kind === "unhealthy" && state.sourceRequest?.health?.onFailure !== "restart";

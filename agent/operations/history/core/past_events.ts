@@ -46,6 +46,11 @@ function applicationIn(note: string, isApplication: (name: string) => boolean): 
   return other === undefined ? only : "";
 }
 
+/** Returns an event without the reason of a refusal in its note, which can name the workloads of others, such as the owner of a port. */
+export function withoutReason(event: StoredEvent): StoredEvent {
+  return event.kind === "note" ? { ...event, what: event.what.replace(/^(Cannot .*?): .*/s, "$1") } : event;
+}
+
 /** Reverses {@linkcode storedEvent}. */
 export function clusterEvent({ atMs, node, name, kind, what, id, detail }: StoredEvent): ClusterEventInit {
   const head = { atMs: BigInt(Math.round(atMs)), node, name };

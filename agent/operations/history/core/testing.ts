@@ -30,6 +30,7 @@ export function replica(
 export class Witness {
   incidents: StoredIncident[] = [];
   visibility = Visibility.FULL;
+  applicationIds = ["first"];
   #tracker = new IncidentTracker();
 
   sees(
@@ -40,6 +41,7 @@ export class Witness {
     const changed = this.#tracker.observe({
       subject: "shop",
       name: "shop",
+      applicationIds: this.applicationIds,
       services: Object.entries(services).map(([name, replicas]) => ({ name, replicas, others: [] })),
       rollout: {
         revision: 1,

@@ -8,7 +8,9 @@ import { examine, type Fault, type Memory } from "./faults.ts";
 import { RELAPSE_MS } from "./limits.ts";
 import {
   isAboutNode,
+  isOfPredecessor,
   type Observation,
+  type ObservedReplica,
   type ObservedService,
   topicOf,
   withoutSecrets,
@@ -39,6 +41,20 @@ export class IncidentTracker {
 
   /** Returns the incidents that are new or may have changed. */
   observe(observation: Observation, moment: Moment): StoredIncident[] {
+    const { subject, name, applicationIds } = observation;
+    const { earlier = [], own = [] } = Object.groupBy(
+      moment.incidents,
+      (each) => isOfPredecessor(each, applicationIds) ? "earlier" : "own",
+    );
+    // This node has missed the time between the two applications.
+    const removal = { ...moment, observation: { subject, name, services: [] }, faults: new Map() };
+    return [
+      ...earlier.filter(({ endedAtMs }) => endedAtMs === 0).map((each) => advance(each, removal)),
+      ...this.#observe(observation, { ...moment, incidents: own }),
+    ];
+  }
+
+  #observe(observation: Observation, moment: Moment): StoredIncident[] {
     const { subject, services, rollout } = observation, before = this.#subjects.get(subject);
     const memory: SubjectMemory = { replicas: new Map(), rollout: `${rollout?.revision} ${rollout?.phase}` };
     const faults = new Map<string, Fault>();
@@ -58,7 +74,10 @@ export class IncidentTracker {
     if (rollout?.phase === "rolling") memory.update = update().map(advanced);
     // A node that has not seen the failure happen, like a new one, gets its incident from others.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
-    if (rollout?.phase === "failed" && (isPending || isNews)) {
+    // A revision that only follows the nodes serves at once, and repeats the failure of an update that is being rolled back.
+    if (
+      rollout?.phase === "failed" && rollout.revision !== rollout.servingRevision && (isPending || isNews)
+    ) {
       const reason = withoutSecrets(rollout.problem);
       for (const each of update()) if (!open.has(topicOf(each))) open.set(topicOf(each), { ...each, reason });
     }
@@ -89,7 +108,8 @@ function withFault(
     open: ReadonlyMap<string, StoredIncident>;
   },
 ): StoredIncident {
-  const { observation: { subject, name }, service, open, incidents, nowMs, visibility } = options;
+  const { observation: { subject, name, applicationIds }, service, open, incidents, nowMs, visibility } =
+    options;
   const { id, kind, node, state: { startedAtMs, sourceRequest }, sinceMs } = fault;
   const about = { subject, name, service: service.name, kind, node, revision: 0 }, topic = topicOf(about);
   const recent = isAboutNode(fault)
@@ -99,10 +119,12 @@ function withFault(
     (recent && { ...recent, endedAtMs: 0, replicas: {}, count: recent.count + Number(fault.count === 0) });
   const incident = known ?? create(StoredIncidentSchema, {
     ...about,
+    applicationId: applicationIds?.[0],
     startedAtMs: sinceMs,
     visibility: fault.isUnseen ? Visibility.NONE : visibility,
     hasGap: fault.isUnseen && isAboutNode(fault),
-    hasHttp: Object.keys(sourceRequest?.ports ?? {}).length > 0 || sourceRequest?.routing !== undefined,
+    hasHttp: !fault.isBypassed &&
+      (Object.keys(sourceRequest?.ports ?? {}).length > 0 || sourceRequest?.routing !== undefined),
   });
   // The outage of a crash can be over before it is seen.
   const isAlone = ![...service.replicas, ...service.others].some((each) =>
@@ -122,13 +144,14 @@ function withFault(
 
 /** Returns the incidents of an update that has not failed yet: one for the update, and one for the outage of each service. */
 function beginUpdate(
-  { subject, name, services, rollout }: Observation,
+  { subject, name, applicationIds, services, rollout }: Observation,
   { nowMs, visibility }: Moment,
 ): StoredIncident[] {
   const { revision, servingRevision } = rollout!;
   const update = {
     subject,
     name,
+    applicationId: applicationIds?.[0],
     kind: "failed-update",
     startedAtMs: nowMs,
     count: 1,
@@ -154,13 +177,32 @@ interface Findings extends Moment {
 function advance(before: StoredIncident, findings: Findings): StoredIncident {
   const { observation: { services, respawns }, nowMs, visibility } = findings;
   const service = services.find(({ name }) => name === before.service);
-  const incident = withOutage(before, { ...findings, service });
+  const isLeft = (replica: ObservedReplica) =>
+    isLeftToOwnIncident(replica, { ...findings, incident: before });
+  const affected = service?.replicas.filter(({ id }) => id in before.replicas) ?? [];
+  const isHandedOver = affected.length > 0 && affected.every(isLeft);
+  const incident = withOutage(before, { ...findings, service: isHandedOver ? undefined : service });
   if (incident.kind === "failed-update") return advanceUpdate(incident, findings);
-  const affected = service?.replicas.filter(({ id }) => id in incident.replicas) ?? [];
   const isOver = incident.downSinceMs === 0 &&
-    affected.every(({ isAvailable, instance }) => isAvailable && instance?.absence === undefined);
+    affected.every((each) => each.isAvailable && each.instance?.absence === undefined || isLeft(each));
   if (!isOver) return { ...incident, ...progressOf(incident, { affected, visibility, respawns }) };
   return ended(incident, { ...endOf(incident, { affected, service }), endedAtMs: nowMs });
+}
+
+/**
+ * Reports whether a replica no longer suffers from the absence of a node, but from a fault that has its own incident. A fault that follows
+ * the failure of a node may be its consequence, so that failure goes on while the replica is being restarted.
+ */
+function isLeftToOwnIncident(
+  { id }: ObservedReplica,
+  { incident, faults, incidents }: Findings & { incident: StoredIncident },
+): boolean {
+  const fault = faults.get(id);
+  if (!isAboutNode(incident) || fault === undefined || isAboutNode(fault)) return false;
+  return incident.kind === "agent-stopped" || fault.state.status === "failed" ||
+    incidents.some(({ kind, endedAtMs, startedAtMs, replicas }) =>
+      kind === fault.kind && endedAtMs === 0 && startedAtMs < incident.startedAtMs && id in replicas
+    );
 }
 
 /** Begins or ends the outage of an incident's service. */

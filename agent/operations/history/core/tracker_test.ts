@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { RELAPSE_MS } from "./limits.ts";
-import { withoutSecrets } from "./observation.ts";
+import { type Absence, withoutSecrets } from "./observation.ts";
 import { replica, told, Witness } from "./testing.ts";
 
 const well = () => new Witness().sees(1, { web: [replica()] });
@@ -184,4 +184,57 @@ Deno.test("without a health check, an outage leaves out the start of the program
     web: [replica({ node: "n2", health: "" })],
   });
   assert.match(told(witness)[0], /for up to 10 s, plus the program's own start \(it has no health check\).$/);
+});
+
+Deno.test("the restart of an agent is no incident if the other proxies reach its containers", () => {
+  const absence = { kind: "agent-stopped", sinceMs: 10_000, isBypassed: true } as const;
+  assert.deepEqual(told(well().sees(10, { web: [replica({ absence })] }).sees(14, { web: [replica()] })), []);
+});
+
+Deno.test("the absence of a node ends with its return, also if its replica was ill before", () => {
+  for (const kind of ["agent-stopped", "node-down"] as const) {
+    const ill = (absence?: Absence) => ({ web: [replica({ health: "unhealthy", absence })] });
+    const witness = well().sees(10, ill()).sees(20, ill({ kind, sinceMs: 20_000 })).sees(24, ill());
+    assert.deepEqual(witness.incidents.map(({ kind, endedAtMs, outageMs }) => [kind, endedAtMs, outageMs]), [[
+      "unhealthy",
+      0,
+      0,
+    ], [kind, 24_000, 4_000]]);
+  }
+});
+
+Deno.test("crashes after a failover prolong it, until the cluster gives up", () => {
+  const witness = well().sees(108, { web: [replica({ absence: down })] }).sees(110, {
+    web: [crashed(1, { node: "n2" })],
+  })
+    .sees(111, { web: [crashed(2, { node: "n2" })] }).sees(120, {
+      web: [crashed(3, { node: "n2", status: "failed" })],
+    });
+  assert.deepEqual(witness.incidents.map(({ kind, endedAtMs }) => [kind, endedAtMs]), [
+    ["node-down", 120_000],
+    ["crash", 0],
+  ]);
+});
+
+Deno.test("a replica that has ended for good has no incident with its node", () => {
+  const failed = (absence?: Absence) => ({ web: [crashed(1, { status: "failed", absence })] });
+  const [only, ...more] = told(well().sees(10, failed()).sees(108, failed(down)), 200);
+  assert.match(only, /^10- "web" crashed .* does not restart "web" any more/);
+  assert.deepEqual(more, []);
+});
+
+Deno.test("a new application continues no incident of a removed one with its name", () => {
+  const witness = well().sees(10, { web: [crashed(1)] });
+  witness.applicationIds = ["second"];
+  witness.sees(20, { web: [replica({ id: "w2" })] }).sees(30, { web: [crashed(1, { id: "w2" })] });
+  assert.deepEqual(
+    witness.incidents.map(({ applicationId, count, outcome }) => [applicationId, count, outcome]),
+    [["first", 1, "removed"], ["second", 1, "pending"]],
+  );
+});
+
+Deno.test("a revision that follows the nodes during a rollback is no failed update", () => {
+  const witness = well().sees(10, { web: [replica()] }, { revision: 3, phase: "rolling" })
+    .sees(11, { web: [replica()] }, { revision: 3, servingRevision: 3, phase: "failed", isOld: true });
+  assert.deepEqual(witness.incidents, []);
 });
