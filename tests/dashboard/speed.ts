@@ -56,7 +56,9 @@ async function runAgent(): Promise<void> {
       for (let i = 0; i < EVENTS_PER_SECOND / 10; i++) {
         const copy = copies[count++ % copies.length];
         copy.workload = { ...copy.workload, restarts: copy.workload.restarts + 1 };
-        events.emitChange(copy.nodeName, copy.workload.id, { type: "started", detail: `restart ${count}` });
+        const { id, sourceRequest } = copy.workload;
+        const change = { type: "started", detail: `restart ${count}` } as const;
+        events.emitChange(copy.nodeName, { id, name: sourceRequest?.name ?? "", change });
       }
     }, 100);
   });

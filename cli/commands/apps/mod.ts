@@ -100,7 +100,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { pull } = await import("./pull.ts");
       finish(await pull(services, options, io));
     });
-  clientCommand(program, "apps").description("list applications, or show the services and revisions of one")
+  clientCommand(program, "apps").description("list applications, or show the state and incidents of one")
     .addArgument(argument("[app]", "name of an application", parseName))
     .addOption(jsonOption())
     .action(async (app, options) => {
