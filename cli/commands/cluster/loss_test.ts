@@ -93,5 +93,5 @@ Deno.test("deploy prints the agent's warning, and what the death of a node would
     loss: { check: ({ application }) => ({ findings: application === "shop" ? [LOST] : [] }) },
   }, ["deploy", "-f", file, "-p", "shop"]);
   assert.equal(code, 0);
-  assert.match(err, /^warning: no majority\nwarning: bad. Remedy: act\n$/m);
+  assert.match(err, /^warning: no majority\nwarning: bad. Remedy: act\n--verbose also shows .*\n$/);
 });
