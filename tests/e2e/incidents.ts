@@ -265,4 +265,40 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     }
     console.log(await victim.ok("apps", "shop"));
   });
+
+  await step(t, "a service that has waited for its node's reboot was started again", async () => {
+    await cluster.isWhole();
+    const site = {
+      image: IMAGE,
+      command: ["sleep", "1000"],
+      volumes: ["data:/data"],
+      restart: "always",
+      stop_signal: "SIGKILL",
+    };
+    await Deno.writeTextFile(
+      file,
+      JSON.stringify({ name: "blog", services: { site }, volumes: { data: {} } }),
+    );
+    await n1.ok("deploy", "-f", file);
+    const { node } = (await listOn(n1)).find(({ name }) => name.startsWith("blog/"))!;
+    const host = agents.find(({ name }) => name === node)!;
+    await host.killMachine();
+    for (const agent of agents.filter((each) => each !== host)) {
+      await cluster.until(
+        `${agent.name} waits for ${node}`,
+        async () => /The cluster waits for/.test(await agent.ok("apps", "blog")),
+      );
+    }
+    await host.loseState();
+    await host.run();
+    for (const agent of agents) {
+      await cluster.until(
+        `${agent.name} reports the end`,
+        async () => /Nothing served "site"/.test(await agent.ok("apps", "blog")),
+      );
+      const text = await agent.ok("apps", "blog");
+      assert.match(text, new RegExp(`There was no failover: ${node} came back and started "site" again.`));
+      assert.doesNotMatch(text, /kept running/);
+    }
+  });
 });

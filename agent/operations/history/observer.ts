@@ -1,3 +1,4 @@
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
@@ -10,6 +11,8 @@ import type { LastRun } from "./history_store.ts";
 
 /** Time after its start in which an agent takes a node that it has not heard yet as absent since its last run, milliseconds. */
 const JOINING_MS = 60_000;
+/** Time after a node's return from which its known state counts even if it has not confirmed it, milliseconds. */
+const CONFIRM_MS = 30_000;
 /** Age of a rollout from which its arrival is no news, milliseconds. It allows for clocks that differ. */
 const OLD_ROLLOUT_MS = 60_000;
 
@@ -30,6 +33,8 @@ export class Observer {
   readonly #options: ObserverOptions;
   /** The nodes that have announced a shutdown, by id, each with the run of its agent that did. */
   readonly #shutdowns = new Map<string, { incarnation: bigint | undefined }>();
+  /** The states that workloads had when their node was absent. A node is live again before its new state arrives. */
+  readonly #outdated = new WeakMap<WorkloadState, { absence: Absence; returnedMs?: number }>();
 
   constructor(options: ObserverOptions) {
     this.#options = options;
@@ -114,15 +119,28 @@ export class Observer {
   }
 
   #replica(id: string, nowMs: number): ObservedReplica {
-    const instances = this.#options.core.reads.instances(id);
+    const instances = this.#options.core.reads.instances(id).map((each) => this.#confirmed(each, nowMs));
     // During a move, the instance that ranks lower still serves.
     const serving = instances.find(({ isLive, workload }) =>
       isLive && (isHealthy(workload) || servesUnchecked(workload))
     );
     const best = serving ?? instances.at(0);
-    const instance = best &&
-      { node: best.nodeName, state: best.workload, absence: this.#absenceOf(best, nowMs) };
+    const instance = best && { node: best.nodeName, state: best.workload, absence: best.absence };
     return { id, isAvailable: serving !== undefined, instance };
+  }
+
+  /** Returns an instance with the absence of its node, which lasts until the node has said what has become of the instance. */
+  #confirmed(instance: ListedInstance, nowMs: number): ListedInstance & { absence?: Absence } {
+    const { nodeId, isLive, workload } = instance, before = this.#outdated.get(workload);
+    if (isLive && before !== undefined && this.#options.core.reads.presence(nodeId).isUnconfirmed) {
+      before.returnedMs ??= nowMs;
+      const absence = { ...before.absence, isEnding: true };
+      if (nowMs - before.returnedMs < CONFIRM_MS) return { ...instance, isLive: false, absence };
+    }
+    const absence = this.#absenceOf(instance, nowMs);
+    if (isLive || absence === undefined) this.#outdated.delete(workload);
+    else this.#outdated.set(workload, { absence });
+    return { ...instance, absence };
   }
 
   #absenceOf({ nodeId, isLive, workload }: ListedInstance, nowMs: number): Absence | undefined {

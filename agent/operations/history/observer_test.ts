@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
+import type { Life } from "../../cluster/state/core/state_table.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
-import { replica } from "./core/testing.ts";
+import { awaitsState } from "./core/observation.ts";
+import { replica, told, Witness } from "./core/testing.ts";
 import { Observer, type ObserverOptions } from "./observer.ts";
 
 Deno.test("a stopped agent is bypassed only with a part in the way in, a tunnel, and a workload that cannot sleep", () => {
@@ -25,4 +27,53 @@ Deno.test("a stopped agent is bypassed only with a part in the way in, a tunnel,
     ),
     [true, false, false, false, false],
   );
+});
+
+/** Returns a view of the workload "w1" on n1 that a test can change, and a function that observes it at a time in seconds. */
+function watched(options: Partial<ObserverOptions> = {}) {
+  const stateOf = (startedAtMs: bigint) =>
+    replica({ startedAtMs, request: { replica: undefined } }).instance!.state;
+  const view = {
+    life: "live" as Life,
+    isUnconfirmed: false,
+    lastAliveMs: 10_000 as number | undefined,
+    workload: stateOf(1n),
+  };
+  const reads = {
+    instances: () => [{ nodeId: "1", nodeName: "n1", isLive: view.life === "live", workload: view.workload }],
+    presence: () => view,
+  };
+  const defaults = { core: { reads }, apps: { record: () => undefined }, hasBypasses: false };
+  const observer = new Observer(
+    fake<ObserverOptions>({ ...defaults, lastRun: undefined, startedMs: 0, ...options }),
+  );
+  const witness = new Witness();
+  const look = (atSeconds: number, change: Partial<typeof view> = {}) => {
+    Object.assign(view, change);
+    const observation = observer.observe("w1", atSeconds * 1000);
+    witness.sees(atSeconds, { web: [...observation.services[0].replicas] });
+    return observation;
+  };
+  return { look, witness, stateOf };
+}
+
+Deno.test("the state from before a reboot does not end the absence of a node", () => {
+  const { look, witness, stateOf } = watched();
+  look(15, { life: "failed", isUnconfirmed: true });
+  assert.ok(awaitsState(look(60, { life: "live" })));
+  assert.match(told(witness, 60)[0], /^10- /);
+  look(64, { workload: stateOf(63_000n) });
+  assert.deepEqual(told(witness), [
+    `10-64 Node n1, which ran "web", stopped answering. There was no failover: n1 came back and started "web" again. ` +
+    `Nothing served "web" for up to 54 s.`,
+  ]);
+});
+
+Deno.test("a state that its node has confirmed ends the absence, and a missed update begins none", () => {
+  const { look, witness } = watched();
+  look(15, { life: "failed", isUnconfirmed: true });
+  look(60, { life: "live" });
+  assert.ok(!awaitsState(look(61, { isUnconfirmed: false })));
+  look(70, { isUnconfirmed: true });
+  assert.match(told(witness).join(), /^10-61 .* "web" kept running there, and n1 came back\. [^,]*$/);
 });

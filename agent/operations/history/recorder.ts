@@ -5,6 +5,7 @@ import { type ClusterEventInit, SHUTDOWN_EVENT } from "../../cluster/state/clust
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { HEARTBEAT_MS, MAX_UNNOTICED_MS } from "../../cluster/state/core/limits.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { awaitsState } from "./core/observation.ts";
 import { storedEvent } from "./core/past_events.ts";
 import { IncidentTracker } from "./core/tracker.ts";
 import type { HistoryStore, LastRun } from "./history_store.ts";
@@ -16,6 +17,8 @@ export const TICK_MS = 5_000;
 const TICKS_PER_TOUCH = 6;
 /** Time for which changes are collected before their subjects are observed, milliseconds. */
 const SETTLE_MS = 50;
+/** Interval at which a subject is observed while a node has yet to confirm its state, for which there is no event; milliseconds. */
+const CONFIRM_POLL_MS = 250;
 
 export interface RecorderOptions {
   nodeName: string;
@@ -119,10 +122,11 @@ export class Recorder implements Disposable {
   [Symbol.dispose](): void {
     this.#observe();
     this.#observer = undefined;
+    clearTimeout(this.#timer);
   }
 
-  #schedule(): void {
-    if (this.#observer !== undefined) this.#timer ??= setTimeout(() => this.#observe(), SETTLE_MS);
+  #schedule(delayMs = SETTLE_MS): void {
+    if (this.#observer !== undefined) this.#timer ??= setTimeout(() => this.#observe(), delayMs);
   }
 
   /** Records a change of how well this node sees the cluster. */
@@ -167,10 +171,13 @@ export class Recorder implements Disposable {
         );
       }
     }
+    const waiting: string[] = [];
     for (const subject of subjects) {
       try {
+        const observation = observer.observe(subject, nowMs);
+        if (awaitsState(observation)) waiting.push(subject);
         const moment = { nowMs, visibility: this.#visibility, incidents: store.incidents(subject) };
-        const incidents = this.#tracker.observe(observer.observe(subject, nowMs), moment);
+        const incidents = this.#tracker.observe(observation, moment);
         for (const incident of incidents) store.putIncident(incident);
         if (incidents.some(({ endedAtMs }) => endedAtMs === 0)) this.#troubled.add(subject);
         else this.#troubled.delete(subject);
@@ -179,5 +186,7 @@ export class Recorder implements Disposable {
       }
     }
     for (const each of [subjects, nodes, shutdowns]) each.clear();
+    for (const subject of waiting) subjects.add(subject);
+    if (waiting.length > 0) this.#schedule(CONFIRM_POLL_MS);
   }
 }

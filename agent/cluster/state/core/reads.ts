@@ -43,6 +43,8 @@ export interface Presence {
   incarnation: bigint | undefined;
   /** For an unreachable node whose state is known: when it was last heard, milliseconds since the epoch. */
   lastAliveMs: number | undefined;
+  /** Whether its known state may be outdated, as after its return, until it has confirmed or replaced that state. */
+  isUnconfirmed: boolean;
 }
 
 /** Result of a search by id, name or id prefix. */
@@ -109,14 +111,15 @@ export class Reads {
   presence(nodeId: string): Presence {
     const { table, own, clock } = this.#context;
     if (nodeId === this.#self.id) {
-      return { life: "live", incarnation: own.at.incarnation, lastAliveMs: undefined };
+      return { life: "live", incarnation: own.at.incarnation, lastAliveMs: undefined, isUnconfirmed: false };
     }
-    const { life, state, lastAliveMs } = table.get(nodeId) ?? {};
+    const { life, state, lastAliveMs, kind, isCurrent } = table.get(nodeId) ?? {};
     const isKnown = life !== "live" && state !== undefined && lastAliveMs !== undefined;
     return {
       life,
       incarnation: state?.incarnation,
       lastAliveMs: isKnown ? clock.toWallMs(lastAliveMs) : undefined,
+      isUnconfirmed: kind === "hypercore" && !isCurrent,
     };
   }
 

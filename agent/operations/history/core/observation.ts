@@ -43,6 +43,8 @@ export interface Absence {
   isUnseen?: boolean;
   /** Set if its agent was stopped, and the proxies of the other nodes reach the container without it. */
   isBypassed?: boolean;
+  /** Set if the node answers again, but has not yet said whether the container still runs. */
+  isEnding?: boolean;
 }
 
 export interface ObservedRollout {
@@ -82,6 +84,13 @@ export type Outcome =
 /** Reports whether an incident is the absence of a node. */
 export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {
   return kind === "node-down" || kind === "node-shutdown" || kind === "agent-stopped";
+}
+
+/** Reports whether an observation waits for the state of a node that has returned. */
+export function awaitsState({ services }: Observation): boolean {
+  return services.some(({ replicas, others }) =>
+    [...replicas, ...others].some(({ instance }) => instance?.absence?.isEnding)
+  );
 }
 
 /** Reports whether an incident concerns an application that was removed, and whose name the one with these ids has now. */
