@@ -155,6 +155,10 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
       ? "Nothing had served before."
       : `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
   }
+  // A single replica serves until it has been handed over.
+  if (down.length === 0 && kind === "node-shutdown") {
+    return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
+  }
   if (down.length === 0) {
     return `There ${endedAtMs > 0 ? "was" : "is"} no outage: other replicas ${
       endedAtMs > 0 ? "kept" : "keep"

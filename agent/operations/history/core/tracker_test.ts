@@ -147,7 +147,7 @@ Deno.test("a shutdown that hands a service over has no outage", () => {
     .sees(15, { web: [replica({ node: "n2" })] });
   assert.match(
     told(witness)[0],
-    /^10-15 Node n1, which ran "web", was shut down. The cluster moved "web" to n2. There was no outage/,
+    /^10-15 Node n1, which ran "web", was shut down. The cluster moved "web" to n2. There was no outage\.$/,
   );
 });
 
