@@ -31,7 +31,7 @@ export function openHistory(
   { cluster, apps, watcher, hasBypasses }: HistoryOptions,
 ): Feature {
   const { config: { dataDir, nodeName, cluster: { respawn } }, nodeId, startedMs, log } = node;
-  const { core, events, network, durable, members: { enrolled } } = cluster;
+  const { core, events, network, durable, recordSync, members: { enrolled } } = cluster;
   const closing = new AbortController(), started = Promise.withResolvers<void>();
   const store = new HistoryStore(`${dataDir}/history`, { nowMs: Date.now, log });
   const recorder = new Recorder({
@@ -43,6 +43,7 @@ export function openHistory(
     respawns: respawn,
     hasBypasses,
     seesCluster: () => core.hasMajority && (core.headcount.alive > 1 || !isAwaiting()),
+    isInformed: () => !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1),
     onReturn: () => catchUp.restart(),
     log,
   });

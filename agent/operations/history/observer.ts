@@ -26,6 +26,8 @@ export interface ObserverOptions {
   respawns: boolean;
   /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
   hasBypasses: boolean;
+  /** Reports whether this node has got the records and the states of the others since its start. */
+  isInformed: () => boolean;
 }
 
 /** Makes observations of applications and workloads from this node's view of the cluster and its records. */
@@ -53,6 +55,19 @@ export class Observer {
       !["stopped", "stopping", "completed"].includes(status);
     const services = isWanted ? [{ name: "", replicas: [this.#replica(subject, nowMs)], others: [] }] : [];
     return { subject, name: request?.name ?? "", services, respawns: this.#options.respawns };
+  }
+
+  /** Reports whether what an observation lacks may just not have reached this node yet, so that it must not count as removed. */
+  isIncomplete({ subject, services }: Observation): boolean {
+    const { core, apps, isInformed } = this.#options;
+    if (services.length > 0) {
+      return services.some(({ replicas }) => replicas.some(({ instance }) => !instance)) && !isInformed();
+    }
+    const record = apps.record(subject);
+    // A removal stops the replicas before it deletes the records.
+    if (record === undefined) return !isInformed() || core.replicas(subject).length > 0;
+    const serving = apps.rollout(subject)?.value.serving;
+    return !record.isRemoving && serving !== "" && apps.revision(subject, serving ?? "") === undefined;
   }
 
   /** Returns an observation as it was while no agent ran on this node, as far as that is known; undefined if it is the first agent. */

@@ -33,6 +33,8 @@ export interface RecorderOptions {
   hasBypasses: boolean;
   /** Reports whether this node reaches a majority of the cluster. */
   seesCluster: () => boolean;
+  /** Reports whether this node has got the records and the states of the others since its start. */
+  isInformed: () => boolean;
   /** Called when this node sees the cluster again, and may have missed something. */
   onReturn: () => void;
   log: Log;
@@ -47,7 +49,7 @@ export class Recorder implements Disposable {
   /** The events before the start. */
   #early: ClusterEventInit[] | undefined = [];
   readonly #changed = { subjects: new Set<string>(), nodes: new Set<string>(), shutdowns: new Set<string>() };
-  /** The subjects with incidents that are going on. */
+  /** The subjects with incidents that are going on, or of which this node knows too little yet. */
   readonly #troubled = new Set<string>();
   #visibility = Visibility.NONE;
   #timer: ReturnType<typeof setTimeout> | undefined;
@@ -59,9 +61,17 @@ export class Recorder implements Disposable {
 
   /** Begins to write, once the store is loaded and this node has had time to join. */
   start(lastRun: LastRun | undefined): void {
-    const { core, apps, store, nodeName, startedMs, respawns, hasBypasses } = this.#options,
+    const { core, apps, store, nodeName, startedMs, respawns, hasBypasses, isInformed } = this.#options,
       early = this.#early ?? [];
-    const observer = this.#observer = new Observer({ core, apps, startedMs, respawns, hasBypasses, lastRun }),
+    const observer = this.#observer = new Observer({
+        core,
+        apps,
+        startedMs,
+        respawns,
+        hasBypasses,
+        isInformed,
+        lastRun,
+      }),
       nowMs = Date.now();
     this.#early = undefined;
     early.forEach((event) => this.event(event));
@@ -175,6 +185,10 @@ export class Recorder implements Disposable {
     for (const subject of subjects) {
       try {
         const observation = observer.observe(subject, nowMs);
+        if (observer.isIncomplete(observation)) {
+          this.#troubled.add(subject);
+          continue;
+        }
         if (awaitsState(observation)) waiting.push(subject);
         const moment = { nowMs, visibility: this.#visibility, incidents: store.incidents(subject) };
         const incidents = this.#tracker.observe(observation, moment);
