@@ -166,13 +166,13 @@ export class Observer {
     if (shutdown !== undefined && shutdown.incarnation !== incarnation) this.#shutdowns.delete(nodeId);
     else if (shutdown !== undefined || isStopping) return { kind: "node-shutdown", sinceMs: nowMs };
     if (isLive) return undefined;
-    if (lastAliveMs === undefined && lastRun !== undefined && nowMs - startedMs < JOINING_MS) {
-      return unseen(lastRun);
-    }
     const kind = life === "left" ? "agent-stopped" : "node-down";
     // As in agent/network/entry/core/bypass.ts.
     const isBypassed = hasBypasses && life === "left" && Boolean(core.reads.tag(nodeId, TAG.entry)) &&
       !workload.sourceRequest?.sleepAfterMs;
+    if (lastAliveMs === undefined && lastRun !== undefined && nowMs - startedMs < JOINING_MS) {
+      return { ...unseen(lastRun), ...life && { kind }, isBypassed };
+    }
     return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), isBypassed };
   }
 }

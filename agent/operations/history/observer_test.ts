@@ -77,3 +77,10 @@ Deno.test("a state that its node has confirmed ends the absence, and a missed up
   look(70, { isUnconfirmed: true });
   assert.match(told(witness).join(), /^10-61 .* "web" kept running there, and n1 came back\. [^,]*$/);
 });
+
+Deno.test("an agent that had left before this one started is absent since this one's last run", () => {
+  const { look, witness } = watched({ startedMs: 34_000, lastRun: { untilMs: 10_000, wasStopped: true } });
+  look(35, { life: "left", lastAliveMs: undefined });
+  look(36, { life: "live" });
+  assert.match(told(witness)[0], /^10-36 .* HTTP requests to "web" failed for up to 26 s.$/);
+});

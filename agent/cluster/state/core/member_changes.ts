@@ -90,6 +90,8 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     }
     const life = lifeOf(view, member, before === undefined);
     const isMoved = table.setLife(view, life, nowMs);
+    // This node has never heard a member that is already gone when it learns of it.
+    if (before === undefined) view.lastAliveMs = undefined;
     const isNewlyThere = life === "live" && (isMoved || before === undefined || kindBefore !== view.kind);
     if (isNewlyThere) change.appeared.push(view);
     if (isMoved && life !== "live") {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { core, member, START_MS } from "./testing.ts";
+import { Bench, core, member, START_MS } from "./testing.ts";
 
 Deno.test("of two members with the same id, the live one is used", () => {
   const gone = member("b", { name: "old-b", status: "failed" });
@@ -57,4 +57,18 @@ Deno.test("duplicate ids are detected incrementally", () => {
   a.members(START_MS, [first, second, member("c")]);
   a.members(START_MS + 1, [first, { ...second, status: "failed" }, member("c")]);
   assert.deepEqual(a.nodes().map(({ name, life }) => [name, life])[1], ["b1", "live"]);
+});
+
+Deno.test("a member that had left before this node learned of it was never heard, and its state is unconfirmed at its return", () => {
+  const bench = new Bench();
+  bench.add("a");
+  const b = bench.add("b"), c = core("c");
+  bench.advance(20_000);
+  c.members(bench.nowMs, [member("a", { status: "left" }), member("b")]);
+  for (const update of b.updates()) c.learned(bench.nowMs, update, "b");
+  const { incarnation, lastAliveMs } = c.reads.presence("a");
+  assert.deepEqual([incarnation, lastAliveMs], [1_000n, undefined]);
+  c.members(bench.nowMs, [member("a"), member("b")]);
+  assert.ok(c.reads.presence("a").isUnconfirmed);
+  assert.ok(!b.reads.presence("a").isUnconfirmed);
 });

@@ -41,7 +41,7 @@ export interface Presence {
   life: Life | undefined;
   /** Identifies the run of its agent; undefined if this agent has never had its state. */
   incarnation: bigint | undefined;
-  /** For an unreachable node whose state is known: when it was last heard, milliseconds since the epoch. */
+  /** For an unreachable node whose state is known: when this agent last heard it, if ever; milliseconds since the epoch. */
   lastAliveMs: number | undefined;
   /** Whether its known state may be outdated, as after its return, until it has confirmed or replaced that state. */
   isUnconfirmed: boolean;

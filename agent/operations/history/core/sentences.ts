@@ -155,6 +155,9 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
       ? "Nothing had served before."
       : `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
   }
+  if (down.length === 0 && parts.some(({ hasGap }) => hasGap)) {
+    return "No outage was seen, but a part of this time was not observed.";
+  }
   // A single replica serves until it has been handed over.
   if (down.length === 0 && kind === "node-shutdown") {
     return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;

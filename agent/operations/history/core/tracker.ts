@@ -227,7 +227,10 @@ function withOutage(
     };
   }
   // The outage has begun when the last replica was lost, which for a silent node is a while ago.
-  const sinceMs = isExplained ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;
+  // After a time that no agent has watched, that includes the replicas of which this node has not heard yet.
+  const isUnwatched = outageMs === 0 && causes.some((fault) => fault.isUnseen && isAboutNode(fault)) &&
+    replicas.every(({ id, instance }) => faults.has(id) || instance === undefined);
+  const sinceMs = isExplained || isUnwatched ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;
   return { ...incident, hasHealthCheck, downSinceMs: Math.max(sinceMs, startedAtMs + outageMs) };
 }
 

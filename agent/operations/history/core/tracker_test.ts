@@ -238,3 +238,18 @@ Deno.test("a revision that follows the nodes during a rollback is no failed upda
     .sees(11, { web: [replica()] }, { revision: 3, servingRevision: 3, phase: "failed", isOld: true });
   assert.deepEqual(witness.incidents, []);
 });
+
+Deno.test("after all agents were stopped, the outage counts from then, also with a replica that is not known yet", () => {
+  const absence = { kind: "agent-stopped", sinceMs: 10_000, isUnseen: true } as const;
+  const unknown = { id: "w2", isAvailable: false };
+  const witness = new Witness().sees(35, { web: [replica({ absence }), unknown] })
+    .sees(35.1, { web: [replica(), unknown] });
+  assert.match(told(witness)[0], /^10-35 .* HTTP requests to "web" failed for up to 26 s.$/);
+});
+
+Deno.test("a replica that serves after an unobserved time may not have served during it", () => {
+  const other = replica({ id: "w2", node: "n2" });
+  const witness = new Witness().sees(200, { web: [replica({ absence: { ...down, isUnseen: true } }), other] })
+    .sees(201, { web: [replica({ startedAtMs: 200_500n }), other] });
+  assert.match(told(witness)[0], /again. No outage was seen, but a part of this time was not observed.$/);
+});
