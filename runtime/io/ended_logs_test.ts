@@ -139,7 +139,7 @@ Deno.test("an empty log does not replace the kept log of the same container", as
   assert.equal(await bench.text("a"), "one\n");
 });
 
-Deno.test("a reader that starts during the removal of a container gets its log to the end", async () => {
+Deno.test("a reader that starts during the removal of a container gets its log to the end, once", async () => {
   const dir = await Deno.makeTempDir();
   try {
     const log = { debug() {}, info() {}, warn() {}, error() {} };
@@ -168,6 +168,17 @@ Deno.test("a reader that starts during the removal of a container gets its log t
       assert.equal(await text(io.logs(id)), "one\n");
     }));
     assert(!signal.aborted, "a reader does not end");
+
+    await io.prepare("listed", { tty: false, stdin: false });
+    let isReleased = false;
+    const released = io.release("listed", { keepLog: true }).finally(() => isReleased = true);
+    const counts = new Set<number>();
+    while (!isReleased) {
+      counts.add(io.listLogs().filter(({ id }) => id === "listed").length);
+      await setImmediate();
+    }
+    await released;
+    assert.deepEqual([...counts], [1], "the log is listed once at each moment");
     assert.deepEqual([...Deno.readDirSync(`${dir}/named`)], []);
   } finally {
     await Deno.remove(dir, { recursive: true });

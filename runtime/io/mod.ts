@@ -212,10 +212,9 @@ export class ContainerIo implements AsyncDisposable {
 
   /** See `ContainerEngine.listLogs`. */
   listLogs(): ContainerLog[] {
-    const open = Array.from(
-      this.#files,
-      ([id, { createdMs }]) => ({ id, createdMs, ...this.#owners.get(id) ?? NO_OWNER }),
-    );
+    // `release` forgets a file only some time after its log has become a kept one.
+    const open = this.#files.entries().filter(([, file]) => !file.removed)
+      .map(([id, { createdMs }]) => ({ id, createdMs, ...this.#owners.get(id) ?? NO_OWNER }));
     return [...open, ...this.#ended?.all ?? []];
   }
 

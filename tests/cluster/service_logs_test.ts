@@ -4,6 +4,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
+import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -184,6 +185,29 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     await n1.running.calls.stop("one");
     assert.deepEqual([(await ended).out, (await ended).code], [expected, 0]);
     assert.equal((await logs("one")).out, expected);
+  });
+
+  await t.step("a resumed call misses no line if the workload has a new container on that node", async () => {
+    const spawn = { imageRef: "back:1", name: "back", memory: 64, node: "n2" };
+    await n1.call("cluster.services.api.ClusterService/Spawn", spawn);
+    const resume = { followingMs: BigInt(Date.now()), positions: {} as Record<string, string> };
+    const read = async (request: { resume?: typeof resume }) =>
+      (await Array.fromAsync(clientOf(n1, LogService).read({ names: ["back"], ...request })))
+        .flatMap(({ event }) => event.case === "lines" ? event.value : []);
+    const [{ workloadId: id, position }] = await read({});
+    resume.positions[id] = position;
+    await write(engines.n2, "back:1", "unseen\n");
+    for (const [from, to] of [["n2", "n3"], ["n3", "n2"]] as const) {
+      await Array.fromAsync(clientOf(n1, ClusterAdminService).move({ id, to, minUptimeMs: 0 }));
+      await until(`it has left ${from}`, async () => !(await running(engines[from])).includes("back:1"));
+    }
+    const texts = (chunks: { data: Uint8Array }[]) =>
+      chunks.map(({ data }) => new TextDecoder().decode(data));
+    assert.deepEqual(texts(await read({ resume })), ["unseen\n", "back:1 on n3\n", "back:1 on n2\n"]);
+    // An agent that follows the log reconnects with this call.
+    const chunks = await Array.fromAsync(clientOf(n1, WorkloadService).streamLogs({ id, after: position }));
+    assert.deepEqual(texts(chunks), ["unseen\n", "back:1 on n2\n"]);
+    await n1.running.calls.stop(id);
   });
 
   await t.step("the log of a workload's first update is kept if that fails", async () => {

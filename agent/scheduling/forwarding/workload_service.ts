@@ -35,6 +35,7 @@ import { collectOutput, commandTimeoutMs } from "./exec_sync.ts";
 import { clusterLogs, type LogSearch } from "./log_search.ts";
 import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
+import { formatPosition, restsAfter } from "./log_position.ts";
 
 /** Maximum number of concurrent exec and attach sessions. Further ones get `resource_exhausted`. */
 export const MAX_SESSIONS = 128;
@@ -117,23 +118,28 @@ export class WorkloadApi {
     // Sends an empty chunk to confirm that the stream is open. The client can then distinguish a connection that is lost later from
     // a failed connection attempt.
     if (follow) yield { data: new Uint8Array(), position: after };
-    const chunks = engine.logs(owner, {
-      removedMs: Number(request.removedMs) || undefined,
-      follow,
-      tail,
-      after: after === "" ? undefined : positionOf(after),
-      sinceMs: sinceMs === undefined ? undefined : Number(sinceMs),
-      untilMs: untilMs === undefined ? undefined : Number(untilMs),
-      hasTimes: timestamps,
-      signal,
-      writerEnded: manager.find(owner)?.ended.signal,
-    });
-    for await (const { data, end, writtenMs } of chunks) {
-      yield {
-        data,
-        position: String(end),
-        writtenMs: writtenMs === undefined ? undefined : BigInt(Math.round(writtenMs)),
-      };
+    const removedMs = Number(request.removedMs) || undefined;
+    const rests = after === ""
+      ? [{ removedMs }]
+      : restsAfter(after, { logs: engine.listLogs().filter(({ id }) => id === owner), removedMs });
+    for (const rest of rests) {
+      const chunks = engine.logs(owner, {
+        ...rest,
+        follow,
+        tail,
+        sinceMs: sinceMs === undefined ? undefined : Number(sinceMs),
+        untilMs: untilMs === undefined ? undefined : Number(untilMs),
+        hasTimes: timestamps,
+        signal,
+        writerEnded: manager.find(owner)?.ended.signal,
+      });
+      for await (const { data, end, writtenMs } of chunks) {
+        yield {
+          data,
+          position: formatPosition(end, writtenMs),
+          writtenMs: writtenMs === undefined ? undefined : BigInt(Math.round(writtenMs)),
+        };
+      }
     }
     // If the agent is stopping, fails with an error, because a normal end would mean that the log is complete.
     if (follow) signal.throwIfAborted();
@@ -253,16 +259,6 @@ function commandOf(request: ExecStart | ExecSyncRequest): ExecOptions {
     workingDirectory: textField("working_directory", request.workingDirectory),
     user: textField("user", request.user),
   };
-}
-
-/** Parses a position in a log, which is a byte offset. Throws `invalid`. */
-function positionOf(after: string): number {
-  const offset = /^\d{1,16}$/.test(after) ? Number(after) : NaN;
-  if (Number.isSafeInteger(offset)) return offset;
-  throw new RuntimeError(
-    "invalid",
-    `Cannot accept after "${after.slice(0, 64)}": it is not a position in a log`,
-  );
 }
 
 function textField(field: string, text: string): string | undefined {

@@ -1,6 +1,7 @@
 import type { ReadLogsRequest } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { precedes } from "../forwarding/log_position.ts";
 import { mergeByTime } from "./merge.ts";
 import { type Lines, type NodeReader, offsetOn } from "./node_reader.ts";
 import { failureReason } from "./survey.ts";
@@ -152,7 +153,7 @@ function resumedRanges(logs: readonly ListedLog[], request: ReadLogsRequest): Ma
   const recent = logs.filter(({ removedMs = Infinity }) => removedMs >= followingMs);
   for (const [id, group] of Map.groupBy(recent, ({ id }) => id)) {
     const offsetIn = ({ nodeId }: ListedLog) => offsetOn(nodeId, positions[id] ?? "");
-    const last = group.findLast((log) => offsetIn(log) !== undefined);
+    const last = group.findLast((log) => offsetIn(log) !== undefined && !precedes(offsetIn(log)!, log));
     for (const log of group.slice(last === undefined ? 0 : group.indexOf(last))) {
       const start = log === last
         ? { after: offsetIn(log) }
