@@ -48,7 +48,7 @@ Deno.test("the first deploy of an ordinary file prints one line about its notes"
   const services = {
     web: {
       image: "web",
-      ports: ["80:80"],
+      ports: ["80"],
       environment: ["DEBUG"],
       logging: { options: { compress: "true" } },
     },
@@ -101,6 +101,41 @@ Deno.test("warnings about data and exposure are merged, and never left for --ver
   assert.equal(agent, "warning: what db wrote on n1 is not copied");
   assert.deepEqual(await project.deploy(services), [folders, agent]);
   assert.equal(JSON.parse((await project.run(services, "--json")).out).warnings.length, 2 * names.length + 1);
+});
+
+Deno.test("the first deploy warns in one line of the ports whose clients can appear with a private address", async () => {
+  await using project = await projectWith({});
+  const services = Object.fromEntries(
+    Object.entries({
+      db: "5432:5432",
+      dns: "53:53/udp",
+      local: "127.0.0.1:6379:6379",
+      url: "80",
+      http: { target: 80, published: 8080, app_protocol: "http" },
+      mail: { target: 25, published: 25, "x-hypercore": { proxy_protocol: true } },
+    }).map(([name, port]) => [name, { image: name, ports: [port] }]),
+  );
+  const site = { image: "site", ports: ["80:80"], "x-hypercore": { domains: ["a.test"] } };
+  const warnings = async (all: object) => (await project.deploy(all)).filter((line) => /^warning/.test(line));
+  assert.match((await warnings(services)).join("\n"), /^warning: clients .* private addresses in db, dns$/);
+  assert.deepEqual(await warnings(services), []);
+  assert.deepEqual(await warnings({ site }), []);
+});
+
+Deno.test("an ignored bind.recursive is a warning if it would hide or protect something", async () => {
+  await using project = await projectWith({});
+  const cases = [
+    ["disabled", false, "visible, and may be writable"],
+    ["readonly", true, "not made read-only"],
+    ["enabled", true, "not made read-only"],
+    ["enabled", false, undefined],
+    ["writable", true, undefined],
+  ] as const;
+  for (const [recursive, read_only, risk] of cases) {
+    const volumes = [{ type: "bind", source: "/srv/a", target: "/a", read_only, bind: { recursive } }];
+    const { err } = await project.run({ a: { image: "a", volumes } }, "--yes");
+    assert.equal(/^warning: .*bind\.recursive has no effect: .* are (.*)$/m.exec(err)?.[1], risk, err);
+  }
 });
 
 Deno.test("a dropped protection, and the data warnings of version 0.1.0, are printed beyond the five notes", async () => {

@@ -191,18 +191,16 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
       );
     }
   }
-  const masked = services.filter(({ service }) =>
-    service.template!.publish.some(({ hostAddress, proxyProtocol }) =>
-      !proxyProtocol && !isLoopback(hostAddress)
-    )
-  );
-  if (masked.length === 0) return;
-  notes.add({
-    kind: "detail",
-    text:
-      "clients of published ports keep their IPv4 address only on a node with a replica; elsewhere they get that node's private " +
-      `address: ${masked.map(({ key }) => key).join(", ")}`,
-  });
+  for (const each of services) noteHiddenClients(each, notes);
+}
+
+/** Warns if other nodes forward a port of a service without the client's address, which the HTTP proxy and the PROXY protocol pass on. */
+function noteHiddenClients(read: ReadService, notes: Notes): void {
+  const { publish } = read.service.template!;
+  if (publish.every(({ hostAddress, proxyProtocol }) => proxyProtocol || isLoopback(hostAddress))) return;
+  const sentence = (services: string) =>
+    `clients that reach a published port through another node appear with a private address, so do not trust private addresses in ${services}`;
+  notes.exposure(portsOf(read), { text: sentence(read.key), subject: read.key, sentence });
 }
 
 /** Notes what a service's ports rule out. */

@@ -30,6 +30,8 @@ export interface VolumeEntry {
   isReadOnly: boolean;
   /** Options that would have an effect in Docker or Podman on Linux, but have none here. */
   ignored: readonly string[];
+  /** Value of `bind.recursive`, which is ignored too. It says what becomes of the file systems that are mounted below the source. */
+  recursive?: string;
   /** Options for each type. Those of the other types are ignored. */
   volume: Pick<MountFields, "subpath" | "noCopy">;
   bind: Pick<MountFields, "createSource" | "propagation">;
@@ -83,6 +85,7 @@ function longForm(item: Value): VolumeEntry {
     target: targetOf(item),
     isReadOnly: read("read_only", booleanOf) ?? false,
     ignored: ["bind.selinux", "bind.recursive", "volume.labels"].filter((path) => read(path, () => true)),
+    recursive: read("bind.recursive", textOf),
     volume: { subpath: read("volume.subpath", subpathOf), noCopy: read("volume.nocopy", booleanOf) },
     bind: {
       createSource: read("bind.create_host_path", booleanOf) ?? true,

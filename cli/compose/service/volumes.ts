@@ -45,7 +45,13 @@ export async function mountEntry(
   { draft, owner }: { draft: ServiceDraft; owner: string },
 ): Promise<void> {
   for (const option of entry.ignored) {
-    draft.project.notes.detail(entry.item, `the option ${option} has no effect`);
+    const text = `the option ${option} has no effect`;
+    const risk = option === "bind.recursive" ? riskOfSubmounts(entry) : undefined;
+    if (risk === undefined) draft.project.notes.detail(entry.item, text);
+    else {draft.project.notes.warning(
+        entry.item,
+        `${text}: file systems mounted below the source are ${risk}`,
+      );}
   }
   switch (entry.type) {
     case "tmpfs":
@@ -57,6 +63,15 @@ export async function mountEntry(
     default:
       throw invalid(entry.item, `the type "${printable(entry.type)}" is not one of volume, bind and tmpfs`);
   }
+}
+
+/** Returns what the file systems below a bind mount are here, but would not be with its `bind.recursive`; undefined if nothing. */
+function riskOfSubmounts({ type, recursive, isReadOnly }: VolumeEntry): string | undefined {
+  if (type !== "bind") return undefined;
+  if (recursive === "disabled") return "visible, and may be writable";
+  return recursive === "readonly" || (isReadOnly && recursive !== "writable")
+    ? "not made read-only"
+    : undefined;
 }
 
 async function mountVolume(
