@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
@@ -49,6 +51,25 @@ Deno.test("by default a failed node's replica starts elsewhere, with its environ
   isolate(failed, others);
   await runsOnOneOf(others, id);
   assert.deepEqual(nodes.flatMap(storedOn), []);
+});
+
+Deno.test("a node counts as failed in commands as soon as it does for a failover, before Serf notices", async () => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const [n1, n2] = cluster.nodes, { core, membership } = n1.running.cluster;
+  const admin = clientOf(n1, ClusterAdminService);
+  const seen = async () => [
+    (await admin.members({})).members.find(({ name }) => name === "n2")?.status,
+    (await clientOf(n1, NodeService).info({})).membersAlive,
+  ];
+  assert.deepEqual(await seen(), ["alive", 2]);
+  await assert.rejects(admin.forceLeave({ node: "n2" }), /it is alive/);
+  const nodes = core.nodes.bind(core), left: string[] = [];
+  core.nodes = () =>
+    nodes().map((node) => node.id === n2.identity.nodeId ? { ...node, life: "stale" } : node);
+  membership.serf.forceLeave = (name) => Promise.resolve(void left.push(name));
+  assert.deepEqual(await seen(), ["failed", 1]);
+  await admin.forceLeave({ node: "n2" });
+  assert.deepEqual(left, ["n2"]);
 });
 
 Deno.test("rule 4f: a workload returns after an outage of all nodes, and after a revocation", async () => {

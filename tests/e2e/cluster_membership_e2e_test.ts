@@ -3,7 +3,7 @@ import { TestLan } from "../support/lan.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { ListedMember } from "./listed.ts";
 import { LiveAgent } from "./live_agent.ts";
-import { aliveNames, isWhole, joinAddress, memberOf, step } from "./live_cluster.ts";
+import { aliveNames, hasFailedInGossip, isWhole, joinAddress, memberOf, step } from "./live_cluster.ts";
 import { refuses } from "./refusals.ts";
 import { until } from "../support/until.ts";
 
@@ -140,7 +140,8 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
 
   await step(test, "a killed agent counts as failed until it restarts", async () => {
     await n3.end("SIGKILL");
-    await until("n1 sees it failed", async () => (await memberOf(n1, "n3"))?.status === "failed");
+    await until("n1 sees it failed", () => hasFailedInGossip(n1, "n3"));
+    assert.equal((await memberOf(n1, "n3"))?.status, "failed");
     await refuses(n1, [
       ...["cordon", "drain"].map((verb) => ({
         args: [verb, "n3", "--json"],

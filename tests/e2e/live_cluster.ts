@@ -141,6 +141,12 @@ export async function memberOf(agent: LiveAgent, name: string): Promise<ListedMe
   return (await listedMembers(agent)).find((member) => member.name === name);
 }
 
+/** Reports whether Serf on an agent has declared a member failed. `members` can say so earlier, but `gossip rtt` does not. */
+export async function hasFailedInGossip(agent: LiveAgent, name: string): Promise<boolean> {
+  const { text } = await agent.call("hypercore.v1.ClusterAdminService/Rtt", { from: name });
+  return text.includes(" is failed");
+}
+
 /** A workload in the output of `list --json`, with the fields that tests use. */
 export interface ListedWorkload {
   id: string;

@@ -15,7 +15,7 @@ import { makeStateDir } from "../support/state_dir.ts";
 import { until } from "../support/until.ts";
 import { fakeSystemd } from "./fake_systemd.ts";
 import type { LiveAgent } from "./live_agent.ts";
-import { aliveNames, listOn, LiveCluster, step } from "./live_cluster.ts";
+import { hasFailedInGossip, listOn, LiveCluster, step } from "./live_cluster.ts";
 import { untilInSync, volumesOn } from "./mirrored_volumes.ts";
 
 const IMAGE = "test/notes:1";
@@ -172,7 +172,9 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
     [, scene.via] = await scene.inSync(2);
     const lost = cluster.agents.filter((agent) => agent !== scene.via);
     await Promise.all(lost.map((agent) => agent.killMachine()));
-    await cluster.until("they have failed", async () => (await aliveNames(scene.via)).length === 1);
+    for (const { name } of lost) {
+      await cluster.until(`${name} has failed`, () => hasFailedInGossip(scene.via, name));
+    }
     assert.match(
       await scene.via.ok("node", "lost", "--yes", ...lost.map(({ name }) => name)),
       /continues with its copy/,

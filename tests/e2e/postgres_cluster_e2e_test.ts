@@ -3,7 +3,7 @@ import type { TestHost } from "../support/host.ts";
 import { TestLan } from "../support/lan.ts";
 import { postgresImage } from "../support/postgres.ts";
 import type { LiveAgent } from "./live_agent.ts";
-import { findOn, listOn, LiveCluster, memberOf } from "./live_cluster.ts";
+import { findOn, hasFailedInGossip, listOn, LiveCluster } from "./live_cluster.ts";
 import { DATA, IMAGE, SPAWN, Table } from "./postgres_table.ts";
 
 /** Size of a response that no buffer on its way can hold, bytes. */
@@ -73,7 +73,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     return (await n3.host.run("psql", ...query).catch(() => undefined))?.stdout === "1\n";
   });
   const countsAsDead = (name: string) =>
-    cluster.until(`n3 counts ${name} as dead`, async () => (await memberOf(n3, name))?.status === "failed", {
+    cluster.until(`n3 counts ${name} as dead`, () => hasFailedInGossip(n3, name), {
       isUrgent: true,
     });
   const outside = cluster.lan.hosts[3];

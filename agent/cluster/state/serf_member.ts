@@ -294,22 +294,26 @@ export class SerfMember implements AsyncDisposable {
 
   /**
    * Marks a failed member as left; with `prune`, removes it from the member list. Throws `not-found` if no member has this name,
-   * and `precondition` if the member is alive.
+   * and `precondition` if the member is alive, unless the failure detector has found it stale.
    */
-  async forceLeave(name: string, options: { prune?: boolean } = {}): Promise<void> {
+  async forceLeave(
+    name: string,
+    { prune, isStale }: { prune?: boolean; isStale?: boolean } = {},
+  ): Promise<void> {
     const member = this.#serf.member(name);
     if (member === undefined) {
       throw new RuntimeError("not-found", `Cannot make node "${name}" leave: no member has this name`);
     }
     // A live member refutes a forced leave, so this would have no lasting effect. With `prune`, the member would be missing from
     // the member list until its refutation arrives.
-    if (member.status === "alive") {
+    // A stale member has failed, although Serf has not noticed that yet.
+    if (member.status === "alive" && !isStale) {
       throw new RuntimeError(
         "precondition",
         `Cannot make node "${name}" leave: it is alive; run "hypercore leave" on it`,
       );
     }
-    await this.#serf.forceLeave(name, options);
+    await this.#serf.forceLeave(name, { prune });
   }
 
   /** Rotates the cluster's gossip key without disconnecting any member; see {@linkcode rotateKey}. */

@@ -89,7 +89,8 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return {};
     },
     async forceLeave({ node, prune }) {
-      await membership.forceLeave(node, { prune });
+      const isStale = core.nodes().some(({ name, life }) => name === node && life === "stale");
+      await membership.forceLeave(node, { prune, isStale });
       return {};
     },
     sendEvent({ name, payload, coalesce }) {
@@ -170,7 +171,8 @@ function memberMessage(
   return {
     id,
     name,
-    status,
+    // The failure detector, on whose verdict workloads fail over, is faster than Serf.
+    status: node?.life === "stale" ? "failed" : status,
     tags,
     address: formatHostPort(address),
     kind: node?.kind === "hypercore" ? "hypercore" : header === undefined ? "serf" : "hypercore-go",

@@ -162,7 +162,7 @@ async function nodeInfo(
     gossipAddress: formatHostPort(membership.self.address),
     gossipEncrypted: membership.isEncrypted,
     allowsOriginals: members.enrolled.isOpen,
-    membersAlive: membership.serf.aliveCount,
+    membersAlive: membership.serf.aliveCount - core.nodes().filter(({ life }) => life === "stale").length,
     cordoned: placement.local.isCordoned,
     clusterWorkloads: core.list().length,
     respawn: config.cluster.quorum,
