@@ -34,9 +34,9 @@ export async function requireRoom(
   const roomBytes = held.reduce((room, [, bytes]) => room - Number(bytes), parseInt(limit2 || limit1)) -
     WRITER_BYTES;
   if (sizeBytes > roomBytes) {
-    const reason = `its directory is in memory, of which ${
-      Math.max(0, Math.floor(roomBytes / 2 ** 20))
-    } MiB are left`;
+    const roomMiB = Math.max(0, Math.floor(roomBytes / 2 ** 20));
+    // Begins with the kernel's words for a full tmpfs, by which `isDiskFull` knows it.
+    const reason = `No space left on device: its directory is in memory, of which ${roomMiB} MiB are left`;
     throw new RuntimeError("exhausted", `${reason}; use another directory, or raise the memory limit`);
   }
 }
