@@ -330,11 +330,12 @@ export class ContainerdEngine implements ContainerEngine {
   /** Updates the resolv.conf of all containers after a change of the host's. Throws if containerd does not answer. */
   async renewResolvers(host: HostResolvers, signal: AbortSignal): Promise<void> {
     for (const { id } of await listContainers(this.#context, signal)) {
+      // Unseen, or else the garbage collection at an agent's start would take a killed agent's leftovers for busy, and skip them.
       await this.#mutex.run(id, async () => {
         const container = await findContainer(this.#context, id, signal);
         const record = container && decodeRecord(container);
         if (record?.phase === "ready") await this.#renewResolvers(id, record, host);
-      }, { signal });
+      }, { signal, unseenBy: "all" });
     }
   }
 

@@ -13,7 +13,7 @@ export interface BusyKeys extends Disposable {
 /** A mutex per key, with a FIFO queue. Operations on different keys can run concurrently. */
 export class KeyedLock {
   readonly #maxPerKey: number;
-  readonly #queues = new Map<string, { tail: Promise<void>; length: number }>();
+  readonly #queues = new Map<string, { tail: Promise<void>; length: number; visible: number }>();
   readonly #watchers = new Set<Set<string>>();
 
   /** `maxPerKey` is the maximum number of operations per key, running and queued; unlimited by default. */
@@ -34,14 +34,14 @@ export class KeyedLock {
   /**
    * Runs `work` while holding the key's lock. Throws `exhausted` immediately if the key's queue is full, and `canceled` if the
    * signal aborts before the lock is acquired. The signal does not interrupt a running `work`. To exclude this operation from a
-   * recording by {@linkcode watch}, pass the recording as `unseenBy`.
+   * recording by {@linkcode watch}, pass the recording as `unseenBy`; `"all"` excludes it from every one.
    */
   async run<T>(
     key: string,
     work: () => Promise<T>,
-    options: { signal?: AbortSignal; unseenBy?: BusyKeys } = {},
+    options: { signal?: AbortSignal; unseenBy?: BusyKeys | "all" } = {},
   ): Promise<T> {
-    const queue = this.#queues.get(key) ?? { tail: Promise.resolve(), length: 0 };
+    const queue = this.#queues.get(key) ?? { tail: Promise.resolve(), length: 0, visible: 0 };
     if (queue.length >= this.#maxPerKey) {
       throw new RuntimeError(
         "exhausted",
@@ -53,19 +53,24 @@ export class KeyedLock {
     queue.tail = before.then(() => done);
     queue.length++;
     this.#queues.set(key, queue);
-    for (const seen of this.#watchers) if (seen !== options.unseenBy?.seen) seen.add(key);
+    const { unseenBy } = options;
+    if (unseenBy !== "all") {
+      queue.visible++;
+      for (const seen of this.#watchers) if (seen !== unseenBy?.seen) seen.add(key);
+    }
     try {
       await settledOrAborted(before, key, options.signal);
       return await work();
     } finally {
       release();
+      if (unseenBy !== "all") queue.visible--;
       if (--queue.length === 0) this.#queues.delete(key);
     }
   }
 
   /** Records the keys of all operations that are running, queued or added later, until the result is disposed. */
   watch(): BusyKeys {
-    const seen = new Set(this.#queues.keys());
+    const seen = new Set(this.#queues.keys().filter((key) => this.#queues.get(key)!.visible > 0));
     this.#watchers.add(seen);
     return { seen, [Symbol.dispose]: () => void this.#watchers.delete(seen) };
   }

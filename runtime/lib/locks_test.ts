@@ -52,6 +52,17 @@ Deno.test("a watch records all busy keys except its own", async () => {
   await lock.idle();
 });
 
+Deno.test("work that is unseen by all is in no recording, whichever begins first", async () => {
+  const lock = new KeyedLock(), gate = Promise.withResolvers<void>();
+  const unseen = (key: string) => lock.run(key, () => gate.promise, { unseenBy: "all" });
+  const work = [unseen("before"), unseen("shared"), lock.run("shared", () => gate.promise)];
+  using busy = lock.watch();
+  work.push(unseen("during"));
+  assert.deepEqual([...busy.seen], ["shared"]);
+  gate.resolve();
+  await Promise.all(work);
+});
+
 Deno.test("a limited lock refuses work beyond its queue, for that key only", async () => {
   const lock = new KeyedLock({ maxPerKey: 2 });
   const order: number[] = [];
