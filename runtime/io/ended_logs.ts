@@ -1,7 +1,9 @@
 import { diskLevelOf } from "../disk_level.ts";
 import type { ContainerLog, FoundLog } from "../engine.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
+import type { Log } from "../lib/log.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { basePathOf, createdMsOf, LogFile, timesPathOf } from "./log_file.ts";
 import { formatLogOwner, type LogOwner, parseLogOwner } from "./log_owner.ts";
@@ -25,14 +27,16 @@ interface KeptLog extends ContainerLog {
 /** Retains the logs of removed containers, within the limits of `log_retention.ts`. Reads its directory only at the start. */
 export class EndedLogs {
   readonly #dir: string;
+  readonly #log: Log;
   readonly #logLimits: LogLimits;
   readonly #limits: Partial<RetentionLimits>;
   readonly #logs = new Set<KeptLog>();
   /** Serializes the work on the files of a container id. */
   readonly #locks = new KeyedLock();
 
-  constructor(dir: string, options: { logLimits: LogLimits; limits?: Partial<RetentionLimits> }) {
+  constructor(dir: string, options: { logLimits: LogLimits; log: Log; limits?: Partial<RetentionLimits> }) {
     this.#dir = dir;
+    this.#log = options.log;
     this.#logLimits = options.logLimits;
     this.#limits = options.limits ?? {};
   }
@@ -41,7 +45,12 @@ export class EndedLogs {
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);
     try {
-      await this.#convert().catch(() => {}); // as on a full disk; these logs are then deleted, and the agent starts
+      // A full disk must not keep the agent from starting.
+      await this.#convert().catch((error) =>
+        this.#log.warn("cannot convert the kept logs of version 0.1.0, deleting them", {
+          error: reasonOf(error),
+        })
+      );
       const names = new Set(namesIn(this.#dir));
       for (const name of names) {
         const [, id, removedMs, owner] = FILE_NAME.exec(name) ?? [];

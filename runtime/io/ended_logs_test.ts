@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { silentLog } from "../lib/log.ts";
 import { ContainerIo } from "./mod.ts";
 import { EndedLogs } from "./ended_logs.ts";
 import { LOG_OWNER_LABEL } from "./log_owner.ts";
@@ -9,19 +10,21 @@ import { ENDED_LOG_MS, type RetentionLimits } from "./log_retention.ts";
 import { readLog } from "./log_reader.ts";
 import { text } from "./testing.ts";
 
+const OPTIONS = { logLimits: { maxBytes: 1 << 20, maxFiles: 1 }, log: silentLog };
+
 class Bench implements AsyncDisposable {
   private constructor(readonly dir: string, readonly logs: EndedLogs) {}
 
   static async create(limits: Partial<RetentionLimits> = {}): Promise<Bench> {
     const dir = await Deno.makeTempDir();
-    const logs = new EndedLogs(`${dir}/ended`, { logLimits: { maxBytes: 1 << 20, maxFiles: 1 }, limits });
+    const logs = new EndedLogs(`${dir}/ended`, { ...OPTIONS, limits });
     await logs.start();
     return new Bench(dir, logs);
   }
 
   /** Returns what an agent finds after a restart. */
-  async reopen(): Promise<Bench> {
-    const logs = new EndedLogs(`${this.dir}/ended`, { logLimits: { maxBytes: 1 << 20, maxFiles: 1 } });
+  async reopen(log = silentLog): Promise<Bench> {
+    const logs = new EndedLogs(`${this.dir}/ended`, { ...OPTIONS, log });
     await logs.start();
     return new Bench(this.dir, logs);
   }
@@ -93,6 +96,16 @@ Deno.test("kept logs and their owners survive a restart, also those of version 0
     "two\n",
     "b",
   ]);
+});
+
+Deno.test("logs of version 0.1.0 that cannot be converted are deleted with a warning", async () => {
+  await using bench = await Bench.create();
+  await Deno.writeTextFile(`${bench.dir}/ended/b.log`, "two\n");
+  await Deno.mkdir(`${bench.dir}/ended/db.name`);
+  const warnings: string[] = [];
+  const later = await bench.reopen({ ...silentLog, warn: (message) => warnings.push(message) });
+  assert.equal(later.logs.all.size, 0);
+  assert.match(warnings.join(), /cannot convert the kept logs/);
 });
 
 Deno.test("logs of removed containers are deleted after a day", async () => {

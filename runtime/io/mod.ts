@@ -89,12 +89,12 @@ export class ContainerIo implements AsyncDisposable {
 
   constructor(options: ContainerIoOptions) {
     this.#options = options;
-    const { endedLogDir, linkDir, limits: logLimits } = options;
-    if (endedLogDir !== undefined) this.#ended = new EndedLogs(endedLogDir, { logLimits });
-    if (linkDir !== undefined) this.#links = new LogLinks(linkDir, options.log);
+    const { endedLogDir, linkDir, limits: logLimits, log } = options;
+    if (endedLogDir !== undefined) this.#ended = new EndedLogs(endedLogDir, { logLimits, log });
+    if (linkDir !== undefined) this.#links = new LogLinks(linkDir, log);
     this.#rotator = new LogRotator({
       files: () => this.#files.values(),
-      log: options.log,
+      log,
       intervalMs: options.rotationIntervalMs,
     });
   }
