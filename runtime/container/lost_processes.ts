@@ -3,11 +3,10 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { signalProcess } from "../lib/command.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
+import { CGROUP_ROOT } from "../lib/mounts.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
 const SHIM_SOCKET_DIR = "/run/containerd/s";
-
-const CGROUP_ROOT = "/sys/fs/cgroup";
 
 /** Timeout for killed processes to leave their cgroup, milliseconds. */
 const CGROUP_TIMEOUT_MS = 5_000;

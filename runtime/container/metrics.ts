@@ -8,6 +8,7 @@ import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { VM_RUNTIME } from "../vm/selection.ts";
 import { type EngineContext, findTask } from "./context.ts";
 import { processAgeMs } from "./processes.ts";
@@ -21,7 +22,6 @@ export const METRICS_TIMEOUT_MS = 5_000;
 /** Runtimes whose shim reports the counters of the container's cgroup. Others measure in their sandbox. */
 const CGROUP_RUNTIMES: readonly string[] = [DEFAULT_RUNTIME, CRUN_RUNTIME, VM_RUNTIME];
 
-const CGROUP_ROOT = "/sys/fs/cgroup";
 /** Microseconds per clock tick, the unit of `cpuacct.stat`; fixed by the kernel's interface. */
 const TICK_US = 10_000;
 

@@ -8,6 +8,7 @@ import { isNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
 import { runCommand } from "../lib/command.ts";
 import { isUncertain, RuntimeError } from "../lib/errors.ts";
+import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
@@ -18,7 +19,6 @@ export const TASK_TIMEOUT_MS = 120_000;
 
 const UMOUNT_TIMEOUT_MS = 10_000;
 
-const CGROUP_ROOT = "/sys/fs/cgroup";
 /**
  * `cpu.shares` (cgroup v1) of the containers' parent cgroup, per CPU of the machine. The kernel's default is 1024 in total, for any
  * number of CPUs.

@@ -1,8 +1,7 @@
 import { setImmediate } from "node:timers/promises";
 import type { ContainerInfo, ContainerUsage } from "../engine.ts";
 import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
-
-const CGROUP_ROOT = "/sys/fs/cgroup";
+import { CGROUP_ROOT } from "../lib/mounts.ts";
 
 /** Number of containers that are measured before yielding to the event loop. */
 const BATCH = 16;

@@ -4,8 +4,8 @@ import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { readIfThere } from "../container/lost_processes.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { CGROUP_ROOT } from "../lib/mounts.ts";
 
-const CGROUP_ROOT = "/sys/fs/cgroup";
 /** Type of a tmpfs in statfs(2). */
 const TMPFS_MAGIC = 0x01021994;
 /** Memory that an upload leaves for the programs that write it, bytes. */

@@ -4,6 +4,7 @@
  * its part in the same way. All workloads without an application count as one service of one further application.
  */
 
+import { fairShares } from "../lib/fair_share.ts";
 import { applicationOf } from "./log_owner.ts";
 
 /** Retention period of a removed replica's log, milliseconds. */
@@ -74,20 +75,6 @@ function* excess<Log extends RetainedLog>(
       }
     }
   }
-}
-
-/** Divides a whole amount among groups by max-min fairness. */
-function fairShares<Group>(
-  groups: readonly Group[],
-  amount: number,
-  needOf: (group: Group) => number,
-): [Group, number][] {
-  const needs = groups.map((group) => ({ group, need: needOf(group) })).sort((a, b) => a.need - b.need);
-  return needs.map(({ group, need }, index) => {
-    const share = Math.min(need, Math.floor(amount / (needs.length - index)));
-    amount -= share;
-    return [group, share];
-  });
 }
 
 function serviceOf(log: RetainedLog): string | undefined {

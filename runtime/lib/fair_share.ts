@@ -17,13 +17,11 @@ export function fairShare<L extends PartyLine>(
   lines: readonly L[],
   maxBytes: number,
 ): { kept: L[]; removed: L[] } {
-  const parties = [...Map.groupBy(lines, ({ party }) => party).values()];
-  const partyShare = shareOf(parties.map(sizeOf), maxBytes);
+  const divide = (all: readonly L[], bytes: number, keyOf: (line: L) => string) =>
+    fairShares([...Map.groupBy(all, keyOf).values()], bytes, sizeOf);
   const kept = new Set<L>();
-  for (const party of parties) {
-    const groups = [...Map.groupBy(party, ({ group }) => group).values()];
-    const share = shareOf(groups.map(sizeOf), partyShare);
-    for (const group of groups) {
+  for (const [party, partyShare] of divide(lines, maxBytes, ({ party }) => party)) {
+    for (const [group, share] of divide(party, partyShare, ({ group }) => group)) {
       let size = 0;
       for (const line of group.toReversed()) {
         size += sizeOf([line]);
@@ -40,13 +38,16 @@ export function sizeOf(lines: readonly PartyLine[]): number {
   return lines.reduce((sum, { text }) => sum + Buffer.byteLength(text) + 1, 0);
 }
 
-/** Returns the max-min fair share: the largest size per party at which the lines of all parties fit into `total`. */
-function shareOf(sizes: number[], total: number): number {
-  let rest = total;
-  for (const [i, size] of sizes.toSorted((a, b) => a - b).entries()) {
-    const share = rest / (sizes.length - i);
-    if (size > share) return share;
-    rest -= size;
-  }
-  return total;
+/** Divides a whole amount among groups by max-min fairness. Returns each group with its share, which is at most its need. */
+export function fairShares<Group>(
+  groups: readonly Group[],
+  amount: number,
+  needOf: (group: Group) => number,
+): [Group, number][] {
+  const needs = groups.map((group) => ({ group, need: needOf(group) })).sort((a, b) => a.need - b.need);
+  return needs.map(({ group, need }, index) => {
+    const share = Math.min(need, Math.floor(amount / (needs.length - index)));
+    amount -= share;
+    return [group, share];
+  });
 }

@@ -1,3 +1,6 @@
+/** Where the hierarchy of cgroups v2 is mounted, or those of v1. */
+export const CGROUP_ROOT = "/sys/fs/cgroup";
+
 /** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */
 export interface MountEntry {
   /** Device of the file system, `MAJOR:MINOR`. */
