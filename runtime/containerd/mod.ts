@@ -48,8 +48,11 @@ export interface ContainerdInfo {
   snapshotsDir: string;
 }
 
-/** Default timeout for the start of a private containerd, milliseconds. */
-export const START_TIMEOUT_MS = 30_000;
+/**
+ * Default timeout for the start of containerd, milliseconds. One that ends is noticed at once, so this only limits a slow one, whose
+ * next attempt would be as slow. With less than 1 % of a core it needs more than 30 s.
+ */
+export const START_TIMEOUT_MS = 120_000;
 
 /** Oldest supported release of containerd: major and minor version. */
 const MIN_VERSION = [1, 6] as const;
