@@ -109,8 +109,6 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     await bothGrow();
     // An earlier step may have installed the next version already.
     const suffix = /-next/.test(await machine.run("hypercore info")) ? "" : "-next";
-    // Beside two agents, an emulated CPU unpacks it more slowly than `upgrade` allows.
-    await machine.run(`/opt/hypercore/hypercore${suffix} version`);
     await machine.run(
       `hypercore upgrade --binary /opt/hypercore/hypercore${suffix}; systemctl restart second`,
     );

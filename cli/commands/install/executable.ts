@@ -8,8 +8,11 @@ import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { VersionInfo } from "../../version.ts";
 
-/** Timeout of `version --json`, in milliseconds. Long, because a self-extracting executable unpacks itself at its first start. */
-const START_TIMEOUT_MS = 60_000;
+/**
+ * Timeout of `version --json`, in milliseconds. As long as systemd waits for the agent, because a self-extracting executable unpacks
+ * itself at its first start. On a weak machine with workloads, that has taken more than a minute.
+ */
+const START_TIMEOUT_MS = 300_000;
 
 /**
  * Returns version and commit of an executable. Throws {@linkcode CommandError} if it is not Hypercore or does not run on this
