@@ -49,8 +49,8 @@ export interface ContainerdInfo {
 }
 
 /**
- * Default timeout for the start of containerd, milliseconds. One that ends is noticed at once, so this only limits a slow one, whose
- * next attempt would be as slow. With less than 1 % of a core it needs more than 30 s.
+ * Default timeout for the start of containerd, milliseconds. Long, because the next attempt would be as slow: with less than 1 % of a
+ * core it needs more than 30 s. The exit of a private containerd is noticed at once.
  */
 export const START_TIMEOUT_MS = 120_000;
 
