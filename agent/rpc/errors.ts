@@ -30,7 +30,8 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
     ]);
   }
   if (error instanceof RuntimeError) return new ConnectError(error.message, CODES[error.code]);
-  if (error instanceof DOMException && error.name === "AbortError") {
+  // Node's timers and streams throw an error of this name that is no DOMException.
+  if (error instanceof Error && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);
   }
   // The caller has gone away while it was still sending, or before the end of a streamed response.

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
 import { Code } from "@connectrpc/connect";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { toConnectError } from "./errors.ts";
@@ -11,4 +12,13 @@ Deno.test("a caller that goes away in the middle of a call is not logged as a bu
     assert.deepEqual([toConnectError(closed, log).code, logged], [Code.Unavailable, []]);
   }
   assert.deepEqual([toConnectError(new Error("bug"), log).code, logged.length], [Code.Internal, 1]);
+});
+
+Deno.test("a call that is canceled while it waits is not logged as a bug", async () => {
+  const log = { ...silentLog, error: (message: string) => assert.fail(message) };
+  const signal = AbortSignal.abort();
+  const fromTimer = await setImmediate(undefined, { signal }).catch((error) => error);
+  for (const error of [signal.reason, fromTimer]) {
+    assert.equal(toConnectError(error, log).code, Code.Canceled);
+  }
 });
