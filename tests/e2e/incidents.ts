@@ -235,16 +235,26 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
   };
 
   await step(t, "a node that was cut off takes back what it has concluded", async () => {
-    await cluster.until("one container is left", async () => (await listOn(victim))[0].node !== node);
+    // The node that has returned may start its own container again. Either of the two can be the one that ends.
+    await cluster.until(
+      "one container is left",
+      async () =>
+        /runs on node[^]* stopped {2}shop\/web\.1/.test(await victim.ok("events", "--since", "1h", "shop")),
+    );
+    const bystander = agents.find((agent) => agent.shimPids(id).length === 0)!;
+    await cluster.until(
+      "it knows where the container runs",
+      async () => (await listOn(bystander))[0].node !== bystander.name,
+    );
     const cutMs = Date.now();
-    await lan.unplug([agents.indexOf(victim)]);
+    await lan.unplug([agents.indexOf(bystander)]);
     await cluster.until(
       "it blames another node",
-      async () => /without a majority/.test(await victim.ok("apps", "shop")),
+      async () => /without a majority/.test(await bystander.ok("apps", "shop")),
     );
-    await lan.plug([agents.indexOf(victim)]);
+    await lan.plug([agents.indexOf(bystander)]);
     await cluster.isWhole();
-    await cluster.until("it knows better", async () => (await deathsSince(victim, cutMs)).length === 0);
+    await cluster.until("it knows better", async () => (await deathsSince(bystander, cutMs)).length === 0);
   });
 
   await step(t, "a power failure of all nodes, which none has seen, gets bounds", async () => {
