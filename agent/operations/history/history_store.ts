@@ -11,7 +11,7 @@ import { collectGarbage } from "../../../runtime/deno/free_memory.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { bestOf, continued, type Coverage, leadMs } from "./core/coverage.ts";
+import { bestOf, continued, type Coverage, doubted, leadMs } from "./core/coverage.ts";
 import { MAX_EVENT_FILE_BYTES } from "./core/limits.ts";
 import { isNearGap, isSuperseded, mergeIncidents, missingEvents } from "./core/merge.ts";
 import { topicOf } from "./core/observation.ts";
@@ -23,6 +23,8 @@ import { LineFile } from "./line_file.ts";
 const KEPT = 0.75;
 /** Growth of the file of incidents after which their earlier versions are removed from it, bytes. */
 const INCIDENT_SLACK_BYTES = 256 << 10;
+/** Time before a crash whose lines may not have reached the disk, milliseconds. By default, Linux writes them within 35 s. */
+const UNSYNCED_MS = 40_000;
 
 /** Number of events or incidents in memory at once after which a garbage collection pays. */
 const MANY_ENTRIES = 1_000;
@@ -103,8 +105,10 @@ export class HistoryStore implements AsyncDisposable {
       const aliveMs = stoppedAtMs ?? Math.max(...stats.map((stat) => stat?.mtime?.getTime() ?? 0));
       // The clock may have been set back.
       const untilMs = Math.min(aliveMs, this.#options.nowMs());
-      this.#coverage = continued(periods, untilMs, Visibility.NONE);
-      return { untilMs, wasStopped: stoppedAtMs !== undefined };
+      const wasStopped = stoppedAtMs !== undefined;
+      const written = wasStopped ? periods : doubted(periods, untilMs - UNSYNCED_MS);
+      this.#coverage = continued(written, untilMs, Visibility.NONE);
+      return { untilMs, wasStopped };
     } catch (error) {
       this.#options.log.warn("cannot read the history", { dir: this.#dir, error: reasonOf(error) });
     }

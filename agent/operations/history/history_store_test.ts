@@ -109,6 +109,18 @@ Deno.test("a history is read again after a stop or a crash, despite a broken lin
   ]]);
 });
 
+Deno.test("a node gets from another one what its crash has kept from the disk", async () => {
+  await using files = await folder();
+  const periods = [{ fromMs: NOW_MS - 3_600_000, visibility: Visibility.FULL }];
+  await Deno.writeTextFile(`${files.dir}/coverage.json`, JSON.stringify({ periods }));
+  await Deno.utime(`${files.dir}/coverage.json`, new Date(NOW_MS), new Date(NOW_MS));
+  await using store = await files.open();
+  const lost = { ...incident("shop", NOW_MS - 30_000), visibility: Visibility.FULL };
+  const events = [event("shop/web.1", "", NOW_MS - 30_000)];
+  await store.merge({ coverage: periods, incidents: [lost], events }, "n1");
+  assert.deepEqual([store.incidents(), await store.events()], [[lost], events]);
+});
+
 Deno.test("a node gets the history of another one on its own clock", async () => {
   const aheadMs = 3_600_000, coverage = [{ fromMs: 1, visibility: Visibility.FULL }];
   const store = {

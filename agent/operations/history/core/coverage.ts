@@ -34,6 +34,18 @@ export function continued(coverage: Coverage, fromMs: number, visibility: Visibi
   return normalized([...coverage.filter((period) => period.fromMs < fromMs), { fromMs, visibility }]);
 }
 
+/** Returns a coverage in which nothing from `fromMs` on counts as fully seen, so that a node which has seen it fills it in. */
+export function doubted(coverage: Coverage, fromMs: number): Coverage {
+  const later = [
+    { fromMs, visibility: visibilityAt(coverage, fromMs) },
+    ...coverage.filter((period) => period.fromMs > fromMs),
+  ];
+  return normalized([
+    ...coverage.filter((period) => period.fromMs < fromMs),
+    ...later.map((period) => ({ ...period, visibility: Math.min(period.visibility, Visibility.MINORITY) })),
+  ]);
+}
+
 /** Returns the better of two coverages for each time. */
 export function bestOf(a: Coverage, b: Coverage): Coverage {
   return normalized(
