@@ -119,6 +119,13 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     at.update = Date.now();
     assert.notEqual((await deploy("exit 3")).code, 0);
     await untilEnded("failed-update");
+    // Only one node knows this event, and that node may be the one that dies next.
+    for (const agent of others) {
+      await cluster.until(
+        `${agent.name} has the event of the failed update`,
+        async () => /revision 2 of application "shop" failed/.test(await agent.ok("events", "--since", "1h")),
+      );
+    }
     at.updated = Date.now();
   });
 
