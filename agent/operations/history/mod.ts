@@ -44,7 +44,7 @@ export function openHistory(
     hasBypasses,
     seesCluster: () => core.hasMajority && (core.headcount.alive > 1 || !isAwaiting()),
     isInformed: () => !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1),
-    onReturn: () => catchUp.restart(),
+    askOthers: () => catchUp.restart(),
     log,
   });
   // An agent that has found none of its former peers counts only itself, which is a majority.

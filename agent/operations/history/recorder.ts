@@ -1,11 +1,11 @@
-import { Visibility } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { type StoredIncident, Visibility } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type ClusterEventInit, SHUTDOWN_EVENT } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { HEARTBEAT_MS, MAX_UNNOTICED_MS } from "../../cluster/state/core/limits.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { awaitsState } from "./core/observation.ts";
+import { awaitsState, isAboutNode } from "./core/observation.ts";
 import { storedEvent } from "./core/past_events.ts";
 import { IncidentTracker } from "./core/tracker.ts";
 import type { HistoryStore, LastRun } from "./history_store.ts";
@@ -35,8 +35,8 @@ export interface RecorderOptions {
   seesCluster: () => boolean;
   /** Reports whether this node has got the records and the states of the others since its start. */
   isInformed: () => boolean;
-  /** Called when this node sees the cluster again, and may have missed something. */
-  onReturn: () => void;
+  /** Called when the other nodes may know what this one has missed or got wrong, as when it sees the cluster again. */
+  askOthers: () => void;
   log: Log;
 }
 
@@ -54,6 +54,8 @@ export class Recorder implements Disposable {
   #visibility = Visibility.NONE;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #ticks = 0;
+  /** When the latest absence that this node may have imagined has ended, until the others have been asked about it. */
+  #doubtfulEndMs: number | undefined;
 
   constructor(options: RecorderOptions) {
     this.#options = options;
@@ -117,13 +119,18 @@ export class Recorder implements Disposable {
 
   /** `lateMs` is the time by which the tick is late. */
   tick(lateMs: number): void {
-    const { store } = this.#options, nowMs = Date.now();
+    const { store, askOthers } = this.#options, nowMs = Date.now();
     if (lateMs > TICK_MS) {
       // The agent was frozen. What it sees first after that is out of date.
       store.cover(nowMs - lateMs - TICK_MS, this.#visibility = Visibility.NONE);
       return;
     }
     this.#look(nowMs);
+    // The others can refute an incident only once its end is in their past, also by their own clocks.
+    if (nowMs - (this.#doubtfulEndMs ?? nowMs) >= TICK_MS) {
+      this.#doubtfulEndMs = undefined;
+      askOthers();
+    }
     if (++this.#ticks % TICKS_PER_TOUCH === 0) store.touch();
     for (const subject of this.#troubled) this.changed(subject);
   }
@@ -141,13 +148,13 @@ export class Recorder implements Disposable {
 
   /** Records a change of how well this node sees the cluster. */
   #look(nowMs: number): void {
-    const { store, seesCluster, onReturn } = this.#options;
+    const { store, seesCluster, askOthers } = this.#options;
     const before = this.#visibility, visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
     if (visibility === before) return;
     this.#visibility = visibility;
     if (before !== Visibility.FULL) store.cover(nowMs, visibility);
     else this.#loseMajority(nowMs);
-    if (visibility === Visibility.FULL) onReturn();
+    if (visibility === Visibility.FULL) askOthers();
   }
 
   /** This node has lost the others a while before it knows, and may have blamed the first of them. */
@@ -164,6 +171,12 @@ export class Recorder implements Disposable {
         store.putIncident({ ...incident, visibility });
       }
     }
+  }
+
+  /** Reports whether an incident is the absence of another node, whose start this one has not seen with a majority. */
+  #isDoubtful(incident: StoredIncident): boolean {
+    return isAboutNode(incident) && incident.node !== this.#options.nodeName &&
+      incident.visibility < Visibility.FULL;
   }
 
   #observe(): void {
@@ -193,6 +206,9 @@ export class Recorder implements Disposable {
         const moment = { nowMs, visibility: this.#visibility, incidents: store.incidents(subject) };
         const incidents = this.#tracker.observe(observation, moment);
         for (const incident of incidents) store.putIncident(incident);
+        if (incidents.some((each) => each.endedAtMs > 0 && this.#isDoubtful(each))) {
+          this.#doubtfulEndMs = nowMs;
+        }
         if (incidents.some(({ endedAtMs }) => endedAtMs === 0)) this.#troubled.add(subject);
         else this.#troubled.delete(subject);
       } catch (error) {
