@@ -112,6 +112,7 @@ export class AppNode implements AppsView {
   isStopped = (id: string) => this.#agent.core.isStopped(id);
   liveNodes = () => [];
   isCordoned = () => false;
+  holdersOf = () => [];
   absentHolder = () => undefined;
   declaredBy = () => [];
   isLive = (nodeId: string) => this.#agent.core.unreachable([nodeId]).length === 0;

@@ -287,11 +287,13 @@ export class LiveAppsView implements AppsView {
     });
   }
 
+  holdersOf(volumes: readonly string[]): string[] {
+    return volumes.flatMap((name) => this.#options.volumeRecords.holders(name)).map(({ nodeId }) => nodeId);
+  }
+
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
     const { core, enrolled, volumeRecords } = this.#options;
-    const [nodeId] = core.unreachable(
-      volumes.flatMap((name) => volumeRecords.holders(name)).map(({ nodeId }) => nodeId),
-    );
+    const [nodeId] = core.unreachable(this.holdersOf(volumes));
     if (nodeId === undefined) return undefined;
     const life = core.nodes().find(({ id }) => id === nodeId)?.life;
     const mirrored = volumes.flatMap((name) => volumeRecords.registers(name)).filter(isMirrored);

@@ -35,6 +35,7 @@ export interface AppsView {
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
   liveNodes: Situation["liveNodes"];
+  holdersOf: Situation["holdersOf"];
   absentHolder: Situation["absentHolder"];
   declaredBy: Situation["declaredBy"];
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
@@ -172,6 +173,7 @@ export class AppsCore {
       isCordoned: (nodeId) => view.isCordoned(nodeId),
       isLive: (nodeId) => view.isLive(nodeId),
       liveNodes: () => view.liveNodes(),
+      holdersOf: (volumes) => view.holdersOf(volumes),
       absentHolder: (volumes) => view.absentHolder(volumes),
       declaredBy: (slotId) => view.declaredBy(slotId),
       memory,

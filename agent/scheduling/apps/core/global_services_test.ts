@@ -53,6 +53,7 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       isStopped: () => false,
       isKnown: () => true,
       isCordoned: () => false,
+      holdersOf: () => [],
       absentHolder: () => undefined,
       declaredBy: () => [],
     });

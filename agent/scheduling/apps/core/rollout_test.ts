@@ -318,6 +318,21 @@ Deno.test("a failed update does not pin a service to the node that once had its 
   }
 });
 
+Deno.test("an update and its rollback follow volumes that have moved off a live node meanwhile", () => {
+  for (const [image, running] of [["db:v2", "db.1 v2"], ["db:sick", "db.1 v1"]]) {
+    const bench = deployed({ db: { image: "db:v1", volume: "data" } });
+    bench.dataOn = "n1";
+    bench.check = () => {
+      // A mirror takes over while the old replica is halted.
+      if (bench.log.includes("halt db.1 v1")) bench.dataOn = "n3";
+    };
+    bench.deploy({ db: { image, volume: "data" } });
+    bench.advance(SETTLED_MS);
+    const nodes = Array.from(bench.instances.values(), ({ nodeId }) => nodeId);
+    assert.deepEqual([bench.running, nodes], [[running], ["n3"]]);
+  }
+});
+
 Deno.test("the volumes of a node that fails during an update are restored for the old replica", () => {
   const mounts = [{ type: "volume", source: "data", target: "/data" }];
   const db = (image: string) => ({

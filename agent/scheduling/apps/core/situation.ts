@@ -32,6 +32,8 @@ export interface Situation {
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
   liveNodes(): readonly LiveNode[];
+  /** Returns the ids of the nodes that have one of these volumes. */
+  holdersOf(volumes: readonly string[]): string[];
   /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined;
   /** Returns the names of the volumes that the images of a slot's replicas have declared. */

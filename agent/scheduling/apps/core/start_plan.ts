@@ -190,7 +190,7 @@ export class StartPlan {
    */
   #nodeWithData(replica: DesiredReplica): string | undefined {
     const template = replica.release.service!.template!;
-    const { rollout: { halted }, instances, isLive } = this.#situation;
+    const { rollout: { halted }, instances, isLive, holdersOf } = this.#situation;
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
@@ -203,7 +203,10 @@ export class StartPlan {
       // The volume that takes the place of a folder may have been filled on another node.
       if (pinnedFolders(earlier).length > 0 && !shareData(template, earlier)) return undefined;
       // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
-      return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
+      if (!haltedOn || !isLive(haltedOn)) return undefined;
+      // A mirror may have taken over since the halt, although the node lives.
+      const holders = holdersOf(requestedVolumes(template));
+      return holders.length === 0 || holders.includes(haltedOn) ? haltedOn : undefined;
     }
     return followsFolders(replica, this.#templates.get(before)!)
       ? haltedOn ?? instances.get(before)?.nodeId

@@ -179,6 +179,7 @@ export class AppBench implements AppsView {
   isLive = (nodeId: string) => !this.down.has(nodeId);
   rank = () => 0;
   declaredBy = (_slotId: string): string[] => [];
+  holdersOf = () => this.dataOn === undefined ? [] : [this.dataOn];
 
   absentHolder(volumes: readonly string[]) {
     const nodeId = volumes.length > 0 ? this.dataOn : undefined;
