@@ -27,7 +27,8 @@ my @logs = map {
 } @ARGV;
 
 # Only the last write can have been interrupted. A greater difference between the logs remains, for the clients to see.
-my ($length) = sort { $a <=> $b } map { int((-s $_) / $RECORD_BYTES) } @logs;
+# After a power cut, that write may be zeros: ext4 can commit a file's new size before the data in its last block.
+my ($length) = sort { $a <=> $b } map { int(length(slurp("$_/log") =~ s/\0{$RECORD_BYTES}\z//r) / $RECORD_BYTES) } @ARGV;
 sub roll_back {
   for (@logs) {
     my $excess = (-s $_) - $length * $RECORD_BYTES;
