@@ -1,5 +1,6 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { formatHostPort, plainAddress } from "../../runtime/lib/hosts.ts";
+import { connectTcp } from "../../runtime/lib/tcp.ts";
 import { LIMITS } from "../codec/limits.ts";
 import { Endpoint } from "../endpoint.ts";
 import type { ByteStream, Transport, TransportHandler } from "./transport.ts";
@@ -90,7 +91,7 @@ export class SocketTransport implements Transport {
   }
 
   async dial(to: Endpoint, signal: AbortSignal): Promise<ByteStream> {
-    const conn = await Deno.connect({ hostname: to.host, port: to.port, signal });
+    const conn = await connectTcp({ hostname: to.host, port: to.port, signal });
     conn.setNoDelay(true);
     return conn;
   }

@@ -2,6 +2,7 @@ import { randomBytes } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { type PeerCertificate, SERVER_NAME } from "./certificate.ts";
 import { connectionReason, unreachable } from "./errors.ts";
 import { DIAL_TIMEOUT_MS, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
@@ -114,7 +115,7 @@ export class ByteStreams {
     using dial = new AbortScope([signal], { timeoutMs: DIAL_TIMEOUT_MS });
     using opening = new DisposableStack();
     try {
-      const tcp = await Deno.connect({ hostname: peer.host, port: peer.port, signal: dial.signal });
+      const tcp = await connectTcp({ hostname: peer.host, port: peer.port, signal: dial.signal });
       tcp.setNoDelay(true);
       const tls = await Deno.startTls(tcp, {
         hostname: SERVER_NAME,

@@ -1,5 +1,6 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { proxySettingsOf } from "../../../runtime/lib/proxy_settings.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
 
 /** Timeout of the request to each address of a domain, milliseconds. */
@@ -29,7 +30,7 @@ export const DOMAIN_NETWORK: DomainNetwork = {
       throw error;
     }
   },
-  connect: (hostname, signal) => Deno.connect({ hostname, port: PLAIN_HTTP_PORT, signal }),
+  connect: (hostname, signal) => connectTcp({ hostname, port: PLAIN_HTTP_PORT, signal }),
   fetch,
   hasProxy: () => proxySettingsOf(Deno.env.toObject())?.http !== undefined,
 };

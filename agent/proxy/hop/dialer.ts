@@ -1,6 +1,7 @@
 import { nodeModule } from "../../../runtime/deno/modules.ts";
 import { connectTls } from "../../../runtime/deno/tls_connect.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import type { Closer } from "../io/closer.ts";
 import type { Handshake, PeerUpstream } from "../types.ts";
 import { type BeginHandshake, shakeHands } from "./handshake.ts";
@@ -36,7 +37,7 @@ export class HopDialer {
     const { hostname, port } = peer;
     const certificate = this.#certificates.get(fingerprint) ??
       await this.#learnCertificate({ hostname, port, fingerprint }, signal);
-    const tcp = await Deno.connect({ hostname, port, autoSelectFamily: false, signal });
+    const tcp = await connectTcp({ hostname, port, autoSelectFamily: false, signal });
     let conn: Deno.Conn = tcp;
     try {
       tcp.setNoDelay(true);

@@ -1,5 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import type { WorkerContext } from "../context.ts";
 import { isPeerFailure } from "../io/accepting.ts";
 import type { BufferPool } from "../io/buffers.ts";
@@ -139,7 +140,7 @@ export class Relays {
     const hostname = target.address;
     const conn = this.#isLocal(target)
       ? await this.options.context.workloads.connect({ kind: "tcp", hostname, port }, attempt)
-      : await Deno.connect({ hostname, port, autoSelectFamily: false, signal: attempt.signal });
+      : await connectTcp({ hostname, port, autoSelectFamily: false, signal: attempt.signal });
     conn.setNoDelay(true);
     conn.setKeepAlive(true);
     return conn;

@@ -1,4 +1,5 @@
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Shares } from "../io/shares.ts";
@@ -273,7 +274,7 @@ export class LocalWorkloads {
     { hostname, port, signal }: DialTarget,
   ): Promise<Deno.TcpConn | undefined> {
     try {
-      const conn = await Deno.connect({ hostname, port, autoSelectFamily: false, signal });
+      const conn = await connectTcp({ hostname, port, autoSelectFamily: false, signal });
       workload.starting?.ports.add(port);
       return conn;
     } catch (error) {

@@ -1,6 +1,7 @@
 import { addAbortListener } from "node:events";
 import type { ForwardPortRequest } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import type { Workload } from "../../workloads/workload.ts";
 
 /**
@@ -22,7 +23,7 @@ export async function* forwardPort(
   if (port < 1 || port > 65_535) throw new RuntimeError("invalid", `${action}: a port is 1 to 65535`);
   if (!host) throw new RuntimeError("precondition", `${action}: it does not run, or has no address`);
   try {
-    using connection = await Deno.connect({ hostname: host, port, signal });
+    using connection = await connectTcp({ hostname: host, port, signal });
     connection.setNoDelay(true);
     // Also while this generator is suspended, because the client does not read.
     using _closing = addAbortListener(signal, () => connection[Symbol.dispose]());

@@ -7,6 +7,7 @@ import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import type { RegistryEndpoint } from "../../config.ts";
 import { type NodeIdentity, rotationText } from "./identity.ts";
 import { endpointText } from "./registry_endpoint.ts";
@@ -283,7 +284,7 @@ async function exchange(
   signal: AbortSignal,
 ): Promise<string> {
   // The signal also cancels a pending connect.
-  using connection = await Deno.connect({ hostname: address.host, port: address.port, signal });
+  using connection = await connectTcp({ hostname: address.host, port: address.port, signal });
   const close = () => {
     try {
       connection.close();

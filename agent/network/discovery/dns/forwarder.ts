@@ -1,4 +1,5 @@
 import { AbortScope } from "../../../../runtime/lib/async.ts";
+import { connectTcp } from "../../../../runtime/lib/tcp.ts";
 import { type Attempt, isFailure, NEXT_SERVER_MS, nextStep } from "./attempts.ts";
 import { readMessage, writeMessage } from "./message.ts";
 
@@ -146,7 +147,7 @@ async function askByTcp(
   query: Uint8Array<ArrayBuffer>,
   { hostname, port, signal }: Server,
 ): Promise<Uint8Array<ArrayBuffer>> {
-  const connection = await Deno.connect({ hostname, port, signal });
+  const connection = await connectTcp({ hostname, port, signal });
   const close = () => connection.close();
   signal.addEventListener("abort", close, { once: true });
   try {
