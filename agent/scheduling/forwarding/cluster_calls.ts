@@ -30,6 +30,12 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { logOwner, type WorkloadManager } from "../../workloads/manager.ts";
 import type { LogSearch } from "./log_search.ts";
 
+/**
+ * Time that another node has to remove a stopped workload, milliseconds. A weak machine needs more than the default deadline of a call.
+ * Keepalive pings notice a dead node earlier, and the command line gives up after a minute.
+ */
+const REMOVAL_MS = 45_000;
+
 export interface ClusterCallsOptions {
   localCalls: LocalCalls;
   view: Pick<ClusterView, "find" | "list">;
@@ -118,8 +124,10 @@ export class ClusterCalls {
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
+    // A controller has no user who waits for the result, but other replicas to look after.
+    const removalMs = options.isController ? PEER_LIMITS.callMs : REMOVAL_MS;
     // To delete volumes with millions of files takes minutes, and suspended machines wait for their turn to resume.
-    const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : PEER_LIMITS.callMs + graceMs + syncMs;
+    const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : removalMs + graceMs + syncMs;
     try {
       const request = { id, graceMs: options.graceMs, removeVolumes };
       const node = await network.client(ClusterService, nodeId).stop(request, {

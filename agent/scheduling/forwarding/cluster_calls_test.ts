@@ -31,7 +31,7 @@ Deno.test("a workload is stopped for good even if its node does not answer the c
   }
 });
 
-Deno.test("a stop that removes volumes on another node takes as long as it needs", async () => {
+Deno.test("a stop waits for a slow node, and for the removal of volumes as long as that needs", async () => {
   const timeouts: (number | undefined)[] = [];
   const instance = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
   const stop = (_request: unknown, { timeoutMs }: CallOptions) => {
@@ -46,5 +46,7 @@ Deno.test("a stop that removes volumes on another node takes as long as it needs
     schedules: { find: () => undefined },
   }));
   await calls.stop("w", { removeVolumes: true });
-  assert.deepEqual(timeouts, [NO_TIMEOUT]);
+  await calls.stop("w", { graceMs: 1_000 });
+  await calls.stop("w", { graceMs: 1_000, isController: true });
+  assert.deepEqual(timeouts, [NO_TIMEOUT, 46_000, 16_000]);
 });
