@@ -158,6 +158,6 @@ function mutate(value: unknown, random: Random): void {
       object[`${key}s`] = object[key];
       return;
     default:
-      object[key] = ODD[random.int(ODD.length)];
+      object[key] = structuredClone(ODD[random.int(ODD.length)]); // a later round may change it
   }
 }
