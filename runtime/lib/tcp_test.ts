@@ -8,7 +8,7 @@ Deno.test("an attempt that times out just as it succeeds leaves no socket open",
   using listener = Deno.listen({ hostname, port: 0 });
   const { port } = listener.addr;
   for (let attempt = 0; attempt < 20; attempt++) {
-    await setTimeout(1);
+    await setTimeout(1); // only an attempt that a timer starts meets the race reliably
     const connecting = connectTcp({ hostname, port, signal: AbortSignal.timeout(1) });
     // The process is busy until the timeout has passed.
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);

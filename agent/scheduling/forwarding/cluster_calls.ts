@@ -124,7 +124,7 @@ export class ClusterCalls {
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
-    // A controller has no user who waits for the result, but other replicas to look after.
+    // A controller gives up earlier, because it has other replicas to look after.
     const removalMs = options.isController ? PEER_LIMITS.callMs : REMOVAL_MS;
     // To delete volumes with millions of files takes minutes, and suspended machines wait for their turn to resume.
     const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : removalMs + graceMs + syncMs;
