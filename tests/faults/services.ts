@@ -38,6 +38,8 @@ export interface ServicesOptions {
 interface Silence {
   sinceMs: number;
   health: Parameters<typeof mustAnswer>[1];
+  /** Nodes whose agent was stopped on purpose. Their replicas without volumes are not replaced (docs/guides/node-loss.md). */
+  stopped: readonly number[];
   /** A healthy node. */
   via: number;
   /** Whether faults may have changed which copies are in sync, before those that last. */
@@ -222,7 +224,7 @@ export class Services implements AsyncDisposable {
 
   /** Describes the services that have not answered: those that must, and the others. */
   async findSilent(
-    { sinceMs, health, via, mayHaveChanged }: Silence,
+    { sinceMs, health, stopped, via, mayHaveChanged }: Silence,
   ): Promise<Record<"due" | "excused", string[]>> {
     const silent = this.#all.filter((service) => !service.hasAnswered(sinceMs));
     const isUncertain = ({ isOperated, listedVolumes }: Service) =>
@@ -231,7 +233,10 @@ export class Services implements AsyncDisposable {
     const found = { due: [] as string[], excused: [] as string[] };
     for (const service of silent.filter((service) => !service.hasAnswered(sinceMs))) {
       const placement = service.placement(health.members, isUncertain(service) ? listed : undefined);
-      const outcome = service.outcomes[via], isDue = !service.mayBeOff && mustAnswer(placement, health);
+      const { volumes, replicas, mayBeOff } = service, outcome = service.outcomes[via];
+      const isLeftAlone = volumes.length === 0 && replicas.length > 0 &&
+        replicas.every(({ node }) => stopped.includes(node));
+      const isDue = !mayBeOff && !isLeftAlone && mustAnswer(placement, health);
       found[isDue ? "due" : "excused"].push(
         `${service.name} of ${nodeName(placement.node)}, with its data on ${
           placement.copies.map(nodeName).join("+")

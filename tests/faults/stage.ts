@@ -106,13 +106,14 @@ export class Stage {
   /** Waits until each service that must answer in spite of the lasting faults has confirmed a new write. Reports those that do not. */
   async expectAnswers(): Promise<void> {
     const { services, cordoned } = this.lab, sinceMs = Date.now();
-    const health = { ...this.#healthWith([...this.#lasting.keys()]), cordoned };
+    const lasting = [...this.#lasting.keys()], health = { ...this.#healthWith(lasting), cordoned };
+    const stopped = lasting.flatMap(({ name, nodes }) => name === "stopped agent" ? nodes : []);
     const via = health.members.find((node) => isHealthy(node, health))!;
     // One fault alone is no excuse for a copy that has left the set on a healthy node.
     const mayHaveChanged = this.#begun.filter(({ harm }) => harm !== "slow").length > 1;
     for (;;) {
       await setTimeout(POLL_MS);
-      const { due, excused } = await services.findSilent({ sinceMs, health, via, mayHaveChanged });
+      const { due, excused } = await services.findSilent({ sinceMs, health, stopped, via, mayHaveChanged });
       if (due.length > 0 && Date.now() - sinceMs < RETURN_MS) continue;
       if (excused.length > 0) this.reporter.log(`need not answer: ${excused.join("; ")}`);
       return this.reporter.report(due.map((text) => ({
