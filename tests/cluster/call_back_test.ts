@@ -56,7 +56,10 @@ Deno.test("a member enrols only a node that it can call back", async (t) => {
       await target.send(Uint8Array.of(1), target.addr);
       assert.deepEqual((await target.receive())[0], Uint8Array.of(1), "it is the first datagram");
       const joining = assert.rejects(join(to, { token: fresh }), { name: "JoinNetworkError" });
-      assert.equal((await target.receive())[0].length, 32, "with one, a call-back arrives");
+      const [mark, member] = await target.receive();
+      assert.equal(mark.length, 32, "with one, a call-back arrives");
+      // Waiting for a silent port can outlast the request on a slow machine. The closed TCP ports cause the refusal.
+      await target.send(mark, member);
       await joining;
     } finally {
       target.close();
