@@ -142,12 +142,11 @@ export class WatchdogFence implements Fence {
 
 /**
  * Returns a container's lines in the file of deadlines. The last is `DEADLINE ID` with the earliest, which is all that version 0.1.0
- * understands. If any has a heartbeat, a line `DEADLINE ID COPY_ID LEASE_SECONDS` for each volume comes first, and overrides it.
+ * understands or writes. A line `DEADLINE ID COPY_ID LEASE_SECONDS` for each volume comes first, and overrides it.
  */
 function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
   const seconds = (ms: number) => Math.floor(ms / 1000);
   const earliest = `${seconds(Math.min(...deadlines.map(({ atMs }) => atMs)))} ${id}\n`;
-  if (deadlines.every(({ heartbeat }) => heartbeat === undefined)) return [earliest];
   const details = deadlines.map(({ atMs, heartbeat = { copyId: "-", leaseMs: 0 } }) =>
     `${seconds(atMs)} ${id} ${heartbeat.copyId} ${seconds(heartbeat.leaseMs)}\n`
   );
