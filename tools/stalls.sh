@@ -4,7 +4,8 @@
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
-readonly PROCESSES=24 TIMEOUT_S=420
+readonly PROCESSES=24
+readonly HANG_S=420 # without output for this long, a process counts as hung
 
 files=("$@")
 [ $# -gt 0 ] || mapfile -t files < <(git ls-files "*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz" | shuf)
@@ -21,11 +22,14 @@ stalled() {
   NO_COLOR=1 HYPERCORE_BUNDLE=$logs/hypercore setsid deno test -A --no-check --quiet "$1" >"$1.log" 2>&1 &
   pid=$!
   trap 'kill -KILL -- "-$pid" 2>/dev/null || true' EXIT
-  SECONDS=0
   while sleep "${RUN_S:-0.1}" && kill -0 "$pid" 2>/dev/null; do
     kill -STOP -- "-$pid" 2>/dev/null || continue
     sleep "${STOP_S:-0.9}"
-    kill "-$([ "$SECONDS" -lt "$TIMEOUT_S" ] && echo CONT || echo KILL)" -- "-$pid" 2>/dev/null || break
+    if ((EPOCHSECONDS - $(stat -c %Y "$1.log") > HANG_S)); then
+      printf '%s\nThis test hangs: it has printed nothing for %s s.\n' "$(tail -n 1 "$1.log")" "$HANG_S"
+      return 1
+    fi
+    kill -CONT -- "-$pid" 2>/dev/null || break
   done
   wait "$pid" && return
   if grep -q '^ ERRORS $' "$1.log"; then sed -n '/^ ERRORS $/,$p' "$1.log"; else tail -n 5 "$1.log"; fi
