@@ -115,6 +115,8 @@ for name in "access", "default":
 seeded("a pass that breaks off while the workload runs is repeated", [1], async ({ dir, files, target }) => {
   const copy = `${target.path}/copy`;
   await Deno.mkdir(copy);
+  // The files of some seeds are too small to reach the break.
+  await Deno.writeFile(`${files.path}/large`, crypto.getRandomValues(new Uint8Array(60_000)));
   let passes = 0;
   const receiver = new FileReceiver(copy, async function* (sinceMs, signal) {
     const isBroken = ++passes === 1;
@@ -122,9 +124,9 @@ seeded("a pass that breaks off while the workload runs is repeated", [1], async 
       const data = async function* () {
         let bytes = 0;
         for await (const part of stream.data()) {
-          if (isBroken && bytes > 20_000) throw new Error("broken off");
+          yield isBroken ? part.subarray(0, 20_000 - bytes) : part;
           bytes += part.length;
-          yield part;
+          if (isBroken && bytes >= 20_000) throw new Error("broken off");
         }
       };
       yield { stream: { ...stream, data }, startedAtMs };
