@@ -148,10 +148,11 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     });
   /** Waits until one node has the workload and its data, and checks the data. */
   const isOn = async (node: Name, written: readonly string[]) => {
-    await until(
-      () => `${id} runs only on ${node}: ${at.holders()}`,
-      async () => `${await at.running(id)} ${at.holders()}` === `${node} ${node}`,
-    );
+    let found = "";
+    await until(() => `${id} and its data are only on ${node}, but ${found}`, async () => {
+      found = `it runs on [${await at.running(id)}], with data on [${at.holders()}]`;
+      return found === `it runs on [${node}], with data on [${node}]`;
+    });
     const data = `${dirs.get(node)}/volumes/pg/data`;
     const log = (await Deno.readTextFile(`${data}/log`)).trim().split("\n");
     for (const line of written) assert(log.includes(line), `${line} is lost: ${log}`);
