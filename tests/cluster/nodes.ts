@@ -212,6 +212,8 @@ async function startTestNode(
     }, signal),
   );
   const owned = stack.move();
+  // A stack's second disposal returns at once. A test would then start the next agent while this one still acts on the same containers.
+  let stopping: Promise<void> | undefined;
   return {
     name,
     engine,
@@ -228,7 +230,7 @@ async function startTestNode(
       if (!response.ok) throw new Error(`${answer.code}: ${answer.message}`);
       return answer;
     },
-    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+    [Symbol.asyncDispose]: () => stopping ??= owned.disposeAsync(),
   };
 }
 
