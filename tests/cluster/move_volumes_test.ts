@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import type { Client } from "@connectrpc/connect";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService, type MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -187,6 +189,31 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
         );
       },
       error: /the disk is full/,
+      ends: "here",
+    },
+    "the hold is lost while the new node creates the container": {
+      arm(_from, to) {
+        const refused = Promise.withResolvers<void>();
+        const { network } = nodes.get(to)!.running, { client } = network;
+        let isCreated = false;
+        network.client = (service, nodeId) => {
+          const real = client.call(network, service, nodeId);
+          if (service as unknown !== TransferService) return real as never;
+          network.client = client;
+          const source = real as Client<typeof TransferService>;
+          const renew: typeof source.renew = (request, options) => {
+            if (!isCreated || request.leaseMs === 0) return source.renew(request, options);
+            setTimeout(refused.resolve);
+            return Promise.reject(new RuntimeError("precondition", "Cannot hold it any longer"));
+          };
+          return { ...source, renew } as never;
+        };
+        engines.get(to)!.onMoment = (moment) => {
+          isCreated ||= moment === "created";
+          if (isCreated) return refused.promise;
+        };
+      },
+      error: /Cannot hold it any longer/,
       ends: "here",
     },
     "containerd is away when the old node decides": {

@@ -5,7 +5,6 @@ import { type TransferredVolume, TransferService } from "../../../proto/gen/hype
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { FileReceiver, requireRsync } from "../../../runtime/volumes/rsync.ts";
@@ -16,14 +15,14 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { Switch, Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import type { Companion, IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
+import type { IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
-import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { nextCopy } from "../../storage/volumes/core/epochs.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { randomId } from "../../storage/volumes/vote_store.ts";
 import type { TransferPeers } from "../../workloads/context.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import { idsOf, refusal, SourceHold } from "./source_hold.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
@@ -32,20 +31,6 @@ const MAX_LIVE_PASSES = 3;
  * stopped for the final pass.
  */
 const SHORT_PASS_MS = 2_000;
-/**
- * Duration of the lease that keeps a workload stopped on the source node during its move, milliseconds. When the lease expires, the
- * source node restarts the workload. This node stops its own instance earlier, after {@linkcode SILENCE_MS}, so that two instances never
- * run at once.
- */
-const LEASE_MS = 30_000;
-/**
- * Interval between lease renewals, and time without a successful renewal after which this node stops its own instance, milliseconds.
- */
-const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
-/**
- * Timeout of a `Hold` call, milliseconds. The call waits until the workload has stopped, so the timeout exceeds any grace period.
- */
-const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 
 export interface VolumeReceiverOptions {
   network: Pick<PeerNetwork, "client" | "streams">;
@@ -269,100 +254,6 @@ export class VolumeReceiver implements IncomingVolumes {
       }
     };
   }
-}
-
-interface HoldOptions extends ReceiveOptions {
-  volumes: readonly TransferredVolume[];
-  identity: VolumeReceiverOptions["identity"];
-  /** Reports whether the workload stays on this node. The source node then keeps its instance stopped until the move removes it. */
-  isSettled(): boolean;
-  /** Called at disposal, while the lease lasts, unless the move is settled. */
-  beforeEnd(): Promise<void> | undefined;
-}
-
-/** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
-class SourceHold implements SourceLease {
-  generation: number;
-  readonly #source: Client<typeof TransferService>;
-  readonly #options: HoldOptions;
-  readonly #lost = new AbortController();
-  readonly #scope: AbortScope;
-
-  constructor(
-    source: Client<typeof TransferService>,
-    options: HoldOptions,
-  ) {
-    this.generation = options.generation;
-    this.#source = source;
-    this.#options = options;
-    this.#scope = new AbortScope([options.signal, this.#lost.signal]);
-  }
-
-  get volumes(): string[] {
-    return this.#options.volumes.map(({ name }) => name);
-  }
-
-  get signal(): AbortSignal {
-    return this.#scope.signal;
-  }
-
-  async begin(): Promise<void> {
-    const { id, companions, generation, from, identity } = this.#options;
-    const { signal } = this;
-    const command = { call: "TransferService/Hold", id, generation, to: from } as const;
-    const headers = signCommand(identity, command, Date.now());
-    const group = { companionIds: idsOf(companions), volumes: this.volumes };
-    const held = await this.#source.hold({ ...this.#lease(LEASE_MS), ...group }, {
-      signal,
-      timeoutMs: HOLD_TIMEOUT_MS,
-      headers,
-    });
-    this.generation = Number(held.generation);
-    void this.#renew();
-  }
-
-  /** Throws unless the source node still keeps the workload stopped. */
-  async confirm(): Promise<void> {
-    await this.#source.renew(this.#lease(LEASE_MS), { signal: this.signal, timeoutMs: SILENCE_MS });
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    const isSettled = this.#options.isSettled();
-    if (!isSettled) await this.#options.beforeEnd();
-    this.#lost.abort(refusal(this.#options.id, "the move has ended"));
-    this.#scope[Symbol.dispose]();
-    // Ends the lease immediately. If this call fails, the lease ends when it expires.
-    if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
-  }
-
-  async #renew(): Promise<void> {
-    const { signal } = this.#lost;
-    let renewedMs = performance.now();
-    for (;;) {
-      await setTimeout(RENEW_MS, undefined, { signal }).catch(() => {}); // the hold has ended
-      if (signal.aborted) return;
-      const sentMs = performance.now();
-      try {
-        await this.#source.renew(this.#lease(LEASE_MS), { signal, timeoutMs: RENEW_MS });
-        renewedMs = sentMs;
-      } catch (error) {
-        const isRefused = error instanceof RuntimeError && ["precondition", "not-found"].includes(error.code);
-        if (isRefused || performance.now() - renewedMs > SILENCE_MS - RENEW_MS) this.#lost.abort(error);
-      }
-    }
-  }
-
-  #lease(leaseMs: number) {
-    return { id: this.#options.id, generation: BigInt(this.generation), leaseMs };
-  }
-}
-
-function idsOf(companions: readonly Companion[] = []): string[] {
-  return companions.map(({ id }) => id);
-}
-
-function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot move workload "${id}" to this node: ${reason}`);
 }
 
 /** Minimum interval between progress reports, milliseconds. */

@@ -261,7 +261,12 @@ export class LocalNode {
       : await this.#options.volumeFailover.takeOver(request, { lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
     if (lease !== undefined || restored !== undefined) this.#checkOpen(options);
-    await manager.spawn(wanted, lease === undefined ? options : { ...options, ...startOf(lease, options) });
+    const start = lease === undefined ? options : { ...options, ...startOf(lease, options) };
+    await manager.spawn(wanted, start).catch((error) => {
+      // A start that ends with its lease says only "canceled", which the caller takes for a lost connection.
+      if (error instanceof RuntimeError && error.code === "canceled") lease?.signal.throwIfAborted();
+      throw error;
+    });
     restored?.keep();
     return { ...this.#answer(id), tookVolumes: lease !== undefined };
   }

@@ -1,0 +1,130 @@
+import type { Client } from "@connectrpc/connect";
+import type { TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { MAX_GRACE_MS } from "../../spec/limits.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import { signCommand } from "../../trust/beacon/signed_command.ts";
+import type { Companion, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
+
+/**
+ * Duration of the lease that keeps a workload stopped on the source node during its move, milliseconds. When the lease expires, the
+ * source node restarts the workload. This node stops its own instance earlier, after {@linkcode SILENCE_MS}, so that two instances never
+ * run at once.
+ */
+const LEASE_MS = 30_000;
+/**
+ * Interval between lease renewals, and time without a successful renewal after which this node stops its own instance, milliseconds.
+ */
+const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
+/**
+ * Timeout of a `Hold` call, milliseconds. The call waits until the workload has stopped, so the timeout exceeds any grace period.
+ */
+const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
+
+type Source = Pick<Client<typeof TransferService>, "hold" | "renew">;
+
+export interface SourceHoldOptions extends ReceiveOptions {
+  volumes: readonly Pick<TransferredVolume, "name">[];
+  identity: Pick<NodeIdentity, "nodeId" | "sign">;
+  /** Reports whether the workload stays on this node. The source node then keeps its instance stopped until the move removes it. */
+  isSettled(): boolean;
+  /** Called at disposal, while the lease lasts, unless the move is settled. */
+  beforeEnd(): Promise<void> | undefined;
+}
+
+/** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
+export class SourceHold implements SourceLease {
+  generation: number;
+  readonly #source: Source;
+  readonly #options: SourceHoldOptions;
+  readonly #lost = new AbortController();
+  readonly #scope: AbortScope;
+
+  constructor(
+    source: Source,
+    options: SourceHoldOptions,
+  ) {
+    this.generation = options.generation;
+    this.#source = source;
+    this.#options = options;
+    this.#scope = new AbortScope([options.signal, this.#lost.signal]);
+  }
+
+  get volumes(): string[] {
+    return this.#options.volumes.map(({ name }) => name);
+  }
+
+  get signal(): AbortSignal {
+    return this.#scope.signal;
+  }
+
+  async begin(): Promise<void> {
+    const { id, companions, generation, from, identity } = this.#options;
+    const { signal } = this;
+    const command = { call: "TransferService/Hold", id, generation, to: from } as const;
+    const headers = signCommand(identity, command, Date.now());
+    const group = { companionIds: idsOf(companions), volumes: this.volumes };
+    const held = await this.#source.hold({ ...this.#lease(LEASE_MS), ...group }, {
+      signal,
+      timeoutMs: HOLD_TIMEOUT_MS,
+      headers,
+    });
+    this.generation = Number(held.generation);
+    void this.#renew();
+  }
+
+  /** Throws unless the source node still keeps the workload stopped. */
+  async confirm(): Promise<void> {
+    await this.#source.renew(this.#lease(LEASE_MS), { signal: this.signal, timeoutMs: SILENCE_MS });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    const isSettled = this.#options.isSettled();
+    if (!isSettled) await this.#options.beforeEnd();
+    this.#lost.abort(refusal(this.#options.id, "the move has ended"));
+    this.#scope[Symbol.dispose]();
+    // Ends the lease immediately. If this call fails, the lease ends when it expires.
+    if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
+  }
+
+  /** Sends each renewal without waiting for the one before, so that late answers on a slow link or a busy machine still count. */
+  async #renew(): Promise<void> {
+    const { signal } = this.#lost;
+    const lose = () => this.#lost.abort(silence(this.#options.id));
+    let renewedMs = performance.now(), deadline = setTimeout(lose, SILENCE_MS);
+    while (await sleep(RENEW_MS, signal).then(() => true, () => false)) {
+      const sentMs = performance.now();
+      this.#source.renew(this.#lease(LEASE_MS), { signal, timeoutMs: SILENCE_MS }).then(() => {
+        if (signal.aborted || sentMs < renewedMs) return;
+        renewedMs = sentMs;
+        clearTimeout(deadline);
+        deadline = setTimeout(lose, renewedMs + SILENCE_MS - performance.now());
+      }, (error) => {
+        const isRefused = error instanceof RuntimeError && ["precondition", "not-found"].includes(error.code);
+        if (isRefused) this.#lost.abort(error);
+      });
+    }
+    clearTimeout(deadline);
+  }
+
+  #lease(leaseMs: number) {
+    return { id: this.#options.id, generation: BigInt(this.generation), leaseMs };
+  }
+}
+
+/** Returns the ids of the workloads that move with another one. */
+export function idsOf(companions: readonly Companion[] = []): string[] {
+  return companions.map(({ id }) => id);
+}
+
+/** Creates the error of a move that this node cannot receive. */
+export function refusal(id: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot move workload "${id}" to this node: ${reason}`);
+}
+
+function silence(id: string): RuntimeError {
+  const reason = `the node that has it has not answered for ${SILENCE_MS / 1_000} s`;
+  const hint = "check the load of both nodes and the link between them";
+  return new RuntimeError("unavailable", `Cannot move workload "${id}" to this node: ${reason}; ${hint}`);
+}
