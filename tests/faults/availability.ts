@@ -35,6 +35,17 @@ export function mustAnswer(
     healthy.some((each) => each === node || !health.cordoned.has(each));
 }
 
+/**
+ * Reports whether nothing replaces a service: it has no volumes, and all its replicas are on `stopped` nodes, whose agent was stopped on
+ * purpose (docs/guides/node-loss.md). It then need not answer.
+ */
+export function isLeftAlone(
+  { volumes, replicas }: { volumes: readonly unknown[]; replicas: readonly { node: number }[] },
+  stopped: readonly number[],
+): boolean {
+  return volumes.length === 0 && replicas.length > 0 && replicas.every(({ node }) => stopped.includes(node));
+}
+
 /** The end of a service's process, with its placement before. */
 export interface End extends Placement {
   /** Whether an operation has asked for it, or the test has killed the process. */

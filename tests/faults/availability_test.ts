@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type End, type Harm, isNeedless, mustAnswer, type Placement } from "./availability.ts";
+import { type End, type Harm, isLeftAlone, isNeedless, mustAnswer, type Placement } from "./availability.ts";
 import { outageMs, outageTable } from "./outages.ts";
 
 const PLAIN: Placement = { node: 0, copies: [0], minCopies: 1 };
@@ -25,6 +25,16 @@ Deno.test("a service must answer while a majority and enough copies are healthy"
   assert.ok(!mustAnswer(TWO, health({ 0: "machine", 2: "agent" })));
   assert.ok(!mustAnswer(TWO, health({ 0: "machine" }, [1])));
   assert.ok(!mustAnswer({ ...THREE, copies: [0, 1] }, health({ 1: "machine" })));
+});
+
+Deno.test("a stopped agent excuses only a service without volumes or other nodes", () => {
+  const replicas = [{ node: 1 }, { node: 1 }];
+  assert.ok(isLeftAlone({ volumes: [], replicas }, [1]));
+
+  assert.ok(!isLeftAlone({ volumes: [], replicas }, []));
+  assert.ok(!isLeftAlone({ volumes: ["data"], replicas }, [1]));
+  assert.ok(!isLeftAlone({ volumes: [], replicas: [{ node: 1 }, { node: 2 }] }, [1]));
+  assert.ok(!isLeftAlone({ volumes: [], replicas: [] }, [1]));
 });
 
 Deno.test("the end of a service on a healthy machine is a violation", () => {

@@ -3,7 +3,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ListedVolume } from "../e2e/mirrored_volumes.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
-import { type Health, isNeedless, mustAnswer } from "./availability.ts";
+import { type Health, isLeftAlone, isNeedless, mustAnswer } from "./availability.ts";
 import { call } from "./client.ts";
 import { findFalseReport, findSilence, findUnrepaired, type Listed, restoreTimes } from "./convergence.ts";
 import { checkHistory, type Command, time } from "./history.ts";
@@ -38,7 +38,7 @@ export interface ServicesOptions {
 interface Silence {
   sinceMs: number;
   health: Parameters<typeof mustAnswer>[1];
-  /** Nodes whose agent was stopped on purpose. Their replicas without volumes are not replaced (docs/guides/node-loss.md). */
+  /** Nodes whose agent was stopped on purpose. */
   stopped: readonly number[];
   /** A healthy node. */
   via: number;
@@ -233,10 +233,8 @@ export class Services implements AsyncDisposable {
     const found = { due: [] as string[], excused: [] as string[] };
     for (const service of silent.filter((service) => !service.hasAnswered(sinceMs))) {
       const placement = service.placement(health.members, isUncertain(service) ? listed : undefined);
-      const { volumes, replicas, mayBeOff } = service, outcome = service.outcomes[via];
-      const isLeftAlone = volumes.length === 0 && replicas.length > 0 &&
-        replicas.every(({ node }) => stopped.includes(node));
-      const isDue = !mayBeOff && !isLeftAlone && mustAnswer(placement, health);
+      const outcome = service.outcomes[via];
+      const isDue = !service.mayBeOff && !isLeftAlone(service, stopped) && mustAnswer(placement, health);
       found[isDue ? "due" : "excused"].push(
         `${service.name} of ${nodeName(placement.node)}, with its data on ${
           placement.copies.map(nodeName).join("+")
