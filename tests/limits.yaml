@@ -237,11 +237,16 @@ The proxy:
     metric: hypercore_proxy_requests_total
     test: streams beyond the limit get 503
     testFile: agent/proxy/http2/faults_test.ts
-  - name: maxServerNames
-    file: agent/proxy/limits.ts
-    value: 10,000
-    test: "rule 8: a listener that has answered many server names is replaced"
-    testFile: agent/proxy/tls/sites_test.ts
+  - name: MAX_HELLO_BYTES
+    file: runtime/deno/client_hello.ts
+    value: 16 KiB
+    test: "rule 8: the size and the records of a ClientHello are limited"
+    testFile: runtime/deno/tls_by_name_test.ts
+  - name: MAX_HELLO_RECORDS
+    file: runtime/deno/client_hello.ts
+    value: 64
+    test: "rule 8: the size and the records of a ClientHello are limited"
+    testFile: runtime/deno/tls_by_name_test.ts
   - name: MAX_OPENING_BYTES
     file: agent/proxy/http2/opening.ts
     value: 128 KiB

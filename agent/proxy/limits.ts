@@ -134,11 +134,6 @@ export interface ProxyLimits {
    * protection against rapid reset attacks.
    */
   maxStreamResets: number;
-  /**
-   * Maximum number of server names (SNI) per TLS listener. Deno caches a certificate for each requested name until the listener
-   * closes, and clients can invent names. At the limit, the listener is therefore replaced.
-   */
-  maxServerNames: number;
   /** Time for which a replaced TLS listener stays open, so that TCP handshakes in progress complete, milliseconds. */
   replacedListenerMs: number;
   /** Grace period of a draining connection for its first request, which may be in flight, milliseconds. */
@@ -186,7 +181,6 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxStreams: 200,
   maxOpenStreams: 32_768,
   maxStreamResets: 200,
-  maxServerNames: 10_000,
   replacedListenerMs: 1_000,
   firstRequestGraceMs: 500,
   shutdownGraceMs: 5_000,

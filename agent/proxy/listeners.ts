@@ -1,4 +1,6 @@
-import { byServerName, listenPlain, listenTls, type SocketOption } from "../../runtime/deno/listeners.ts";
+import { NotTlsError } from "../../runtime/deno/client_hello.ts";
+import { listenPlain, listenTls, type SocketOption } from "../../runtime/deno/listeners.ts";
+import { TlsByName } from "../../runtime/deno/tls_by_name.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
@@ -17,7 +19,7 @@ import {
   stopAccepting,
   whenFree,
 } from "./io/accepting.ts";
-import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./io/conn.ts";
+import { addressOf, closeQuietly, isSecure, type NetConn, type WriteHalf } from "./io/conn.ts";
 import { Source } from "./io/source.ts";
 import { type Place, Shares } from "./io/shares.ts";
 import type { Sites } from "./tls/sites.ts";
@@ -28,8 +30,6 @@ export interface ListenersOptions {
   bindHosts: readonly string[];
   /** Number of workers that share the ports. */
   workers: number;
-  /** Called when a TLS listener reaches `maxServerNames` (`agent/proxy/limits.ts`), and for each further server name. */
-  onCrowded(): void;
   /** Maximum number of client connections in this worker. */
   maxConnections: number;
 }
@@ -138,11 +138,8 @@ export class Listeners {
       for (const hostname of bindHosts) {
         const address = { hostname, port, reusePort: true };
         const listener = await whenFree(() =>
-          tls
-            ? listenTls(
-              { ...address, ...tls === "names" ? this.#byServerName(sites) : tls, alpnProtocols },
-              options,
-            )
+          typeof tls === "object"
+            ? listenTls({ ...address, ...tls, alpnProtocols }, options)
             : listenPlain({ ...address, tcpBacklog: 4096 }, options)
         );
         listeners.push(listener);
@@ -151,19 +148,13 @@ export class Listeners {
       for (const listener of listeners) closeQuietly(listener);
       throw error;
     }
-    return listeners.map((listener) => accept(listener, (conn) => this.#serve(conn, port)));
+    const byName = { select: (name: string) => sites.select(name), alpnProtocols };
+    const serve = (conn: Deno.Conn) =>
+      this.#serve(tls === "names" ? new TlsByName(conn as Deno.TcpConn, byName) : conn, port);
+    return listeners.map((listener) => accept(listener, serve));
   }
 
-  #byServerName(sites: Sites): Deno.TlsCertifiedKeyPem {
-    const { onCrowded, context: { limits } } = this.options;
-    let names = 0;
-    return byServerName((name) => {
-      if (++names >= limits.maxServerNames) onCrowded();
-      return sites.select(name);
-    });
-  }
-
-  async #serve(conn: Deno.Conn, hostPort: number): Promise<void> {
+  async #serve(conn: NetConn, hostPort: number): Promise<void> {
     const { context } = this.options;
     const holder = { client: addressOf(conn.remoteAddr), workload: context.routes.ownerOf(hostPort) ?? "" };
     const occupant = new Occupying(context.counters);
@@ -198,7 +189,7 @@ export class Listeners {
 
   /** Detects the protocol of an accepted connection, and returns the object that serves it. */
   async #detect(
-    conn: Deno.Conn,
+    conn: NetConn,
     { hostPort, opening, place }: { hostPort: number; opening: Opening; place: Place },
   ): Promise<Connection> {
     const { context } = this.options;
@@ -228,7 +219,7 @@ export class Listeners {
    * plain connection; otherwise HTTP/1.1.
    */
   async #http(
-    conn: WriteHalf<Deno.Conn>,
+    conn: WriteHalf<NetConn>,
     source: Source,
     { client, isAgreed }: { client: ClientInfo; isAgreed: boolean },
   ): Promise<Connection> {
@@ -251,8 +242,8 @@ export class Listeners {
     try {
       return await conn.handshake();
     } catch (error) {
-      // Rustls has already sent its alert, so a plain-text response would come too late.
-      if (error instanceof Error && error.message.includes("InvalidContentType")) {
+      // With a single certificate, Rustls has already sent its alert, so a plain-text response would come too late.
+      if (error instanceof NotTlsError || reasonOf(error).includes("InvalidContentType")) {
         this.#unrecognized(hostPort, "the port serves HTTPS, and a client does not speak TLS");
       }
       throw error;

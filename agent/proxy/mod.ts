@@ -8,7 +8,6 @@ import { isDeepStrictEqual } from "node:util";
 import { Mutex } from "async-mutex";
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
@@ -394,13 +393,6 @@ class Supervisor implements Proxy {
       createWorker: createWorker ?? newWorker,
       onDeath: (reason, last) => this.#onDeath(slot, handle, { reason, last }),
       onStale: this.options.onStale,
-      onCrowded: () => {
-        this.#handOvers.request().catch((error) =>
-          this.options.log.error("cannot replace TLS listeners that have seen too many server names", {
-            reason: reasonOf(error),
-          })
-        );
-      },
       verify: this.#passwords.verify,
       onAccess: accessLog?.write,
       onWanted: (address) => this.sleeping.requested(address),

@@ -175,18 +175,6 @@ Deno.test("a worker that is still starting receives no other request", async () 
   workers[1].crash();
 });
 
-Deno.test("a failed replacement of crowded listeners is logged", async () => {
-  let reply: PortFailure[] = [];
-  const worker = new StubWorker(({ type }) => type === "setCertificates" ? reply : []);
-  await using proxied = await proxyTo(undefined, { createWorker: () => fake<Worker>(worker) });
-  reply = [undefined!]; // an unexpected error
-  worker.send({ type: "crowded" });
-  await until(
-    "it is logged",
-    () => proxied.log.lines.some((line) => /cannot replace TLS listeners/.test(line)),
-  );
-});
-
 Deno.test("a reserved port stays open until released or used by a route", async () => {
   await using proxied = await proxyTo(undefined, { limits: SHORT });
   const port = freePort();

@@ -2,7 +2,7 @@ import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
 import { HttpError, malformed } from "../http_error.ts";
-import type { WriteHalf } from "../io/conn.ts";
+import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { ChunkingSink, ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
@@ -56,7 +56,7 @@ export class Http1Connection implements Connection, Watched {
   readonly #router: Http1Router;
 
   constructor(
-    private readonly conn: WriteHalf<Deno.Conn> | MuxStream,
+    private readonly conn: WriteHalf<NetConn> | MuxStream,
     private readonly source: Source,
     options: { context: WorkerContext; client: ClientInfo },
   ) {

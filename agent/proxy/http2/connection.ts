@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { HttpError } from "../http_error.ts";
-import { closeQuietly, type WriteHalf } from "../io/conn.ts";
+import { closeQuietly, type NetConn, type WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import { tunnel } from "../io/tunnel.ts";
@@ -60,7 +60,7 @@ export class Http2Connection implements Connection, Watched {
   #resetsSinceMs = 0;
 
   constructor(
-    private readonly conn: WriteHalf<Deno.Conn>,
+    private readonly conn: WriteHalf<NetConn>,
     private readonly source: Source,
     private readonly options: Http2ConnectionOptions,
   ) {

@@ -4,7 +4,7 @@ import { latin1Bytes } from "../http1/bytes.ts";
 import { ResponseHead } from "../http1/head.ts";
 import { HttpError } from "../http_error.ts";
 import { type Connection, evict } from "../io/accepting.ts";
-import type { WriteHalf } from "../io/conn.ts";
+import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
 import { parseAuthority } from "../routing/authority.ts";
@@ -32,7 +32,7 @@ export class Http2Front implements Connection, Watched {
   #isClosed = false;
 
   constructor(
-    private readonly conn: WriteHalf<Deno.Conn>,
+    private readonly conn: WriteHalf<NetConn>,
     private readonly source: Source,
     private readonly options: { context: WorkerContext; client: ClientInfo },
   ) {

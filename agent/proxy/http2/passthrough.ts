@@ -4,7 +4,7 @@ import { joinBytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 import type { Connection } from "../io/accepting.ts";
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
-import type { WriteHalf } from "../io/conn.ts";
+import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";
@@ -43,7 +43,7 @@ export class Http2Passthrough implements Connection, Watched {
   #isClosed = false;
 
   constructor(
-    private readonly conn: WriteHalf<Deno.Conn>,
+    private readonly conn: WriteHalf<NetConn>,
     private readonly source: Source,
     private readonly options: Http2PassthroughOptions,
   ) {

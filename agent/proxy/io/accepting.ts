@@ -4,7 +4,7 @@ import type { WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
 import type { Occupant, Place } from "./shares.ts";
 import type { Counters } from "../telemetry/counters.ts";
-import { closeQuietly } from "./conn.ts";
+import { closeQuietly, type NetConn } from "./conn.ts";
 
 /** A listener and its accept loop. `ended` resolves once the loop has stopped, shortly after the listener is closed. */
 export interface Accepting {
@@ -106,7 +106,7 @@ export class Opening implements Connection {
   isClosed = false;
 
   constructor(
-    private readonly conn: Deno.Conn | MuxStream,
+    private readonly conn: NetConn | MuxStream,
     private readonly context: Pick<WorkerContext, "deadlines" | "limits" | "closer">,
   ) {
     this.deadlineMs = context.deadlines.nowMs + context.limits.handshakeTimeoutMs;

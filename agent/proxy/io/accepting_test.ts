@@ -15,7 +15,6 @@ const UNUSED = {
   context: { sites, routes } as never,
   maxConnections: 1,
   workers: 1,
-  onCrowded: () => {},
 };
 const HOST = "127.0.0.1";
 

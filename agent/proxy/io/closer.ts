@@ -5,7 +5,7 @@ import { MuxStream } from "../hop/mux/stream.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { type Place, Shares } from "./shares.ts";
 import type { Counters } from "../telemetry/counters.ts";
-import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./conn.ts";
+import { addressOf, closeQuietly, isSecure, type NetConn, type WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
 
 /**
@@ -39,9 +39,9 @@ export class Closer implements Watched {
   /**
    * Connections to close forcibly in the next scan of the file descriptors, by local and remote address. They stay open until then.
    */
-  readonly #doomed = new Map<string, WriteHalf<Deno.Conn>>();
+  readonly #doomed = new Map<string, WriteHalf<NetConn>>();
   /** Connections to close forcibly in the current scan of the file descriptors, by local and remote address. */
-  readonly #sought = new Map<string, WriteHalf<Deno.Conn>>();
+  readonly #sought = new Map<string, WriteHalf<NetConn>>();
   #scan?: SocketScan;
   #isBlind = false;
   #timer?: ReturnType<typeof setTimeout>;
@@ -52,7 +52,7 @@ export class Closer implements Watched {
    * Closes a connection gracefully: writes `last`, if given, and waits for pending writes to complete. After `lingerTimeoutMs`, the
    * connection is closed forcibly.
    */
-  end(conn: WriteHalf<Deno.Conn> | MuxStream, last?: Uint8Array): void {
+  end(conn: WriteHalf<NetConn> | MuxStream, last?: Uint8Array): void {
     if (conn instanceof MuxStream) return conn.end();
     if (!isSecure(conn) && last === undefined) return closeQuietly(conn);
     const { deadlines, limits } = this.options;
@@ -78,7 +78,7 @@ export class Closer implements Watched {
    * Closes a connection without waiting for pending writes: a plain connection immediately, a TLS connection within one sweep
    * interval of {@linkcode Deadlines}.
    */
-  cut(conn: WriteHalf<Deno.Conn> | MuxStream): void {
+  cut(conn: WriteHalf<NetConn> | MuxStream): void {
     if (conn instanceof MuxStream || !isSecure(conn) || this.#isBlind) return closeQuietly(conn);
     this.options.counters.cut++;
     this.#cutSoon(conn);
@@ -93,10 +93,10 @@ export class Closer implements Watched {
     if ("handshake" in conn) return this.cut(conn as Deno.TlsConn);
     const isPlain = "remoteAddr" in conn;
     if (!isPlain || this.#isBlind) closeQuietly(conn);
-    else this.#cutSoon(conn as WriteHalf<Deno.Conn>);
+    else this.#cutSoon(conn as WriteHalf<NetConn>);
   }
 
-  #cutSoon(conn: WriteHalf<Deno.Conn>): void {
+  #cutSoon(conn: WriteHalf<NetConn>): void {
     this.#doomed.set(endpointsOf(conn), conn);
     if (this.deadlineMs !== Infinity) return;
     // Each sweep must handle this object after all other deadlines, so that it cuts the connections that time out in the same

@@ -3,6 +3,9 @@ import { plainAddress } from "../../../runtime/lib/hosts.ts";
 /** A byte stream: a TCP or TLS connection, or one stream of a multiplexed session. */
 export type Conn = Pick<Deno.Conn, "read" | "write" | "closeWrite" | "close">;
 
+/** A TCP or TLS connection. */
+export type NetConn = Conn & Pick<Deno.Conn, "localAddr" | "remoteAddr">;
+
 /** A connection that is read through a `Source`. A direct read would overtake the bytes that the source has received. */
 export type WriteHalf<C extends Conn = Conn> = Omit<C, "read" | "readable">;
 

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import net from "node:net";
+import { Duplex } from "node:stream";
+import { setTimeout } from "node:timers/promises";
 import tls from "node:tls";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { until } from "../../../tests/support/until.ts";
 import { makeCertificate, makeKey } from "../../cluster/peer/make_certificate.ts";
 import { pem } from "../../cluster/peer/certificate.ts";
 import { appRoute, echo, exchangeRaw, listenersOf, proxyTo, TestUpstream } from "../testing/support.ts";
@@ -173,18 +175,28 @@ Deno.test("replaced listeners stay open, but receive no new connections", async 
   for (let i = 0; i < 16; i++) assert.match((await get(https, "a.test")).answer, /^HTTP\/1\.1 200 /);
 });
 
-Deno.test("rule 8: a listener that has answered many server names is replaced", async () => {
+Deno.test("a domain is served if the client's first message arrives in parts", async () => {
   await using upstream = new TestUpstream(echo);
-  const { proxy, https } = await startSites(upstream, { limits: { ...LIMITS, maxServerNames: 8 } });
+  const { proxy, https, log } = await startSites(upstream);
   await using _proxy = proxy;
-  await proxy.setCertificates([certificateOf("*.b.test")]);
-  // Deno keeps the failure of a name, until its listener is replaced.
-  await assert.rejects(get(https, "a.test"));
-  const certificates = [certificateOf("*.b.test"), certificateOf("a.test")];
-  const accepted = proxy.setCertificates(certificates);
-  await accepted;
-  for (let name = 0; name < 20; name++) {
-    assert.match((await get(https, `n${name}.b.test`)).answer, /^HTTP/);
-  }
-  await until("it still answers", async () => /200/.test((await get(https, "a.test")).answer));
+  await proxy.setCertificates([certificateOf("a.test")]);
+  const tcp = net.connect(https, "127.0.0.1").setNoDelay();
+  const inParts = new Duplex({
+    read() {},
+    async write(bytes, _encoding, done) {
+      for (const part of [bytes.subarray(0, 10), bytes.subarray(10)]) {
+        await setTimeout(50);
+        tcp.write(part);
+      }
+      done();
+    },
+  });
+  tcp.on("data", (bytes) => inParts.push(bytes)).on("close", () => inParts.push(null)).on("error", () => {});
+  const socket = tls.connect({ socket: inParts, servername: "a.test", rejectUnauthorized: false });
+  await once(socket, "secureConnect");
+  socket.write(`${GET}a.test\r\n\r\n`);
+  assert.match(String(await once(socket, "data")), /^HTTP\/1\.1 200 /);
+  socket.destroy();
+  tcp.destroy();
+  assert.deepEqual(log.lines, []);
 });

@@ -28,8 +28,6 @@ export interface WorkerHandleOptions {
   onAccess?(lines: string): void;
   /** Called when a request arrives for the sleeping workload with this address, so that the agent wakes the workload. */
   onWanted(address: string): void;
-  /** Called when a TLS listener has reached `maxServerNames` (`agent/proxy/limits.ts`). The TLS listeners must then be replaced. */
-  onCrowded(): void;
   verify: Verify;
 }
 
@@ -64,7 +62,6 @@ export class WorkerHandle {
       if (data.type === "stale") options.onStale?.(data.route);
       else if (data.type === "thread") this.#thread = data.directory;
       else if (data.type === "notice") options.onNotice(data.notice);
-      else if (data.type === "crowded") options.onCrowded();
       else if (data.type === "wanted") options.onWanted(data.address);
       else if (data.type === "access") options.onAccess?.(data.lines);
       else if (data.type === "result") this.#waiting.get(data.id)?.(data.result);

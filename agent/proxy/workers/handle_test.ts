@@ -28,7 +28,6 @@ Deno.test("the counters of a worker that crashes while they are fetched are repo
     onDeath: (_reason, last) => reported.push(last),
     onNotice() {},
     onWanted() {},
-    onCrowded() {},
     verify: () => Promise.resolve(false),
   });
   await handle.start({

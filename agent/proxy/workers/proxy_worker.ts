@@ -79,8 +79,6 @@ export type WorkerMessage =
   | { type: "notice"; notice: Notice }
   /** Complete lines of the access log. */
   | { type: "access"; lines: string }
-  /** A TLS listener has reached {@linkcode ProxyLimits.maxServerNames}. */
-  | { type: "crowded" }
   /** A request has arrived for the sleeping workload with this address, so the agent must wake the workload. */
   | { type: "wanted"; address: string }
   | PasswordQuestion
@@ -184,7 +182,6 @@ export class ProxyWorker {
     this.#relayListeners = new RelayListeners({ relays, bindHosts });
     this.#listeners = new Listeners({
       context,
-      onCrowded: () => post({ type: "crowded" }),
       bindHosts,
       workers: settings.workers,
       maxConnections: limits.maxConnections,

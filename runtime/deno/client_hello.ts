@@ -1,0 +1,104 @@
+/**
+ * Reads the first message of a TLS client (RFC 8446 §4.1.2), for `tls_by_name.ts`. The `SNICallback` of `node:tls` would make this
+ * unnecessary, but Deno 2.9 never frees such a socket if it closes before its certificate is selected.
+ *
+ * @module
+ */
+
+/** Content type of a record, type of a handshake message, and type of an extension. */
+const HANDSHAKE = 22, CLIENT_HELLO = 1, SERVER_NAME = 0;
+const RECORD_HEAD_BYTES = 5, MESSAGE_HEAD_BYTES = 4;
+/** Size of the version and the random number at the start of a ClientHello, bytes. */
+const FIXED_BYTES = 34;
+/** Maximum size of a ClientHello, bytes; a larger one is refused. That of a browser has about 2,000. */
+export const MAX_HELLO_BYTES = 16 * 1024;
+/** Maximum number of records of a ClientHello; one with more is refused. */
+export const MAX_HELLO_RECORDS = 64;
+
+/** The client's first bytes are not a TLS handshake. */
+export class NotTlsError extends Deno.errors.InvalidData {}
+
+export interface ClientHello {
+  /** The server name (SNI); empty if the client has sent none. */
+  serverName: string;
+  /** All bytes that were read. */
+  records: Uint8Array;
+}
+
+/**
+ * Reads the records of a ClientHello, and no byte more. Rejects with {@linkcode NotTlsError}, with `Deno.errors.InvalidData` if it is
+ * malformed or exceeds a limit, and with `Deno.errors.UnexpectedEof` if the connection ends first.
+ */
+export async function readClientHello(conn: Pick<Deno.Conn, "read">): Promise<ClientHello> {
+  let records: Uint8Array = new Uint8Array(), message = records;
+  for (let count = 0; count < MAX_HELLO_RECORDS; count++) {
+    const head = await readExactly(conn, RECORD_HEAD_BYTES), length = numberOf(head.subarray(3));
+    if (head[0] !== HANDSHAKE) throw new NotTlsError("the client does not speak TLS");
+    if (message.length + length > MAX_HELLO_BYTES) break;
+    const payload = await readExactly(conn, length);
+    records = concat(records, concat(head, payload));
+    message = concat(message, payload);
+    const total = MESSAGE_HEAD_BYTES + numberOf(message.subarray(1, MESSAGE_HEAD_BYTES));
+    if (message.length >= total) return { serverName: serverNameOf(message), records };
+  }
+  throw new Deno.errors.InvalidData("the ClientHello is too long");
+}
+
+function serverNameOf(bytes: Uint8Array): string {
+  const message = new Fields(bytes);
+  if (message.number(1) !== CLIENT_HELLO) throw new Deno.errors.InvalidData("the message is no ClientHello");
+  const hello = message.vector(3);
+  hello.take(FIXED_BYTES);
+  for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // session, cipher suites, compression methods
+  for (const extensions = hello.vector(2); extensions.rest.length > 0;) {
+    const type = extensions.number(2), data = extensions.vector(2);
+    if (type !== SERVER_NAME) continue;
+    // RFC 6066 §3 has only one type of name, and allows one name of it.
+    const names = data.vector(2);
+    names.take(1);
+    return new TextDecoder().decode(names.vector(2).rest);
+  }
+  return "";
+}
+
+/** Consumes the fields of a TLS structure. Throws `Deno.errors.InvalidData` if one exceeds it. */
+class Fields {
+  constructor(public rest: Uint8Array) {}
+
+  take(count: number): Uint8Array {
+    if (count > this.rest.length) throw new Deno.errors.InvalidData("the ClientHello is malformed");
+    const taken = this.rest.subarray(0, count);
+    this.rest = this.rest.subarray(count);
+    return taken;
+  }
+
+  number(bytes: number): number {
+    return numberOf(this.take(bytes));
+  }
+
+  /** Returns a field that is preceded by its length, which has `lengthBytes` bytes. */
+  vector(lengthBytes: number): Fields {
+    return new Fields(this.take(this.number(lengthBytes)));
+  }
+}
+
+function numberOf(bigEndian: Uint8Array): number {
+  return bigEndian.reduce((sum, byte) => sum * 256 + byte, 0);
+}
+
+function concat(first: Uint8Array, second: Uint8Array): Uint8Array {
+  const both = new Uint8Array(first.length + second.length);
+  both.set(first);
+  both.set(second, first.length);
+  return both;
+}
+
+async function readExactly(conn: Pick<Deno.Conn, "read">, count: number): Promise<Uint8Array> {
+  const bytes = new Uint8Array(count);
+  for (let filled = 0; filled < count;) {
+    const added = await conn.read(bytes.subarray(filled));
+    if (added === null) throw new Deno.errors.UnexpectedEof("the client has left during the TLS handshake");
+    filled += added;
+  }
+  return bytes;
+}
