@@ -51,7 +51,7 @@ export interface VolumeHandover {
   accept(names: readonly string[], from: string): Promise<string[]>;
   /** On the new node: takes the copies of a failed move out of use. */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void>;
-  /** Reports whether this node has accepted all of these volumes. */
+  /** Reports whether this node has accepted all of these volumes. Throws `unavailable` if it cannot tell yet. */
   areOwn(names: readonly string[]): Promise<boolean>;
   /** Reports whether the outcome of a move is known without asking its old node `from`. */
   areDecided(names: readonly string[], from: string): Promise<boolean>;

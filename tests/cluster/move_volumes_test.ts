@@ -13,11 +13,12 @@ import { callContext, startNodes, type TestNode } from "./nodes.ts";
 const STOP = "cluster.services.api.ClusterService/Stop";
 const NAMES = ["n1", "n2", "n3"] as const;
 type Name = typeof NAMES[number];
+type Moment = "ended" | "created" | "deciding" | "decided" | "taking" | "restarting";
 
 /** An engine whose workloads write to their volume when they end, and with a hook for faults. */
 class WritingEngine extends MemoryEngine {
   /** Called at each step that a fault can follow. */
-  onMoment: (moment: "ended" | "created" | "deciding" | "decided") => Promise<void> | void = () => {};
+  onMoment: (moment: Moment) => Promise<void> | void = () => {};
   readonly written: string[] = [];
 
   constructor(readonly name: Name, readonly data: string) {
@@ -43,9 +44,15 @@ class WritingEngine extends MemoryEngine {
     await this.onMoment("ended");
   }
 
+  override async restart(...args: Parameters<MemoryEngine["restart"]>) {
+    await this.onMoment("restarting");
+    return await super.restart(...args);
+  }
+
   override async setLabels(id: string, labels: Record<string, string>): Promise<void> {
     const isDecision = (labels["hypercore.agent/given-to"] ?? "") !== "";
     if (isDecision) await this.onMoment("deciding");
+    if (labels["hypercore.agent/taken-from"] === "") await this.onMoment("taking");
     await super.setLabels(id, labels);
     if (isDecision) await this.onMoment("decided");
   }
@@ -127,7 +134,8 @@ async function fill(data: string): Promise<void> {
   await Deno.utime(`${data}/mapped`, later, later);
 }
 
-const DB = { imageRef: "db:1", mounts: [{ type: "volume", source: "pg", target: "/data" }] };
+/** Its restart policy would not make up for a start that a move omits. */
+const DB = { imageRef: "db:1", restart: "no", mounts: [{ type: "volume", source: "pg", target: "/data" }] };
 
 Deno.test("a move takes all volumes of a workload along, whatever fails on the way", async (test) => {
   await using at = await startScene();
@@ -169,6 +177,8 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
   /** What fails: hooks for the source and the target node, and which node has the workload in the end. */
   const faults: Record<string, {
     arm?: (from: Name, to: Name) => void;
+    /** Resolves once the fault has happened, if that can be after the move has returned. */
+    reached?: () => Promise<void>;
     after?: (from: Name, to: Name) => Promise<void>;
     error?: RegExp;
     ends: "there" | "here";
@@ -259,10 +269,25 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
       error: /./,
       ends: "there",
     },
+    "the new node's agent ends before it starts the instance that it has stopped while in doubt": {
+      arm(_from, to) {
+        let failures = 1;
+        engines.get(to)!.onMoment = (moment) => {
+          if (moment === "restarting") ended.resolve(nodes.get(to)![Symbol.asyncDispose]());
+          else if (moment !== "taking" || failures-- <= 0) return;
+          throw new RuntimeError("unavailable", "Cannot reach containerd");
+        };
+      },
+      reached: () => ended.promise,
+      after: (_from, to) => at.restart(to),
+      error: /./,
+      ends: "there",
+    },
   };
+  const ended = Promise.withResolvers<void>();
   let client = new AbortController();
   let [from, to]: Name[] = ["n2", "n3"];
-  for (const [name, { arm, after, error, ends }] of Object.entries(faults)) {
+  for (const [name, { arm, reached, after, error, ends }] of Object.entries(faults)) {
     const isDone = await test.step(name, async () => {
       client = new AbortController();
       await agree(from);
@@ -272,6 +297,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
       if (error === undefined) {
         assert.deepEqual((await moving).slice(-3).map(({ step }) => step), ["stopping", "started", "moved"]);
       } else await moving.then(() => {}, (reason) => assert.match(String(reason), error));
+      await reached?.();
       for (const engine of engines.values()) engine.onMoment = () => {};
       await after?.(from, to);
       const written = engines.get(from)!.written.slice(before);

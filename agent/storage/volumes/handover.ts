@@ -104,10 +104,18 @@ export class Handover implements VolumeHandover {
     });
   }
 
-  /** Reports whether this node has accepted all of these volumes. */
+  /** Reports whether this node has accepted all of these volumes. Throws `unavailable` if it cannot tell yet, as after a restart. */
   async areOwn(names: readonly string[]): Promise<boolean> {
-    const volumes = await Promise.all(names.map((name) => this.#options.store.get(name)));
-    return names.length > 0 && volumes.every((volume) => this.#isOwn(volume));
+    const { store, copies } = this.#options;
+    const volumes = await Promise.all(names.map((name) => store.get(name)));
+    if (names.length === 0 || !volumes.every(isAccepted)) return false;
+    for (const { name, copy } of volumes) {
+      // A restarted node may not know the register that it has changed itself.
+      if (copy !== undefined && (copies.stateOf({ copy }) ?? "pending") === "pending") {
+        await copies.cluster.registers.change(this.#registerOf(name, copy), () => undefined);
+      }
+    }
+    return volumes.every((volume) => this.#isOwn(volume));
   }
 
   /**
@@ -161,7 +169,11 @@ export class Handover implements VolumeHandover {
   }
 
   #isOwn(volume: StoredVolume | undefined): boolean {
-    if (volume === undefined || volume.takenFrom !== undefined) return false;
+    if (!isAccepted(volume)) return false;
     return isAnonymous(volume.name) || this.#options.copies.stateOf(volume) === "current";
   }
+}
+
+function isAccepted(volume: StoredVolume | undefined): volume is StoredVolume {
+  return volume !== undefined && volume.takenFrom === undefined;
 }

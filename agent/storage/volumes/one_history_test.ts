@@ -141,6 +141,16 @@ Deno.test("a released copy is mounted only after its move can no longer complete
   assert.equal(await textsOn(n1), "pg=first");
 });
 
+Deno.test("a node that restarts after it has accepted a volume does not deny that while it joins", async () => {
+  await using at = await scene();
+  await send(at.n1, at.n2);
+  assert.deepEqual(await at.n2.volumes.handover.accept(["pg"], "n1"), ["pg"]);
+  const { volumes, cluster } = await at.open("n2");
+  await assert.rejects(volumes.handover.areOwn(["pg"]), /this node is joining the cluster/);
+  await volumes.join(cluster);
+  assert(await volumes.handover.areOwn(["pg"]));
+});
+
 Deno.test("a backup that ends during a handover does not defeat the move", async () => {
   await using at = await scene();
   await send(at.n1, at.n2);

@@ -157,7 +157,9 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
   await volumes.requireCurrent(workload.spec.mounts, context.closing.signal);
-  const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true };
+  // An instance that `decideLater` has stopped must start regardless of its restart policy, even if this agent ends first.
+  const isHeld = workload.phase === "backing-off";
+  const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true, isHeld };
   await engine.setLabels(id, encodeState(own));
   workload.record = own;
   workload.enter(workload.phase, workload.reason);
@@ -187,9 +189,8 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
     throw error;
   });
   // The former node also returns false once it has removed the workload. In that case, this node already holds the volumes.
-  const isHeld = isReleased
-    ? (await handover.accept(names, takenFrom)).length === names.length
-    : await handover.areOwn(names);
+  const isAccepted = isReleased && (await handover.accept(names, takenFrom)).length === names.length;
+  const isHeld = isAccepted || await handover.areOwn(names);
   workload.isUndecided = false;
   return isHeld;
 }
