@@ -6,6 +6,8 @@ import { setTimeout } from "node:timers/promises";
 import tls from "node:tls";
 import { pem } from "../../agent/cluster/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../agent/cluster/peer/make_certificate.ts";
+import { seededRandom } from "../../gossip/random.ts";
+import { damage } from "../../tests/fuzz/damage.ts";
 import { until } from "../../tests/support/until.ts";
 import { writeAll } from "../lib/streams.ts";
 import { MAX_HELLO_BYTES, MAX_HELLO_RECORDS, NotTlsError, readClientHello } from "./client_hello.ts";
@@ -173,6 +175,18 @@ Deno.test("a ClientHello is read from any parts and records, and nothing after i
     await assert.rejects(readClientHello(trickling(records.slice(0, -1))), Deno.errors.UnexpectedEof);
   }
   await assert.rejects(readClientHello(trickling(record([1, 0, 0, 2, 3, 3]))), /malformed/);
+});
+
+Deno.test("a damaged ClientHello is passed on unchanged, or refused with a documented error", async () => {
+  const options = { random: seededRandom(1), pieces: [Uint8Array.of(0, 0), Uint8Array.of(0xff, 0xff)] };
+  const outcomes = new Set<string>();
+  for (let round = 0; round < 2_000; round++) {
+    const bytes = damage(new Uint8Array(record(hello(8))), options);
+    const result = await readClientHello(trickling([...bytes])).catch((error: Error) => error);
+    outcomes.add(result instanceof Error ? result.name : "read");
+    if (!(result instanceof Error)) assert.deepEqual(result.records, bytes.slice(0, result.records.length));
+  }
+  assert.deepEqual([...outcomes].sort(), ["InvalidData", "UnexpectedEof", "read"]);
 });
 
 Deno.test("rule 8: the size and the records of a ClientHello are limited", async () => {
