@@ -330,6 +330,8 @@ Deno.test("a guest without a network has only loopback, and its exec, files and 
   const { engine } = bench, id = bench.id();
   const args = ["sh", "-c", "httpd -p 80 -h /etc; echo up; exec sleep 9999"];
   const { address } = await engine.create(bench.spec(id, { args, networkMode: { type: "none" } }));
+  // The test host finds the namespaces that it deletes by their links, and this one has none.
+  await using _ = { [Symbol.asyncDispose]: () => engine.remove(id, { graceMs: 0 }) };
   assert.ok(!address);
   assert.equal(await until("it logs", () => logOf(engine, id)), "up\n");
   await engine.files.write(id, "/tmp", { archive: engine.files.read(id, "/etc/hostname") });
