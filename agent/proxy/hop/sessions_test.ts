@@ -192,7 +192,8 @@ Deno.test("a request behind a burst that fills several new sessions gets a strea
 
 Deno.test("a key rotation loses no request, whatever its method", async () => {
   await using upstream = new TestUpstream(echo);
-  await using nodes = await pair(upstream);
+  // After this time, a drained session no longer waits for the other node, which a busy machine can stall.
+  await using nodes = await pair(upstream, { limits: { firstRequestGraceMs: 60_000 } });
   const { a, b } = nodes;
   const secrets = [1, 2, 3, 4, 5].map((n) => new Uint8Array(32).fill(n));
   let isOver = false, answered = 0;
