@@ -24,10 +24,15 @@ export function usersOfAny({ workloads }: WorkloadContext, names: readonly strin
   );
 }
 
-/** Throws `unavailable` if one of these volumes is about to leave this node. What a new workload wrote to it would stay behind. */
+/**
+ * Throws `unavailable` if one of these volumes is about to leave this node. Before the handover, what a new workload wrote to it would
+ * stay behind. After it, the start would take the volume back, which cancels a move whose old instance is already gone.
+ */
 export function requireStaying({ workloads }: WorkloadContext, names: readonly string[]): void {
-  for (const { hold } of names.length > 0 ? workloads.values() : []) {
-    const name = hold?.volumes.find((each) => names.includes(each));
+  for (const { hold, record, stopFailures } of names.length > 0 ? workloads.values() : []) {
+    // After a failed stop the new node may be dead, and must not keep the volumes from being used.
+    const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
+    const name = (hold?.volumes ?? given)?.find((each) => names.includes(each));
     if (name === undefined) continue;
     throw new RuntimeError("unavailable", `Cannot use volume "${name}": it is being moved to another node`);
   }
