@@ -8,7 +8,7 @@ import { CliProcess } from "./cli_process.ts";
 import { listedWorkloads } from "./listed.ts";
 import { type Inventory, inventoryOf } from "./inventory.ts";
 import { invocation, LAUNCHER_ENV } from "./deno_args.ts";
-import { childrenOf, commandLine, killAndWait } from "./processes.ts";
+import { childrenOf, commandLine, killAndWait, mountNamespace } from "./processes.ts";
 import { makeStateDir } from "../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import { type LocalRequest, localRequest, type LocalResponse } from "../support/local_request.ts";
@@ -249,9 +249,11 @@ export class LiveAgent implements AsyncDisposable {
     return this.#shims().map(({ id }) => id);
   }
 
-  /** Returns the pids of a workload's own processes. */
+  /** Returns the pids of a workload's own processes, without its shim's helpers, such as the shell that writes the log. */
   workloadPids(id: string): number[] {
-    return this.shimPids(id).flatMap(childrenOf);
+    return this.shimPids(id).flatMap((shim) =>
+      childrenOf(shim).filter((pid) => mountNamespace(pid) !== mountNamespace(shim))
+    );
   }
 
   /** Creates an empty file in a running workload. Unlike `exec`, this cannot fail because the workload reacts by exiting. */

@@ -9,6 +9,15 @@ export function commandLine(pid: number): string[] {
   }
 }
 
+/** Returns the name of a process's mount namespace; undefined after its end. */
+export function mountNamespace(pid: number): string | undefined {
+  try {
+    return Deno.readLinkSync(`/proc/${pid}/ns/mnt`);
+  } catch {
+    return undefined; // it has ended meanwhile
+  }
+}
+
 /** Returns the pids of all descendants of a process. */
 export function childrenOf(pid: number): number[] {
   let text: string;
