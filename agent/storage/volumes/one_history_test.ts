@@ -151,6 +151,22 @@ Deno.test("a node that restarts after it has accepted a volume does not deny tha
   assert(await volumes.handover.areOwn(["pg"]));
 });
 
+Deno.test("a node that restarts after it has accepted a volume asks the voters if its record is older", async () => {
+  await using at = await scene();
+  const before = await at.start("n4");
+  await send(at.n1, before);
+  for (const { registers } of [at.n1, at.n2, at.n3, before]) registers.records.publish = async () => {};
+  assert.deepEqual(await before.volumes.handover.accept(["pg"], "n1"), ["pg"]);
+  // n4 is no voter, and may end before it has stored the result.
+  at.disks.delete("n4");
+  at.away.add("n4");
+  const n4 = await at.start("n4");
+  assert.equal(registerOn(n4).holder, "n1");
+  await assert.rejects(n4.volumes.handover.areOwn(["pg"]), /no majority of the 3/);
+  at.away.clear();
+  assert(await n4.volumes.handover.areOwn(["pg"]));
+});
+
 Deno.test("a backup that ends during a handover does not defeat the move", async () => {
   await using at = await scene();
   await send(at.n1, at.n2);
