@@ -143,7 +143,9 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       assert.equal(Deno.readTextFileSync(`${uploads}/images/a`), "later");
       assert.equal(Deno.readTextFileSync(`${dataOf("state")}/state.db`), "state");
       assert.deepEqual([existsSync(`${uploads}/films`), existsSync(`${uploads}/films/large`)], [true, false]);
-      assert.equal(mirrorsInSync(volumeOf("uploads")).length, 1);
+      assert.notDeepEqual(mirrorsInSync(volumeOf("uploads")), []);
+      // A copy that changes its node is removed only after the new one is in sync.
+      await until("one mirror is left", () => mirrorsInSync(volumeOf("uploads")).length === 1);
     },
   );
 

@@ -132,7 +132,11 @@ Deno.test("node remove replaces all three nodes in turn, and nothing is lost", a
       findings.filter(({ topic }) => ["unreachable", "suspended", "majority", "volume"].includes(topic)),
       [],
     );
-    await clientOf(last, BackupService).restore({ volume: "files", newName: "earlier" });
+    // On a busy machine, the members can be too slow to confirm that the name is free.
+    const restore = () =>
+      clientOf(last, BackupService).restore({ volume: "files", newName: "earlier" })
+        .catch((error) => assert.match(String(error), /only 1 of 3 members answer/));
+    await until("the backup is restored", restore);
     assert.equal(await Deno.readTextFile(table(last, "earlier")), "saved");
     await untilRecordsAgree(shop.nodes);
     nowMs += HOUR_MS;

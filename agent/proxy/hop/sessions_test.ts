@@ -117,19 +117,19 @@ Deno.test("requests to an unresponsive node are retried elsewhere or fail with a
   await using upstream = new TestUpstream(async (connection) => {
     for (;;) {
       await connection.until(/\r\n\r\n(hello)?/);
-      asked++;
+      if (++asked <= 2) return void await connection.rest();
       await connection.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
     }
   });
-  const limits = { hopSilenceMs: 2_000, connectTimeoutMs: 2_000 };
-  await using nodes = await relayed(upstream, { limits });
+  await using nodes = await relayed(upstream, { limits: { hopSilenceMs: 2_000 } });
   await nodes.a.serve(nodes.viaRelay, nodes.b.asUpstream());
-  assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 /);
+  const [get, post] = [LAST_GET, LAST_POST].map((text) => exchangeRaw(nodes.port, text));
+  // A POST that has not been sent yet would rightly go to the other node.
+  await until("both are in flight", () => asked >= 2);
   nodes.relay.stall();
-  const answers = await Promise.all([LAST_GET, LAST_POST].map((text) => exchangeRaw(nodes.port, text)));
-  assert.match(answers[0], /^HTTP\/1\.1 200 [^]*ok$/);
-  assert.match(answers[1], /^HTTP\/1\.1 502 /);
-  assert.equal(asked, 2);
+  assert.match(await get, /^HTTP\/1\.1 200 [^]*ok$/);
+  assert.match(await post, /^HTTP\/1\.1 502 /);
+  assert.equal(asked, 3);
   assert.match(await exchangeRaw(nodes.port, LAST_POST), /^HTTP\/1\.1 200 [^]*ok$/);
 });
 
