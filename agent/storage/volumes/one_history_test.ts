@@ -151,7 +151,7 @@ Deno.test("a node that restarts after it has accepted a volume does not deny tha
   assert(await volumes.handover.areOwn(["pg"]));
 });
 
-Deno.test("a node that restarts after it has accepted a volume asks the voters if its record is older", async () => {
+Deno.test("a restarted holder with an older record asks the voters whether it has a volume", async () => {
   await using at = await scene();
   const before = await at.start("n4");
   await send(at.n1, before);
