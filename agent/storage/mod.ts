@@ -117,6 +117,7 @@ export async function openStorageRecords(
 export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "images" | "manager" | "audit"> {
   /** Ends the agent at once, because its disk hangs. */
   crash: () => void;
+  ballast: MirrorsOptions["ballast"];
   cluster: ClusterWing;
   localTrust: { policies: { gate: Pick<ShareImagesOptions, "signatureRules"> } };
   disk: LocalStorage;
@@ -193,6 +194,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     registers,
     files: disk.copyFiles,
     crash: options.crash,
+    ballast: options.ballast,
     manager,
     volumes,
     apps,

@@ -45,3 +45,23 @@ Deno.test("a mirror takes over from a reachable holder that a witness blames", a
   shop.blocksOf(holder).isCutOff = false;
   await shop.untilProtected();
 });
+
+Deno.test("a mirror takes over if the holder's disk is too full for a restart", async () => {
+  const full = new Set<string>(), done = () => Promise.resolve();
+  await using shop = new MirroredShop();
+  const { holder, mirror } = await shop.start({}, (name) => ({
+    ballast: {
+      isFull: () => Promise.resolve(full.has(name)),
+      makeRoom: done,
+      makeRoomForWorkloads: done,
+      requireRoom: done,
+    },
+  }));
+  await shop.commit(holder, "row");
+  full.add(holder.name);
+  holder.engine.restart = () => Promise.reject(new Error("mkdir: no space left on device"));
+  const [{ id }] = await holder.engine.list();
+  holder.engine.exit(id, 1);
+  await until("the database runs on the mirror", () => shop.runsOn(mirror));
+  assert.deepEqual(shop.rows(mirror), ["row"]);
+});

@@ -94,6 +94,14 @@ export const KINDS: readonly Kind[] = [
   ...survived("voter", ["power cut"]),
   ...passing("holder", ["killed agent", "stopped agent", "stalled agent", "cut input", "cut output"]),
   ...passing("mirror", ["stalled agent"]),
+  {
+    name: "holder: full disk during a cordon",
+    victims: "holder",
+    play: fullDuringCordon,
+    mix: "none",
+    needsUpgrade: true,
+    guest: "group",
+  },
   { name: "holder: shutdown", victims: "holder", play: lasting("shutdown", 0), needsUpgrade: true },
   {
     name: "holder: crash-looping agent",
@@ -241,6 +249,21 @@ async function ailingHolder(stage: Stage, { holder }: Cast): Promise<void> {
   await stage.begin("30 % loss", holder);
   await setTimeout(LONG_MS);
   await stage.begin("power cut", holder);
+  await stage.expectAnswers();
+}
+
+/** The first move away fails. The volumes can be mounted again, but their services cannot start, so no further write fails. */
+async function fullDuringCordon(stage: Stage, { holder, voter, all }: Cast): Promise<void> {
+  for (const node of all.filter((each) => each !== holder)) {
+    await stage.act({ kind: "cordon", node, via: voter });
+  }
+  await stage.begin("full disk", holder);
+  await allEnded([
+    write(stage, { via: voter, file: `new-${Date.now()}`, mebibytes: 4 }),
+    setTimeout(LONG_MS),
+  ]);
+  for (const node of all) await stage.machines.insist(voter, ["uncordon", nodeName(node)]);
+  stage.lab.cordoned.clear();
   await stage.expectAnswers();
 }
 

@@ -1,3 +1,4 @@
+import type { Ballast } from "../../../runtime/ballast.ts";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -21,6 +22,7 @@ export interface MirrorContext {
   directories: VolumeCopies;
   registers: Registers;
   files: CopyFiles;
+  ballast: Pick<Ballast, "isFull">;
   nodes: CopyNodes;
   spread: MirrorSpread;
   groups: VolumeGroups;

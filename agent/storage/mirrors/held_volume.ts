@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { allDone } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
@@ -313,6 +313,15 @@ export class HeldVolume {
       minCopiesOf(value);
   }
 
+  /** Reports whether a workload of the volume cannot start because the node's disk is full. The data path sees no write fail then. */
+  async #lacksRoomToStart(): Promise<boolean> {
+    const { manager, ballast } = this.#context;
+    const users = manager.usersOf(this.mount.name);
+    // A full volume, or a limit of the kernel, gives the same error.
+    return users.some(({ phase, reason }) => phase === "backing-off" && isDiskFull(reason)) &&
+      await ballast.isFull();
+  }
+
   #canLeave(): boolean {
     const { manager, nodes } = this.#context;
     const { name, value } = this.mount;
@@ -366,6 +375,7 @@ export class HeldVolume {
 
   async #keepUp(): Promise<void> {
     const { mount, conversions } = this;
+    if (await this.#lacksRoomToStart() && !this.isLeaving && this.#canLeave()) return await this.#leave();
     this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
     const isLow = this.usage?.level && isNearlyFull(this.usage.level, capacityOf(mount.value.mirroring!));
     if (isLow !== undefined && isLow !== mount.value.mirroring!.isNearlyFull) {

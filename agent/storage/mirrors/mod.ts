@@ -48,7 +48,7 @@ export function openCopyFiles(
 
 export interface MirrorsOptions
   extends
-    Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "crash" | "log">,
+    Pick<MirrorContext, "nodeId" | "registers" | "files" | "ballast" | "manager" | "crash" | "log">,
     Pick<CopyNodesOptions, "network" | "enrolled"> {
   config: AgentConfig;
   cluster: Cluster;
@@ -147,6 +147,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     directories: volumes.copies,
     registers,
     files,
+    ballast: options.ballast,
     nodes: new CopyNodes({ core, membership, network, enrolled }),
     spread: new MirrorSpread({ nodeId, records: registers.records }),
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
