@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { SuccessorService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
@@ -142,6 +144,26 @@ Deno.test("a volume that moves to the node with its backups is backed up to anot
   await until("n1 knows that", () => n1.running.volumeRecords.holders("pg").length === 0);
   await n1.call(`${BACKUPS}/Restore`, { volume: "pg", node: "n1" });
   await until("n2 has the backups", async () => (await backupsOf(n1, "pg"))[1].nodes.includes("n2"));
+});
+
+Deno.test("a backup that only a leaving node has can be restored afterwards", async () => {
+  await using cluster = await startNodes(["n1", "n2", "n3"]);
+  const [n1, n2, n3] = cluster.nodes;
+  const { data } = await spawnWithData(n1, "pg", { backup: { everySeconds: 86_400, stores: 2 } });
+  for (const text of ["older", "newer"]) {
+    await Deno.writeTextFile(`${data}/table`, text);
+    await n1.call(`${BACKUPS}/Create`, { volume: "pg" });
+  }
+  const storeOn = ({ identity }: TestNode) => n1.running.network.client(RepositoryService, identity.nodeId);
+  const { catalogs: [{ repository, backups: [older, newer] }] } = await storeOn(n2).listCatalogs({});
+  await storeOn(n2).changeCatalog({ repository, removed: [newer.snapshot] });
+  await storeOn(n3).changeCatalog({ repository, removed: [older.snapshot] });
+
+  const [{ id: volumeId }] = n1.running.volumeRecords.registers("pg");
+  await n2.running.network.client(SuccessorService, n1.identity.nodeId).moveBackups({ volumeId });
+  assert.deepEqual((await backupsOf(n1, "pg")).map(({ nodes }) => nodes), [["n1"], ["n3"]]);
+  await n1.call(`${BACKUPS}/Restore`, { volume: "pg", atMs: `${older.atMs}`, newName: "old", node: "n1" });
+  assert.equal(await Deno.readTextFile(`${n1.dataDir}/volumes/old/data/table`), "older");
 });
 
 Deno.test("a node that returns with a volume that was given up stops its workload and sets it aside", async () => {

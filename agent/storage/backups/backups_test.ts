@@ -107,7 +107,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       return [id, catalog.backups.map(({ snapshot }) => snapshot)];
     }));
   };
-  return { backups, catalogs, stored, silent, volumes, pass: (ms: number) => nowMs += ms };
+  return { backups, repositories, catalogs, stored, silent, volumes, pass: (ms: number) => nowMs += ms };
 }
 
 Deno.test("a retry replaces the backup whose second copy failed", async () => {
@@ -170,6 +170,21 @@ Deno.test("a node that returns keeps its earlier backups, which its replacement 
   await assert.rejects(backups.backUp("pg", signal), /node "n2" has other backups/);
   assert.deepEqual((await backups.backUp("pg", signal)).nodes, ["n3", "n4"]);
   assert.deepEqual(stored(), { n2: ["1"], n3: ["3", "5"], n4: ["3", "5"] });
+});
+
+Deno.test("a leaving node's older backups go to the volume's node as a last resort", async () => {
+  const { repositories, catalogs, stored } = scene(["n2", "n3"], new Set(), new Set(["n4"]));
+  for (const [nodeId, times] of [["n2", [1, 2]], ["n3", [1, 3]]] as const) {
+    const backups = times.map((atMs) => ({ snapshot: `${atMs}`, atMs: BigInt(atMs) }));
+    catalogs.set(nodeId, create(BackupCatalogSchema, { repository: REPOSITORY, backups }));
+  }
+  await assert.rejects(
+    repositories.moveOff("pg", { from: "n3", signal }),
+    /n2: it has other backups of this volume; add a node/,
+    "the newest backup must not be only beside its volume",
+  );
+  await repositories.moveOff("pg", { from: "n2", signal });
+  assert.deepEqual(stored(), { n1: ["1", "2"], n3: ["1", "3"] });
 });
 
 Deno.test("a workload that is still moving to this node is not scheduled yet", async () => {

@@ -20,6 +20,12 @@ export function newestBackup(
   );
 }
 
+/** Reports whether `backups` has every snapshot of `others`. */
+export function includesAll(backups: readonly Backup[], others: readonly Backup[]): boolean {
+  const known = new Set(backups.map(({ snapshot }) => snapshot));
+  return others.every(({ snapshot }) => known.has(snapshot));
+}
+
 /** Returns the ids of the snapshots to remove after a new backup of a volume. Only the newest backups are retained, up to `keep`. */
 export function expiredBackups({ backups }: Pick<BackupCatalog, "backups">, keep: number): string[] {
   const newestFirst = backups.toSorted((a, b) => Number(b.atMs - a.atMs));

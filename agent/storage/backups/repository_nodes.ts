@@ -5,7 +5,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { MAX_DATE_MS } from "./catalog.ts";
 import { isSnapshot, type RepositoryFiles } from "./repository.ts";
-import { remoteFiles } from "./repository_service.ts";
+import { fetchRepository, remoteFiles } from "./repository_service.ts";
 import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
 
 /** Maximum number of nodes that are asked for their backups at once. Must be lower than the number of connections that a node can have. */
@@ -57,8 +57,12 @@ export class RepositoryNodes {
   async mirror(
     nodeId: string,
     { repository, from }: { repository: string; from: string },
-    { signal }: CallOptions,
+    { signal }: Required<CallOptions>,
   ): Promise<void> {
+    const { repositoryStore, network } = this.#options;
+    if (this.#isSelf(nodeId)) {
+      return await fetchRepository(repositoryStore, { network, repository, from, signal });
+    }
     await this.#client(nodeId).mirror({ repository, fromNodeId: from }, { signal, timeoutMs: 0 });
   }
 

@@ -60,15 +60,7 @@ export function repositoryService(
       return {};
     },
     async mirror({ repository, fromNodeId }, { signal }) {
-      const { catalogs } = await network.client(RepositoryService, fromNodeId).listCatalogs({}, { signal });
-      const catalog = catalogs.find((each) => each.repository === repository);
-      if (catalog === undefined) {
-        throw new RuntimeError(
-          "not-found",
-          `Cannot mirror repository "${repository}": the node does not have it`,
-        );
-      }
-      await mirrorRepository(store, { catalog, files: remoteFiles(network, fromNodeId, repository) }, signal);
+      await fetchRepository(store, { network, repository, from: fromNodeId, signal });
       return {};
     },
     async removeRepository({ repository }) {
@@ -76,6 +68,27 @@ export function repositoryService(
       return {};
     },
   };
+}
+
+/** Makes this node's repository equal to that on the node `from`. Throws `not-found` if that node does not have it. */
+export async function fetchRepository(
+  store: RepositoryStore,
+  { network, repository, from, signal }: {
+    network: Pick<PeerNetwork, "client">;
+    repository: string;
+    from: string;
+    signal: AbortSignal;
+  },
+): Promise<void> {
+  const { catalogs } = await network.client(RepositoryService, from).listCatalogs({}, { signal });
+  const catalog = catalogs.find((each) => each.repository === repository);
+  if (catalog === undefined) {
+    throw new RuntimeError(
+      "not-found",
+      `Cannot mirror repository "${repository}": the node does not have it`,
+    );
+  }
+  await mirrorRepository(store, { catalog, files: remoteFiles(network, from, repository) }, signal);
 }
 
 /** Returns access to the files of a repository on another node. */

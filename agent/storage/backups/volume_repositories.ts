@@ -11,7 +11,7 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { BackupPlan } from "../../spec/backup_plan.ts";
 import type { ListedVolume } from "../../workloads/volume_provider.ts";
 import type { BackedUpVolume, BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
-import { hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
+import { hasMoreBackups, includesAll, newestBackup, wouldLoseBackups } from "./catalog.ts";
 import { PRUNE_MS, REPLACE_PLACE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
@@ -215,34 +215,38 @@ export class VolumeRepositories {
   }
 
   /**
-   * Moves the backups of a volume, given by its id, from the node `from` to one that is neither that nor this node. No backup of the volume
-   * may run meanwhile. Throws `unavailable`, and deletes nothing, if no node takes them.
+   * Moves the backups of a volume, given by its id, from the node `from` to another one. This node, which has the volume, takes them only
+   * if the others have different backups, with a newer one among them. No backup of the volume may run meanwhile. Throws `unavailable`,
+   * and deletes nothing, if no node takes them.
    */
   async moveOff(volume: string, { from, signal }: { from: string; signal: AbortSignal }): Promise<void> {
     const { core, nodeId: selfId, repositoryNodes, backupRecords } = this.#options;
     const place = { volume, nodeId: from }, repository = backupRecords.key(volume)?.repository;
     if (repository === undefined) return await backupRecords.removePlace(place);
-    const snapshotsOn = async (id: string) => {
+    const backupsOn = async (id: string) => {
       const catalogs = await repositoryNodes.catalogs(id, { volume, signal });
-      return new Set(
-        catalogs.find((each) => each.repository === repository)?.backups.map(({ snapshot }) => snapshot),
-      );
+      return catalogs.find((each) => each.repository === repository)?.backups ?? [];
     };
-    const moved = await snapshotsOn(from);
-    if (moved.size === 0) return await this.remove(place, repository);
+    const moved = await backupsOn(from);
+    if (moved.length === 0) return await this.remove(place, repository);
     const isPlace = (id: string) => backupRecords.places(volume).some(({ nodeId }) => nodeId === id);
     // New nodes first, so that as many as before have the backups.
-    const candidates = core.arbiters(`backup/${repository}`, CONSIDERED).filter((id) =>
+    const others = core.arbiters(`backup/${repository}`, CONSIDERED).filter((id) =>
       id !== selfId && id !== from
     )
       .sort((a, b) => Number(isPlace(a)) - Number(isPlace(b)));
     const reasons: string[] = [];
-    for (const nodeId of candidates) {
+    let isSuperseded = false;
+    for (const nodeId of [...others, selfId]) {
+      if (nodeId === selfId && (from === selfId || !isSuperseded)) break;
       const nodeName = core.nodes().find(({ id }) => id === nodeId)?.name ?? nodeId;
       try {
-        const present = isPlace(nodeId) ? await snapshotsOn(nodeId) : new Set();
-        if (!present.isSupersetOf(moved)) {
-          if (!present.isSubsetOf(moved)) throw new Error("it has other backups of this volume");
+        const present = isPlace(nodeId) ? await backupsOn(nodeId) : [];
+        if (!includesAll(present, moved)) {
+          if (!includesAll(moved, present)) {
+            isSuperseded ||= present.some((each) => moved.every(({ atMs }) => atMs < each.atMs));
+            throw new Error("it has other backups of this volume");
+          }
           await this.#mirror(nodeId, { repository, from }, signal);
         }
       } catch (error) {
