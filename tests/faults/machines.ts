@@ -140,10 +140,9 @@ export class Machines implements AsyncDisposable {
   async powerOff(nodes: readonly number[]): Promise<void> {
     for (const node of nodes) this.#agents.delete(node);
     // First the network, because programs run on for a moment, and see errors of the disk that they must not tell anybody.
-    await this.#change(async () => {
-      await this.lan.unplug(nodes);
-      await allEnded(nodes.map((node) => this.#nodes.get(node)!.powerCut()));
-    });
+    await this.#change(() =>
+      this.lan.unplug(nodes, () => allEnded(nodes.map((node) => this.#nodes.get(node)!.powerCut())))
+    );
   }
 
   /** Shuts a machine down as systemd does: stops the agent, syncs the disk, and turns the power off. */

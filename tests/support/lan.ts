@@ -110,11 +110,15 @@ export class TestLan implements AsyncDisposable {
     });
   }
 
-  /** Disconnects hosts at the same moment, until {@linkcode plug} or {@linkcode replace}. Their own interfaces stay up. */
-  async unplug(hosts: readonly number[]): Promise<void> {
+  /**
+   * Disconnects hosts at the same moment, until {@linkcode plug} or {@linkcode replace}. Their own interfaces stay up. Cuts and their ends
+   * wait for `next`, so it may kill every process on these hosts.
+   */
+  async unplug(hosts: readonly number[], next?: () => Promise<void>): Promise<void> {
     await this.#lock.run("", async () => {
       const stdin = hosts.map((i) => `link set port${i} nomaster\n`).join("");
       await this.wire.run("sh", "-c", 'printf %s "$0" | ip -batch -', stdin);
+      await next?.();
     });
   }
 
