@@ -90,7 +90,10 @@ export interface ContainerEngine extends AsyncDisposable {
    * container, because it reads the kernel's counters instead of querying containerd.
    */
   usage(containers: readonly Pick<ContainerInfo, "id" | "pid">[]): Promise<Map<string, ContainerUsage>>;
-  /** Returns what a container takes of the node's file systems. Can be slow, because it visits every file. Throws `not-found`. */
+  /**
+   * Returns what a container takes of the node's file systems. Can be slow, because it visits every file. Throws `not-found`, and
+   * `unavailable` while one of its mirrored volumes is not mounted.
+   */
   diskUsage(id: string, options?: { signal?: AbortSignal }): Promise<DiskUsage>;
   /** Returns the levels of the node's file systems to which containers write. Cheap. */
   diskLevels(): Promise<DiskLevels>;

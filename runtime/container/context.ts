@@ -56,7 +56,7 @@ export interface EngineContext {
     | "release"
     | "collectGarbage"
   >;
-  mounts: Pick<ContainerMounts, "prepare" | "writableVolumes">;
+  mounts: Pick<ContainerMounts, "prepare" | "writableVolumes" | "requireMounted">;
   folders: Pick<FolderMounts, "of" | "split" | "isNeeded" | "check" | "mount">;
   ownDisks: OwnDisks;
   userNamespaces: Pick<

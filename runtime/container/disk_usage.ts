@@ -24,7 +24,10 @@ const MEMORY_MAGICS = [0x01021994, 0x958458f6];
 
 type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "specs" | "vms" | "io" | "log">;
 
-/** Returns what a container takes of the node's file systems, including deleted files that its processes still have open. */
+/**
+ * Returns what a container takes of the node's file systems, including deleted files that its processes still have open. Throws
+ * `unavailable` while one of its mirrored volumes is not mounted: it would count as empty, and its next mount as sudden growth.
+ */
 export async function diskUsage(
   context: UsageContext,
   { container: { id, spec }, record }: { container: Container; record: Pick<EngineRecord, "options" | "vm"> },
@@ -33,6 +36,7 @@ export async function diskUsage(
   const { mounts, specs, io } = context;
   const hasOwnDisk = record.options.diskBytes !== undefined;
   const paths = mounts.writableVolumes(mountsOf(originalSpec(decodeJson(spec!) as Record<string, unknown>)));
+  await mounts.requireMounted(paths);
   const [layer, volumes, files, deleted, vmDisk] = await allDone([
     hasOwnDisk ? sumOf() : layerUsage(context, id, signal),
     treeUsage(paths, signal),
@@ -40,6 +44,7 @@ export async function diskUsage(
     processIds(context.client.namespace, id).then(deletedFiles),
     record.vm && statIfThere(context.vms.diskPath(id)),
   ]);
+  await mounts.requireMounted(paths);
   const devices = (await Promise.all(paths.map(statIfThere))).map((stat) => stat?.dev);
   const inLayer = deleted.filter(({ dev, isInMemory }) =>
     !hasOwnDisk && !isInMemory && !devices.includes(dev)

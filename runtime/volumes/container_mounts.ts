@@ -2,7 +2,7 @@ import { posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
 import type { RamFile, VolumeMount } from "../container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { exists, makeDirectory } from "../lib/files.ts";
+import { exists, ignoreMissing, makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
@@ -90,6 +90,18 @@ export class ContainerMounts {
     return [
       ...new Set(writable.flatMap(({ source }) => volumePart(source, this.#volumes.dir)?.dataPath ?? [])),
     ];
+  }
+
+  /** Throws `unavailable` if one of these results of {@linkcode writableVolumes} is of a mirrored volume that is not mounted. */
+  async requireMounted(dataPaths: readonly string[]): Promise<void> {
+    for (const path of dataPaths) {
+      const dir = posix.dirname(path), name = posix.basename(dir);
+      if (!(await this.#volumes.get(name))?.isMirrored) continue;
+      const [outer, inner] = await Promise.all([Deno.stat(dir), Deno.stat(path).catch(ignoreMissing)]);
+      if (!inner || inner.dev === outer.dev) {
+        throw new RuntimeError("unavailable", `Cannot read volume "${name}": it is not mounted`);
+      }
+    }
   }
 
   async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {

@@ -61,6 +61,10 @@ Deno.test("volumes keep the container's ids and outlive it", async () => {
     ];
     assert.deepEqual(added.map(Math.round), [2, 1], place);
   }
+  // A mirrored volume without its mount has no size, rather than that of the bare directory.
+  await bench.volumes.mark("data", "mirrored", true);
+  await assert.rejects(bench.engine.diskUsage(first), /volume "data": it is not mounted/);
+  await bench.volumes.mark("data", "mirrored", false);
   await bench.engine.remove(first, { graceMs: 0 });
   const next = bench.id();
   await bench.engine.create(bench.spec(next, { mounts: [volume("data", "/again", true)] }));
