@@ -252,7 +252,7 @@ async function ailingHolder(stage: Stage, { holder }: Cast): Promise<void> {
   await stage.expectAnswers();
 }
 
-/** The first move away fails. The volumes can be mounted again, but their services cannot start, so no further write fails. */
+/** The first move away fails. Another must follow, whether the services can start again on the full disk or not. */
 async function fullDuringCordon(stage: Stage, { holder, voter, all }: Cast): Promise<void> {
   for (const node of all.filter((each) => each !== holder)) {
     await stage.act({ kind: "cordon", node, via: voter });
