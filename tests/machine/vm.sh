@@ -105,8 +105,9 @@ boot() {
   fi
   # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
+  # norandmaps loads a program at the same addresses each time. With QEMU 7.2, that halves the CPU time of a repeated command of ours.
   outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max,la57=off,erms=off,fsrm=off -m 3072 -nodefaults -display none \
-    -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4' \
+    -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off norandmaps loglevel=4' \
     -drive "file=$own/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
     -netdev "tap,id=lan,ifname=tap$node,script=no,downscript=no" -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0$node" \
     -chardev "file,id=console,path=$own/console,append=on" -serial chardev:console -daemonize -pidfile "$own/pid"
