@@ -17,6 +17,7 @@ export class Bench {
   readonly events = new Map<string, SerfEvent[]>();
   readonly #down = new Set<string>();
   readonly #deaf = new Set<string>();
+  readonly #muted = new Set<string>();
   /** Called for each packet, even if it is not delivered. */
   onPacket: ((from: string, to: Endpoint, messages: Uint8Array[]) => void) | undefined;
   #streamId = 0;
@@ -71,6 +72,12 @@ export class Bench {
     else this.#deaf.delete(name);
   }
 
+  /** Drops all that a node sends, which also breaks streams to it. With `isMuted` false, delivers it again. */
+  mute(name: string, isMuted = true): void {
+    if (isMuted) this.#muted.add(name);
+    else this.#muted.delete(name);
+  }
+
   /** Makes the node `name` join the cluster of the node `to`. Returns the error, if any. */
   join(name: string, to: string): string | undefined {
     let result: string | undefined = "no answer";
@@ -109,14 +116,17 @@ export class Bench {
   #perform(name: string, core: SerfCore, effect: Effect): void {
     if (effect.kind === "answer") return;
     const target = this.#at(effect.to);
-    const cut = target === undefined || this.#down.has(name) || this.#down.has(target.memberlist.self.name);
+    const cut = target === undefined || this.#down.has(name) || this.#muted.has(name) ||
+      this.#down.has(target.memberlist.self.name);
     if (effect.kind === "packet") {
       this.onPacket?.(name, effect.to, unpack(effect.packet));
       if (cut || this.#deaf.has(target.memberlist.self.name)) return;
       target.memberlist.receivePacket(this.nowMs, core.memberlist.self.endpoint, effect.packet);
       return;
     }
-    if (cut) return core.memberlist.dialed(this.nowMs, effect.id, { error: "connection refused" });
+    if (cut || this.#muted.has(target.memberlist.self.name)) {
+      return core.memberlist.dialed(this.nowMs, effect.id, { error: "connection refused" });
+    }
     try {
       const request = target.memberlist.streamCodec.reader({ accepted: true }).push(effect.request)!;
       const id = ++this.#streamId;

@@ -246,7 +246,8 @@ export class MergeRules {
   suspect(message: Suspect): void {
     const { table, self } = this.#ctx;
     const node = table.get(message.node);
-    if (node === undefined || message.incarnation < node.incarnation) return;
+    if (node === undefined) return;
+    if (message.incarnation < node.incarnation) return this.#outdated(node);
     if (!this.#believes(message.incarnation, { known: node.incarnation, own: false })) return;
     if (node === self && node.state === NodeState.alive) return this.#refute(message.incarnation);
     this.#doubt(node, message, encodeSuspect);
@@ -327,7 +328,8 @@ export class MergeRules {
   dead(message: Dead, options: { onSent?: () => void } = {}): void {
     const { table, self, nowMs, delegate, left, counters, config } = this.#ctx;
     const node = table.get(message.node);
-    if (node === undefined || message.incarnation < node.incarnation) return;
+    if (node === undefined) return;
+    if (message.incarnation < node.incarnation) return this.#outdated(node);
     if (!this.#believes(message.incarnation, { known: node.incarnation, own: false })) return;
     // Ignores messages about the node's former address.
     if (message.from !== config.name && message.incarnation <= node.formerIncarnation) return;
@@ -386,6 +388,17 @@ export class MergeRules {
     counters.refutations++;
     awareness.apply(1);
     this.#broadcastSelf(this.#refutation);
+  }
+
+  /**
+   * Handles a suspect or dead message with an earlier incarnation of a node. If that is this node, the sender has missed its
+   * refutation, so it is repeated. Otherwise a node that could not send for a moment would be declared dead after it has recovered.
+   */
+  #outdated(node: Node): void {
+    const { self, left } = this.#ctx;
+    if (node === self && !left && this.#refutation.queued === undefined) {
+      this.#broadcastSelf(this.#refutation);
+    }
   }
 
   #broadcastSelf(subject: Subject): void {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { encodeIndirectPing, encodePing } from "../codec/messages.ts";
+import { encodeDead, encodeIndirectPing, encodePing, encodeSuspect } from "../codec/messages.ts";
 import { MessageType, NodeState } from "../codec/types.ts";
 import { Endpoint } from "../endpoint.ts";
 import { Bench } from "../testing.ts";
@@ -115,6 +115,33 @@ Deno.test("the next probe carries the suspicion, so that the node can refute it"
   assert.ok(probes.length > 0 && probes.every(({ types }) => types[1] === MessageType.suspect));
   assert.equal(stateOf(bench, "a", "b"), NodeState.alive);
   assert.ok(bench.cores.get("b")!.memberlist.counters.refutations > 0);
+});
+
+/** Returns a cluster in which "b" has refuted a suspicion of "a", and every transmission of that was lost. */
+function afterLostRefutation() {
+  const { bench } = cluster(["a", "b", "c"]), b = bench.cores.get("b")!.memberlist;
+  const suspicion = { incarnation: b.self.incarnation, node: "b", from: "a" };
+  bench.mute("b");
+  bench.cores.get("a")!.memberlist.receivePacket(bench.nowMs, REQUESTER, encodeSuspect(suspicion));
+  bench.advance(probeIntervalMs);
+  bench.mute("b", false);
+  assert.deepEqual([b.counters.refutations, stateOf(bench, "a", "b")], [1, NodeState.suspect]);
+  return { bench, b, suspicion };
+}
+
+Deno.test("a node whose refutation was lost repeats it, and is not declared dead", () => {
+  const { bench, b, suspicion } = afterLostRefutation();
+  bench.advance(30_000);
+  assert.deepEqual(bench.events.get("a")!.filter(({ kind }) => kind === "member-failed"), []);
+  assert.equal(b.self.incarnation, suspicion.incarnation + 1);
+});
+
+Deno.test("a node whose refutation was lost repeats it when it hears of its death", () => {
+  const { bench, suspicion } = afterLostRefutation();
+  bench.cores.get("c")!.memberlist.receivePacket(bench.nowMs, REQUESTER, encodeDead(suspicion));
+  assert.equal(stateOf(bench, "c", "b"), NodeState.dead);
+  bench.advance(probeTimeoutMs);
+  assert.deepEqual(["a", "c"].map((each) => stateOf(bench, each, "b")), [NodeState.alive, NodeState.alive]);
 });
 
 Deno.test("gossip reaches dead nodes for a while, and never nodes that left", () => {
