@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { vmMemory } from "../../runtime/vm/selection.ts";
 import { MAX_CONCURRENT_STARTS } from "../spec/limits.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
@@ -172,4 +173,45 @@ Deno.test("a VM whose agent has died just after its wake is not said to be suspe
   await using node = await startNode(first);
   const { phase, record } = node.manager.get(id);
   assert.deepEqual([phase, record.lastSleep], ["running", "resumed with its memory"]);
+});
+
+/** Starts a node with a healthy virtual machine that is checked every 10 s, and sleeps after a minute. */
+async function nodeWithCheckedVm() {
+  const node = await startNode();
+  node.engine.suspendObstacle = undefined;
+  node.engine.healthchecks.set("web:1", { args: ["check"], intervalMs: 10_000, timeoutMs: 600_000 });
+  node.engine.onExec = withoutShell();
+  const workload = await node.manager.spawn(request({ ...VM, sleepAfterMs: 60_000 }));
+  const pass = (ms: number) => (node.clock.advance(ms), settle());
+  await pass(1_000);
+  assert.equal(workload.health?.status, "healthy");
+  return { ...node, workload, pass };
+}
+
+Deno.test("a VM finishes its health check before it is suspended", async () => {
+  await using node = await nodeWithCheckedVm();
+  const { engine, workload } = node, exec = engine.exec.bind(engine), slow = Promise.withResolvers<void>();
+  const signals: AbortSignal[] = [];
+  engine.exec = (id, options) => (signals.push(options.signal!), slow.promise.then(() => exec(id, options)));
+  await node.pass(50_000);
+  await node.pass(10_000);
+  const duringCheck = [workload.phase, signals.map(({ aborted }) => aborted)];
+  slow.resolve();
+  await settle();
+  assert.deepEqual(duringCheck, ["running", [false]]);
+  assert.equal(workload.container!.status, "suspended");
+});
+
+Deno.test("a backup that begins while a VM falls asleep blocks neither", async () => {
+  await using node = await nodeWithCheckedVm();
+  const { engine, manager, workload } = node, setLabels = engine.setLabels.bind(engine);
+  await node.pass(50_000);
+  const storing = Promise.withResolvers<void>();
+  engine.setLabels = (...args) => storing.promise.then(() => setLabels(...args));
+  await node.pass(10_000);
+  const backup = manager.whilePaused(workload.id, () => Promise.resolve());
+  await settle();
+  storing.resolve();
+  await backup;
+  assert.equal(workload.container!.status, "suspended");
 });

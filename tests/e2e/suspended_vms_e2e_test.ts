@@ -126,6 +126,8 @@ Deno.test("a microVM sleeps with its memory", async (t) => {
     // The shells of earlier health checks have ended.
     const processes = await n2.ok("exec", id, "busybox", "ps");
     assert.ok(processes.split("\n").length < 10, processes);
+    // Redis reaps no orphans, so a check that a sleep has killed would remain as its child.
+    assert.doesNotMatch(await n2.ok("exec", id, "busybox", "ps", "-o", "ppid,stat"), /^ *1 Z/m);
   });
 
   await step(t, "attach and port-forward wake it", async () => {

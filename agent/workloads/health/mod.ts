@@ -141,7 +141,10 @@ class HealthWatch implements AsyncDisposable {
   #cancelTimer?: () => void;
   /** Controller that aborts the check in progress. An aborted check completes only after its processes have ended. */
   #check?: AbortController;
+  /** Locked by a check, and by {@linkcode hold}. */
   readonly #checking = new Mutex();
+  /** The latest check. */
+  #running?: Promise<void>;
 
   constructor(
     readonly workload: Workload,
@@ -154,11 +157,11 @@ class HealthWatch implements AsyncDisposable {
     this.#plan();
   }
 
-  /** Ends the checks and their processes. */
+  /** Ends the checks and their processes. Does not wait for a hold, whose owner may be waiting for the caller. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new Error("the workload is no longer checked"));
     this.#cancelTimer?.();
-    await this.#checking.waitForUnlock();
+    await Promise.allSettled([this.#running]);
     await this.#probe[Symbol.asyncDispose]?.();
   }
 
@@ -192,7 +195,7 @@ class HealthWatch implements AsyncDisposable {
   async #begin(): Promise<void> {
     try {
       using turn = await this.#awaitShellTurn();
-      await this.#checking.runExclusive(() => this.#run(turn));
+      await this.#checking.runExclusive(() => this.#running = this.#run(turn));
     } catch (error) {
       if (!this.#closing.signal.aborted) throw error;
     }

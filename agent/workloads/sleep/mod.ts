@@ -203,7 +203,7 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   async #check(watch: Watch): Promise<void> {
-    const { queue, closing, options: { proxy } } = this.#context;
+    const { queue, health, closing, options: { proxy } } = this.#context;
     const { id, spec: { sleepAfterMs = 0 } } = watch.workload;
     let delayMs = sleepAfterMs;
     try {
@@ -217,6 +217,8 @@ export class Sleeper implements WorkloadSleeper {
         return;
       }
       using _place = await this.#sleeps.acquire(closing.signal);
+      // A killed check would leave a zombie in the guest, whose processes outlast the sleep.
+      using _checks = isVm(watch.workload.spec) ? await health.hold(id) : undefined;
       // Backpressure: held requests go first. Otherwise an overloaded node stops workloads faster than it wakes them.
       await this.#wakes.run(() => Promise.resolve(), closing.signal);
       delayMs = await queue.run(id, () => this.#sleep(watch));
