@@ -146,6 +146,12 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
       readOnly: "/ro",
     });
     await assert.rejects(put(id, "/etc/config"), { code: "precondition", message: /it is a mount point/ });
+    for (const [path, name] of [["/etc", "config"], ["/", "etc/config"]]) {
+      await assert.rejects(write(id, path, { [name]: "" }), {
+        code: "precondition",
+        message: /is a mount point/,
+      });
+    }
     assert.equal(await get(id, "/etc/config"), "mounted\n");
     await write(id, "/tmp", { "new/a": "hello\n" });
     assert.equal(

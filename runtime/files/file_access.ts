@@ -16,7 +16,7 @@ export interface FileAccess {
    * "/" or ends with "/.", they begin with ".". Symbolic links are archived as links, unless the path ends with "/".
    */
   read(id: string, path: string, options?: { signal?: AbortSignal }): AsyncIterable<Uint8Array<ArrayBuffer>>;
-  /** Extracts a tar archive into an existing directory. After a failure, some of the files may exist. */
+  /** Extracts a tar archive into an existing directory, but replaces no mount point. After a failure, some of the files may exist. */
   write(
     id: string,
     path: string,
@@ -109,5 +109,13 @@ export function checkTar(
   // tar exits with 1 if files changed while it read them. The message prefix distinguishes this from a failure of another program
   // in the command.
   if (code === 0 || (code === 1 && lines.every((line) => line.startsWith(`${program}: `)))) return;
-  throw new Error(lines[0]?.replace(`${program}: `, "") ?? `tar exited with code ${code}`);
+  const reason = lines[0]?.replace(`${program}: `, "") ?? `tar exited with code ${code}`;
+  // tar does not say why it could not remove the old entry.
+  const kept = /^(.*): Cannot open: File exists$/.exec(reason)?.[1];
+  if (kept === undefined) throw new Error(reason);
+  throw new RuntimeError(
+    "precondition",
+    `"${kept}" cannot be replaced, because it is a mount point, read-only, or a directory with files; ` +
+      `to overwrite the content of a mounted file, run: hypercore exec -i WORKLOAD sh -c 'cat >PATH' <FILE`,
+  );
 }

@@ -24,12 +24,13 @@ export async function openHostRoot(
     using stack = new DisposableStack();
     const root = stack.use(trees.openRoot(`/proc/${pid}/root`));
     const users = stack.use(trees.openRoot(`/proc/${pid}/ns/user`));
+    const mounts = stack.use(trees.openRoot(`/proc/${pid}/ns/mnt`));
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
     const cgroup = await memoryCgroupOf(pid);
     // Checked after opening, because the process may have ended and its pid may have been reused.
     if (await isProcessOf(id, pid)) {
-      const userNamespace = isOwn ? undefined : users.path;
-      return hostRoot((path) => root.openInRoot(path), { userNamespace, cgroup, opened: stack.move() });
+      const namespaces = { user: isOwn ? undefined : users.path, mount: mounts.path };
+      return hostRoot((path) => root.openInRoot(path), { namespaces, cgroup, opened: stack.move() });
     }
   } catch {
     // There is no such process any more.
@@ -40,7 +41,7 @@ export async function openHostRoot(
 /** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. Programs that write run in `cgroup`. */
 export function hostRoot(
   open: (path: string) => ForeignFile,
-  { userNamespace, cgroup, opened }: { userNamespace?: string; cgroup?: string; opened: Disposable },
+  { namespaces, cgroup, opened }: { namespaces?: Namespaces; cgroup?: string; opened: Disposable },
 ): ContainerRoot {
   return {
     async stat(path) {
@@ -51,7 +52,7 @@ export function hostRoot(
       using directory = open(`${path}/.`);
       if (name !== "." && await directory.stat(name) === undefined) throw new PathError(name, 2);
       await using tar = new ConfinedProgram([TAR, ...args], {
-        userNamespace,
+        namespaces,
         directory: directory.path,
         signal,
       });
@@ -61,7 +62,7 @@ export function hostRoot(
     async unpack(path, { args, archive, umask, signal }) {
       using directory = open(`${path}/.`);
       await using tar = new ConfinedProgram([TAR, ...args], {
-        userNamespace,
+        namespaces,
         directory: directory.path,
         cgroup,
         umask,
@@ -78,7 +79,7 @@ export function hostRoot(
       if (cgroup !== undefined) await requireRoom(directory.path, { cgroup, sizeBytes });
       const command = ["/bin/sh", "-c", `PATH=/bin; ${script}`, "sh", ...args];
       await using shell = new ConfinedProgram(command, {
-        userNamespace,
+        namespaces,
         cgroup,
         directory: directory.path,
         signal,
@@ -91,10 +92,7 @@ export function hostRoot(
   };
 }
 
-/**
- * Throws `precondition` if an entry is a mount point. The kernel protects only those of the caller's own mount namespace: a rename from
- * outside would remove the container's mount, even a read-only one.
- */
+/** Throws `precondition` if an entry is a mount point, which the kernel would refuse to replace only after the upload. */
 function refuseMountPoint(directory: ForeignFile, name: string): void {
   try {
     directory.openUnresolved(name)[Symbol.dispose]();
@@ -120,12 +118,18 @@ const CHARGE = 'echo 1000 >/proc/self/oom_score_adj && echo $$ >"$0/cgroup.procs
  */
 const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid";
 
+/** Paths of the namespaces of a container that a program enters. */
+interface Namespaces {
+  user?: string;
+  /** The kernel protects only the mount points of the caller's namespace. From outside, replacing a file would remove its mount. */
+  mount?: string;
+}
+
 /** Execution environment of {@linkcode ConfinedProgram}. */
 interface Place {
   /** Working directory. */
   directory: string;
-  /** Path of the user namespace in which the program runs. By default, it runs in the namespace of this process. */
-  userNamespace?: string;
+  namespaces?: Namespaces;
   /** Directory of the cgroup whose memory it uses. By default, that of this process. */
   cgroup?: string;
   /** The umask, in octal; 022 by default. */
@@ -141,16 +145,17 @@ class ConfinedProgram implements AsyncDisposable {
 
   constructor(
     command: readonly string[],
-    { directory, userNamespace, cgroup, umask = "022", signal }: Place,
+    { directory, namespaces, cgroup, umask = "022", signal }: Place,
   ) {
     this.#scope = new AbortScope([signal]);
     // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
-    const namespace = userNamespace === undefined ? "--mount=/proc/self/ns/mnt" : `--user=${userNamespace}`;
+    const { user, mount = "/proc/self/ns/mnt" } = namespaces ?? {};
     this.#child = new Deno.Command("unshare", {
       args: [
         ...["--mount", "--", ...cgroup === undefined ? [] : ["sh", "-c", CHARGE, cgroup]],
         ...["sh", "-c", CONFINE, umask],
-        ...[namespace, `--wd=${directory}`, "--"],
+        ...user === undefined ? [] : [`--user=${user}`],
+        ...[`--mount=${mount}`, `--wd=${directory}`, "--"],
         ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, ...command],
       ],
       env: { ...helperEnvironment(), LC_ALL: "C" },
