@@ -29,11 +29,12 @@ image() {
   if "${hypercore[@]}" image list | grep -q "/example/$name:1 "; then return; fi
   mkdir -p "$work"/root/{bin,etc,tmp,run}
   chmod 1777 "$work/root/tmp"
-  for applet in $(/bin/busybox --list); do ln -s busybox "$work/root/bin/$applet"; done
+  cp "$(static_busybox)" "$work/root/bin/busybox"
+  for applet in $("$(static_busybox)" --list | grep -vx busybox); do ln -s busybox "$work/root/bin/$applet"; done
   printf 'root:x:0:0::/:/bin/sh\nservice:x:999:999::/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n' >"$work/root/etc/passwd"
   printf 'root:x:0:\nservice:x:999:\nnogroup:x:65534:\n' >"$work/root/etc/group"
   tar -C "$work/root" "${owner[@]}" --sort=name -cf "$work/layer.tar" .
-  { echo /bin/busybox && files_of "$@"; } | sort -u | sed 's|^/||' >"$work/list"
+  files_of "$@" | sort -u | sed 's|^/||' >"$work/list"
   tar -C / "${owner[@]}" --dereference --hard-dereference -rf "$work/layer.tar" -T "$work/list"
   printf '{"architecture":"%s","os":"linux","config":%s,"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
     "$(dpkg --print-architecture)" "$config" "$(sha256sum "$work/layer.tar" | cut -d' ' -f1)" >"$work/config.json"

@@ -100,3 +100,42 @@ Deno.test("the build does not change the lock file", () => {
   const bundles = Deno.readTextFileSync(`${ROOT}tools/build.sh`).match(/^ *deno bundle .*/gm)!;
   assert.deepEqual(bundles.filter((line) => !line.includes(" --frozen ")), []);
 });
+
+/** Runs the set-up of the demo beside installed packages, with an apt that would remove `conflicting`. Returns the call that installs. */
+async function setUpBeside(checkout: Checkout, { installed = "", conflicting = "" }) {
+  const { dir } = checkout;
+  const programs = {
+    "id": "echo 0",
+    "dpkg-query": `case " ${installed} " in *" $4 "*) echo installed ;; esac`,
+    "dpkg-deb": 'mkdir -p "$3/usr/bin" && : >"$3/usr/bin/busybox"',
+    "apt-get": `case "$*" in
+      *--simulate*) for name in ${conflicting}; do echo "Remv $name [1]"; done ;;
+      *install*) echo "$*" >${dir}/installation ;;
+    esac`,
+  };
+  for (const [name, script] of Object.entries(programs)) {
+    checkout.write(`bin/${name}`, `#!/bin/sh\n${script}\n`);
+  }
+  checkout.write("bin/deno", checkout.marking);
+  checkout.write("installation", "");
+  const script = `sed -i 's|/usr/sbin|${dir}|' tools/setup.sh && tools/setup.sh demo`;
+  const result = await checkout.run(script, { PATH: `${dir}/bin:/usr/bin:/bin` });
+  return { ...result, installation: Deno.readTextFileSync(`${dir}/installation`) };
+}
+
+Deno.test("the set-up keeps Docker's containerd and the machine's BusyBox", async () => {
+  using checkout = new Checkout();
+  assert.match((await setUpBeside(checkout, {})).installation, / containerd runc .* busybox-static /);
+  const { code, err, installation } = await setUpBeside(checkout, { installed: "containerd.io busybox" });
+  assert.equal(code, 0, err);
+  assert.match(installation, / --no-remove .* nftables /);
+  assert.doesNotMatch(installation, /containerd|runc|busybox/);
+  assert.ok(existsSync(`${checkout.dir}/.tools/busybox`));
+});
+
+Deno.test("the set-up installs nothing if that would remove a package", async () => {
+  using checkout = new Checkout();
+  const { code, err, installation } = await setUpBeside(checkout, { conflicting: "moby-runc moby-engine" });
+  assert.match(err, /apt would remove moby-runc moby-engine; use a virtual machine/);
+  assert.deepEqual([code, installation], [1, ""]);
+});

@@ -162,7 +162,7 @@ make_image() {
   umoci new --image "$work/image:latest"
   umoci unpack --image "$work/image:latest" "$work/bundle" 2>/dev/null
   mkdir -p "$rootfs/bin" "$rootfs/www"
-  cp /bin/busybox "$rootfs/bin/busybox"
+  cp "$(static_busybox)" "$rootfs/bin/busybox"
   ln -s busybox "$rootfs/bin/sh"
   echo "Hello from a container that Hypercore runs." >"$rootfs/www/index.html"
   umoci repack --image "$work/image:latest" "$work/bundle" 2>/dev/null

@@ -32,6 +32,9 @@ check_sha256() {
   [ "$found" = "${!pinned}" ] || die "cannot use $1: its SHA-256 is $found, not ${!pinned} as in tools/env.sh"
 }
 
+# Prints the path of a BusyBox that needs no libraries, after tools/setup.sh.
+static_busybox() { if [ -e "$root/.tools/busybox" ]; then echo "$root/.tools/busybox"; else echo /bin/busybox; fi; }
+
 # Prints why nodes with containers and mirrored volumes cannot run on this machine; nothing if they can. Installs nothing.
 container_obstacle() {
   if [ "$(id -u)" != 0 ]; then

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs missing Debian packages without starting their services, and missing Deno and proto tools into .tools.
+# Installs missing Debian packages without starting their services or removing others, and missing Deno and proto tools into .tools.
 # Usage: tools/setup.sh build|demo|story|test|machine|bench|entry|quorums|rabbitmq|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
@@ -7,6 +7,7 @@ source "$(dirname "$0")/env.sh"
 readonly NPM_TIMEOUT_SECONDS=600
 readonly DOWNLOAD_TIMEOUT_SECONDS=300
 readonly APT_LOCK_TIMEOUT_SECONDS=300
+apt=(apt-get -qq -o "DPkg::Lock::Timeout=$APT_LOCK_TIMEOUT_SECONDS" -o Acquire::Retries=3)
 
 run_packages="containerd runc containernetworking-plugins iptables nftables conntrack wireguard-tools wireguard-go iproute2 busybox-static rsync e2fsprogs qemu-system-common qemu-utils umoci restic ca-certificates curl"
 vm_packages="qemu-system-x86 age crun dropbear-bin openssh-client kmod lz4 xz-utils zstd"
@@ -69,13 +70,20 @@ quietly() {
   }
 }
 
-is_installed() { [ "$(dpkg-query -W -f '${Status}' "$1" 2>/dev/null)" = "install ok installed" ]; }
+# has_package NAME: whether a package is installed, or an equivalent that apt would remove for it, such as Docker's containerd.io.
+has_package() {
+  case $1 in
+    containerd | runc) has_package containerd.io && return ;;
+    busybox-static) has_package busybox && return ;; # see unpack_busybox
+  esac
+  [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null)" = installed ]
+}
 
 install_packages() {
   local missing=() package
   for package in $packages; do
     case " ${missing[*]-} " in *" $package "*) continue ;; esac
-    is_installed "$package" || missing+=("$package")
+    has_package "$package" || missing+=("$package")
   done
   [ ${#missing[@]} -gt 0 ] || return 0
   [ "$(id -u)" = 0 ] || die "must run as root to install: ${missing[*]}"
@@ -91,9 +99,19 @@ install_packages() {
     chmod 755 "$policy"
   fi
   export DEBIAN_FRONTEND=noninteractive
-  local apt=(apt-get -qq -o "DPkg::Lock::Timeout=$APT_LOCK_TIMEOUT_SECONDS" -o Acquire::Retries=3)
   quietly "read Debian's package lists (no network?)" "${apt[@]}" update
-  quietly "install ${missing[*]}" "${apt[@]}" install -y --no-install-recommends "${missing[@]}"
+  local install=("${apt[@]}" install -y --no-install-recommends) removed
+  removed=$("${install[@]}" --simulate "${missing[@]}" 2>/dev/null | awk '/^(Remv|Purg) / { printf " %s", $2 }') || true # fails again below
+  [ -z "$removed" ] || die "cannot install ${missing[*]}: apt would remove$removed; use a virtual machine, or install them yourself if that can go"
+  quietly "install ${missing[*]}" "${install[@]}" --no-remove "${missing[@]}"
+}
+
+# Most machines have the package busybox for their initramfs. Images need the static program, whose package conflicts with that one.
+unpack_busybox() {
+  has_package busybox && [ ! -e "$root/.tools/busybox" ] || return 0
+  quietly "download busybox-static (try 'apt-get update')" env -C "$work" "${apt[@]}" download busybox-static
+  dpkg-deb -x "$work"/busybox-static_*.deb "$work/busybox"
+  install -D "$(find "$work/busybox" -type f -path '*/bin/busybox')" "$root/.tools/busybox"
 }
 
 # run_npm WHAT ARGUMENT…: runs npm, but no scripts of packages.
@@ -150,6 +168,7 @@ setup_proto() {
 if [ -n "$packages" ]; then
   command -v apt-get >/dev/null && command -v dpkg-query >/dev/null || die "needs Debian (apt-get is missing)"
   install_packages
+  unpack_busybox
 fi
 if [ "$need_proto" = yes ]; then setup_proto; fi
 if [ "$need_deno" = yes ]; then setup_deno; fi

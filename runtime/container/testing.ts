@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { STATIC_BUSYBOX } from "../../tests/support/busybox.ts";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import { loopDevices } from "../../tests/support/disk.ts";
@@ -322,7 +323,7 @@ export async function testImages(client: ContainerdClient): Promise<Images> {
       await Deno.mkdir(`${root}/${dir}`, { recursive: true });
     }
     await Deno.writeTextFile(`${root}/etc/passwd`, "root:x:0:0::/:/bin/sh\nweb:x:33:34::/tmp:/bin/sh\n");
-    await Deno.copyFile("/bin/busybox", `${root}/bin/busybox`);
+    await Deno.copyFile(STATIC_BUSYBOX, `${root}/bin/busybox`);
     for (const applet of APPLETS) await Deno.symlink("busybox", `${root}/bin/${applet}`);
     await client.snapshots.commit({ snapshotter, name: BASE_SNAPSHOT, key: "base", labels });
   } catch (error) {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { anyPack } from "@bufbuild/protobuf/wkt";
+import { STATIC_BUSYBOX } from "../../tests/support/busybox.ts";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
@@ -192,7 +193,7 @@ async function fillRootfs(root: string): Promise<void> {
   for (const name of ["bin", "dev", "etc", "proc", "sys", "tmp"]) {
     await Deno.mkdir(`${root}/${name}`, { recursive: true });
   }
-  await Deno.copyFile("/bin/busybox", `${root}/bin/busybox`);
+  await Deno.copyFile(STATIC_BUSYBOX, `${root}/bin/busybox`);
   for (const name of APPLETS) await Deno.symlink("busybox", `${root}/bin/${name}`);
   await Deno.writeTextFile(`${root}/etc/passwd`, "root:x:0:0::/:/bin/sh\napp:x:1234:77::/tmp:/bin/sh\n");
   await Deno.writeTextFile(`${root}/etc/group`, "app:x:77:\nextra:x:88:app\n");

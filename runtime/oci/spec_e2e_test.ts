@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { STATIC_BUSYBOX } from "../../tests/support/busybox.ts";
 import { type CgroupLimits, isUnified, readCgroupLimits } from "../../tests/support/cgroup.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import { TestHost } from "../../tests/support/host.ts";
@@ -128,7 +129,7 @@ class Bench implements AsyncDisposable {
 
 async function fillRootfs(root: string): Promise<void> {
   for (const dir of ["bin", "dev", "etc", "proc", "sys", "tmp", "work"]) await Deno.mkdir(`${root}/${dir}`);
-  await Deno.copyFile("/bin/busybox", `${root}/bin/busybox`);
+  await Deno.copyFile(STATIC_BUSYBOX, `${root}/bin/busybox`);
   for (
     const name of "sh cat echo id pwd env grep mount unshare mknod ls ip hostname chroot mkdir".split(" ")
   ) {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { STATIC_BUSYBOX } from "../support/busybox.ts";
 import { cgroupFile, isUnified, readCgroup } from "../support/cgroup.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
@@ -10,7 +11,7 @@ const SMALL = ["--image-ref", IMAGE, "--mem", "64"];
 /** An image with a real setuid program, and without a password of root. */
 const SUDO_IMAGE = busyboxImage({
   layers: [{
-    "bin/su": { bytes: Deno.readFileSync("/bin/busybox"), mode: 0o4755 },
+    "bin/su": { bytes: Deno.readFileSync(STATIC_BUSYBOX), mode: 0o4755 },
     "etc/passwd": { content: "root::0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n" },
   }],
 });

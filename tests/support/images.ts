@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { gzipSync, zstdCompressSync } from "node:zlib";
+import { STATIC_BUSYBOX } from "./busybox.ts";
 import { type TarEntry, writeTar } from "./tar.ts";
 
 export { concat, type TarEntry, writeTar } from "./tar.ts";
@@ -188,13 +189,13 @@ export const TELL_CLIENT =
 let busyboxTar: Uint8Array<ArrayBuffer> | undefined;
 
 function busyboxFiles(): Record<string, TarEntry> {
-  const { stdout } = new Deno.Command("/bin/busybox", { args: ["--list"] }).outputSync();
+  const { stdout } = new Deno.Command(STATIC_BUSYBOX, { args: ["--list"] }).outputSync();
   const applets = new TextDecoder().decode(stdout).split("\n").filter((name) =>
     name !== "" && name !== "busybox"
   );
   return {
     "bin": { dir: true },
-    "bin/busybox": { bytes: Deno.readFileSync("/bin/busybox"), mode: 0o755 },
+    "bin/busybox": { bytes: Deno.readFileSync(STATIC_BUSYBOX), mode: 0o755 },
     ...Object.fromEntries(applets.map((name) => [`bin/${name}`, { symlink: "busybox", mode: 0o777 }])),
     // Process 1 has no default signal handlers, so the shell must end the server itself.
     "bin/start": {
