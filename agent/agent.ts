@@ -5,6 +5,7 @@ import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { TimeSlices } from "../runtime/deno/time_slices.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
+import { AbortScope } from "../runtime/lib/async.ts";
 import { exists } from "../runtime/lib/files.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
@@ -257,8 +258,8 @@ export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<
   try {
     await endProcesses(config, { log });
   } finally {
-    const deadline = AbortSignal.timeout(SHUTDOWN_FLUSH_MS);
-    await Promise.all((await blocks.active()).map((id) => blocks.end(id, deadline)));
+    using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
+    await Promise.all((await blocks.active()).map((id) => blocks.end(id, deadline.signal)));
   }
 }
 

@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { setTimeout as delay } from "node:timers/promises";
+import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
 import { CommandError, exitCode } from "./exit.ts";
@@ -74,7 +74,7 @@ export function denoIo(): Io {
       Deno.addSignalListener(signal, listener);
       return () => Deno.removeSignalListener(signal, listener);
     },
-    sleep: (ms, signal) => delay(ms, undefined, { signal }),
+    sleep,
     readTextFile: (path) => new TextDecoder("utf-8", { fatal: true }).decode(Deno.readFileSync(path)),
     isLocked(path) {
       using file = Deno.openSync(path);

@@ -170,6 +170,14 @@ Deno.test("HTTP/2 sessions are safe: no file imports node:http2 directly", () =>
   assert.deepEqual(direct.map(({ path }) => path), ["runtime/deno/http2.ts"]);
 });
 
+Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () => {
+  const wrong = code.filter(({ path, text }) =>
+    !path.startsWith("agent/api/dashboard/") &&
+    /"node:timers|AbortSignal\.timeout/.test(withoutComments(text))
+  );
+  assert.deepEqual(wrong.map(({ path }) => path), []);
+});
+
 Deno.test("forbidden imports are detected", () => {
   assert.equal(isAllowed("gossip/serf.ts", "runtime/engine.ts"), false);
   assert.equal(isAllowed("runtime/engine.ts", "agent/config.ts"), false);

@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { setTimeout as delay } from "node:timers/promises";
+import { sleep } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 import { isDiskFull } from "../../runtime/lib/errors.ts";
@@ -115,7 +115,7 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
     if (waitedMs >= ORPHANED_LOCK_MS || exists(`/proc/${Number(pid)}`)) {
       throw new Error(`Cannot ${action}: an agent is already running (pid ${pid || "unknown"})`);
     }
-    await delay(RETRY_MS);
+    await sleep(RETRY_MS);
   }
   await overwriteFile(path, `${Deno.pid}\n`).catch((error) => {
     if (!isDiskFull(error)) throw error; // the lock holds without the pid

@@ -1,6 +1,7 @@
 import { once } from "node:events";
 import { returnFreeMemory } from "../../runtime/deno/free_memory.ts";
 import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { PAGE_PATHS, Pages } from "../api/http/dashboard.ts";
 import { listenApi } from "../api/listener.ts";
@@ -32,7 +33,8 @@ async function askProxy(): Promise<void> {
   const port = freePort();
   await proxy.reserve(port);
   using client = directHttpClient({ hostname: HOST, port });
-  const response = await fetch("http://unknown/", { client, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  using deadline = new AbortScope([], { timeoutMs: TIMEOUT_MS });
+  const response = await fetch("http://unknown/", { client, signal: deadline.signal });
   await response.body?.cancel();
   if (response.status !== 404) throw new Error(`an unknown host has the status ${response.status}`);
 }
@@ -59,7 +61,8 @@ async function askApi(): Promise<void> {
   const session = new ApiSession(new URL(`https://${HOST}:${address.port}`), { ca: certificate });
   stack.defer(() => session.close());
   const stream = await session.request("GET", "/", {}, {});
-  await once(stream.resume(), "end", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  using deadline = new AbortScope([], { timeoutMs: TIMEOUT_MS });
+  await once(stream.resume(), "end", { signal: deadline.signal });
 }
 
 function freePort(): number {

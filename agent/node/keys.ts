@@ -1,5 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
+import { sleep } from "../../runtime/lib/async.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
@@ -133,7 +133,7 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
     }
     log.warn("cannot join yet, retrying", { reasons });
     const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LAST_RETRY_MS });
-    await setTimeout(delayMs, undefined, { signal });
+    await sleep(delayMs, signal);
   }
 }
 

@@ -30,9 +30,12 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
     ]);
   }
   if (error instanceof RuntimeError) return new ConnectError(error.message, CODES[error.code]);
-  // Node's timers and streams throw an error of this name that is no DOMException.
+  // Node's streams throw an error of this name that is no DOMException.
   if (error instanceof Error && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);
+  }
+  if (error instanceof DOMException && error.name === "TimeoutError") {
+    return new ConnectError("Cannot go on: timed out", Code.DeadlineExceeded);
   }
   // The caller has gone away while it was still sending, or before the end of a streamed response.
   const { code } = (error ?? {}) as { code?: unknown };

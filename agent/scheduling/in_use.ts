@@ -1,5 +1,5 @@
-import { setImmediate } from "node:timers/promises";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { nextTurn } from "../../runtime/lib/async.ts";
 import type { AppStore } from "./apps/app_store.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../cluster/state/core/instances.ts";
@@ -27,7 +27,7 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
   }
   for (const application of apps.names) {
     // New revisions are decoded on the way, and the agent must do its other work in between.
-    await setImmediate();
+    await nextTurn();
     const versions = new Map<string, Set<string>>();
     for (const { service, ...template } of apps.summaries(application).flatMap(({ images }) => images)) {
       const image = imageKey(template);

@@ -1,3 +1,4 @@
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { writeAll } from "../../runtime/lib/streams.ts";
@@ -141,8 +142,8 @@ export class Driver implements AsyncDisposable {
 
   async #dial(effect: Effect & { kind: "dial" }): Promise<void> {
     const { memberlist } = this.#core;
-    const timeout = AbortSignal.timeout(effect.timeoutMs);
-    const signal = AbortSignal.any([this.#stop.signal, timeout]);
+    using deadline = new AbortScope([], { timeoutMs: effect.timeoutMs });
+    const signal = AbortSignal.any([this.#stop.signal, deadline.signal]);
     const reader = effect.reply ? memberlist.streamCodec.reader({ accepted: false }) : undefined;
     try {
       const message = await exchange(this.#transport, effect.to, { request: effect.request, reader, signal });
@@ -150,7 +151,7 @@ export class Driver implements AsyncDisposable {
     } catch (cause) {
       const error = this.#stop.signal.aborted
         ? "this node is stopping"
-        : timeout.aborted
+        : deadline.signal.aborted
         ? `no answer within ${effect.timeoutMs} ms`
         : cause instanceof Error
         ? cause.message
@@ -188,11 +189,8 @@ export class Driver implements AsyncDisposable {
     const { memberlist } = this.#core;
     const id = this.#nextStream++;
     const answered = new Promise<Uint8Array | undefined>((resolve) => this.#answers.set(id, resolve));
-    const signal = AbortSignal.any([
-      this.#stop.signal,
-      evicted,
-      AbortSignal.timeout(memberlist.config.tcpTimeoutMs),
-    ]);
+    using scope = new AbortScope([this.#stop.signal, evicted], { timeoutMs: memberlist.config.tcpTimeoutMs });
+    const { signal } = scope;
     using _closing = closeOnAbort(stream, signal);
     try {
       const message = await readMessage(

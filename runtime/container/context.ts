@@ -1,4 +1,3 @@
-import { setTimeout as delay } from "node:timers/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { RuntimeCatalog } from "../catalog/mod.ts";
@@ -8,6 +7,7 @@ import type { TimeSlices } from "../deno/time_slices.ts";
 import type { RamFiles } from "../files/ram_files.ts";
 import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
 import type { ContainerIo } from "../io/mod.ts";
+import { sleep } from "../lib/async.ts";
 import type { Log } from "../lib/log.ts";
 import type { Network } from "../network/mod.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
@@ -154,7 +154,7 @@ export async function findTask(
     for (;;) {
       const { process } = await context.client.tasks.get({ containerId: id }, { signal });
       if (process?.status !== Status.UNKNOWN || performance.now() >= endMs) return process;
-      await delay(QUERY_MS, undefined, { signal });
+      await sleep(QUERY_MS, signal);
     }
   } catch (error) {
     if (isNotFound(error)) return undefined;

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
-import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
@@ -146,7 +146,7 @@ async function cleanUpsDone(owner: ProcessOwner, id: string): Promise<void> {
   while (performance.now() < endMs) {
     const shims = await findShims(owner);
     if (!shims.some((shim) => shim.isCleanUp && shim.id === id)) return;
-    await delay(CLEAN_UP_INTERVAL_MS);
+    await sleep(CLEAN_UP_INTERVAL_MS);
   }
 }
 
@@ -189,7 +189,7 @@ export async function removeCgroup(path: string): Promise<void> {
       }
     }
     if (failure !== undefined && performance.now() > endMs) throw failure;
-    await delay(CGROUP_INTERVAL_MS);
+    await sleep(CGROUP_INTERVAL_MS);
   }
 }
 

@@ -1,4 +1,3 @@
-import { setTimeout as delay } from "node:timers/promises";
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { CreateTaskRequestSchema } from "../../proto/gen/containerd/services/tasks/v1/tasks_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
@@ -6,6 +5,7 @@ import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_p
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
+import { sleep } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { isUncertain, RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
@@ -309,7 +309,7 @@ async function settlesWithin(promise: Promise<void>, ms: number, signal?: AbortS
   try {
     return await Promise.race([
       promise.then(() => true),
-      delay(ms, false, { signal: scope }).catch(() => false),
+      sleep(ms, scope).then(() => false, () => false),
     ]);
   } finally {
     timer.abort();

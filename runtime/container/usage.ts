@@ -1,5 +1,5 @@
-import { setImmediate } from "node:timers/promises";
 import type { ContainerInfo, ContainerUsage } from "../engine.ts";
+import { nextTurn } from "../lib/async.ts";
 import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
@@ -26,7 +26,7 @@ export async function measureContainers(
   const measured = new Map<string, ContainerUsage>();
   const read = textOrNone(files, `${root}/cgroup.controllers`) === "" ? legacyUsage : unifiedUsage;
   for (const [index, { id, pid }] of containers.entries()) {
-    if (index > 0 && index % BATCH === 0) await setImmediate();
+    if (index > 0 && index % BATCH === 0) await nextTurn();
     try {
       const clockUs = Math.round(performance.now() * 1000);
       // Not kept open, because an open file would keep the network namespace alive.

@@ -1,4 +1,3 @@
-import { setTimeout as delay } from "node:timers/promises";
 import { create, fromBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import {
@@ -8,6 +7,7 @@ import {
   TaskOOMSchema,
 } from "../../proto/gen/containerd/events/events_pb.ts";
 import type { Envelope } from "../../proto/gen/containerd/services/events/v1/events_pb.ts";
+import { sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
@@ -71,7 +71,7 @@ export async function* taskEvents(
       if (!(error instanceof RuntimeError) || !RETRIED.has(error.code)) throw error;
       log.debug("containerd event stream broke", { error: error.message });
     }
-    await delay(backoffMs(retries, RETRY_BACKOFF), undefined, { signal }).catch(() => {});
+    await sleep(backoffMs(retries, RETRY_BACKOFF), signal).catch(() => {});
   }
 }
 
@@ -114,7 +114,7 @@ async function publishUntil(client: EventSource, topic: string, signal: AbortSig
   for (let retries = 0; !signal.aborted; retries++) {
     try {
       await client.events.publish({ topic, event: MARKER }, { signal });
-      await delay(backoffMs(retries, MARKER_BACKOFF), undefined, { signal });
+      await sleep(backoffMs(retries, MARKER_BACKOFF), signal);
     } catch (error) {
       if (!signal.aborted) throw error;
     }

@@ -4,7 +4,7 @@
  * It restarts a private one whenever that exits.
  */
 
-import { setTimeout as delay } from "node:timers/promises";
+import { sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
@@ -197,7 +197,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
         if (performance.now() - startedMs > STEADY_MS) retries = 0;
         const pauseMs = backoffMs(retries, RESTART_BACKOFF);
         log.warn("containerd ended, starting it again", { pid: process?.pid, pauseMs });
-        await delay(pauseMs, undefined, { signal }).catch(() => {});
+        await sleep(pauseMs, signal).catch(() => {});
         if (signal.aborted) return;
         startedMs = performance.now();
         this.#restarts++;

@@ -1,7 +1,7 @@
 import { spawn } from "node:child_process";
 import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
-import { setTimeout as delay } from "node:timers/promises";
+import { sleepUnref } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, overwriteFile } from "../lib/files.ts";
@@ -191,7 +191,7 @@ export class PrivateContainerd {
       } catch {
         // A failed read, for example because of too many open files, does not mean that the process has ended.
       }
-      await delay(LIVENESS_INTERVAL_MS, undefined, { ref: false });
+      await sleepUnref(LIVENESS_INTERVAL_MS);
     }
   }
 }

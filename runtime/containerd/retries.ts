@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { setTimeout as delay } from "node:timers/promises";
+import { AbortScope, sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
@@ -26,7 +26,7 @@ export async function untilDone<T>(work: () => Promise<T>, options: UntilDoneOpt
   return await retry(work, {
     isRetryable: (error) => error instanceof RuntimeError && error.code === "unavailable" && !signal?.aborted,
     giveUpAfterMs: absenceMs,
-    pause: (retries) => delay(backoffMs(retries, RETRY_BACKOFF), undefined, { signal }),
+    pause: (retries) => sleep(backoffMs(retries, RETRY_BACKOFF), signal),
   });
 }
 
@@ -56,18 +56,18 @@ export async function waitUntilReady(
   client: ContainerdClient,
   options: { timeoutMs: number; signal?: AbortSignal },
 ): Promise<string> {
-  const deadline = AbortSignal.timeout(options.timeoutMs);
+  using deadline = new AbortScope([], { timeoutMs: options.timeoutMs });
   for (;;) {
     options.signal?.throwIfAborted();
     const version = await probe(client, options.signal);
     if (version !== undefined) return version;
-    if (deadline.aborted) {
+    if (deadline.signal.aborted) {
       throw new RuntimeError(
         "timeout",
         `Cannot reach containerd at "${client.socket}": no answer within ${options.timeoutMs} ms`,
       );
     }
-    await delay(PROBE_INTERVAL_MS, undefined, { signal: options.signal });
+    await sleep(PROBE_INTERVAL_MS, options.signal);
   }
 }
 

@@ -1,4 +1,5 @@
 import { Buffer } from "node:buffer";
+import { AbortScope } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
 import { boundedText } from "./body.ts";
@@ -154,8 +155,8 @@ async function askHelper(
   };
   if (!/^[A-Za-z0-9_-]+$/.test(helper)) return refuse("its name may contain only letters, digits, _ and -");
   const program = `docker-credential-${helper}`;
-  const deadline = AbortSignal.timeout(HELPER_TIMEOUT_MS);
-  const ending = signal ? AbortSignal.any([signal, deadline]) : deadline;
+  using deadline = new AbortScope([], { timeoutMs: HELPER_TIMEOUT_MS });
+  const ending = signal ? AbortSignal.any([signal, deadline.signal]) : deadline.signal;
   try {
     const child = new Deno.Command(program, {
       args: ["get"],
@@ -179,7 +180,7 @@ async function askHelper(
     if (signal?.aborted) {
       throw new RuntimeError("canceled", `Cannot ask credential helper "${helper}": canceled`);
     }
-    if (deadline.aborted) return refuse(`no answer within ${HELPER_TIMEOUT_MS} ms`);
+    if (deadline.signal.aborted) return refuse(`no answer within ${HELPER_TIMEOUT_MS} ms`);
     if (code !== 0) {
       return /credentials not found/i.test(text) ? undefined : refuse(`exit code ${code}`);
     }

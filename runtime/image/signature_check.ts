@@ -2,6 +2,7 @@ import { Buffer } from "node:buffer";
 import { createHash, type KeyObject } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
+import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Endpoint } from "./endpoints.ts";
 import { type Descriptor, parseIndex, parseLayers } from "./manifest.ts";
@@ -67,8 +68,8 @@ async function ask(
 ): Promise<string | undefined> {
   const isDone = () => searches.every(({ signer }) => signer !== undefined);
   if (isDone()) return undefined;
-  const deadline = AbortSignal.timeout(SIGNATURE_TIMEOUT_MS);
-  const ending = signal === undefined ? deadline : AbortSignal.any([signal, deadline]);
+  using deadline = new AbortScope([], { timeoutMs: SIGNATURE_TIMEOUT_MS });
+  const ending = signal === undefined ? deadline.signal : AbortSignal.any([signal, deadline.signal]);
   try {
     for await (const signature of findSignatures(registry, image, ending)) {
       const text = encode(signature);
@@ -81,7 +82,7 @@ async function ask(
     }
   } catch (error) {
     signal?.throwIfAborted();
-    return deadline.aborted ? `no answer within ${SIGNATURE_TIMEOUT_MS} ms` : reasonOf(error);
+    return deadline.signal.aborted ? `no answer within ${SIGNATURE_TIMEOUT_MS} ms` : reasonOf(error);
   }
 }
 

@@ -1,4 +1,4 @@
-import { setTimeout } from "node:timers/promises";
+import { sleep } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
@@ -13,6 +13,6 @@ export async function afterPause<T>(exec: () => Promise<T>, signal?: AbortSignal
   return await retry(exec, {
     isRetryable: (error) => reasonOf(error).includes("cannot exec in a paused"),
     giveUpAfterMs: PATIENCE_MS,
-    pause: () => setTimeout(RETRY_MS, undefined, { signal }),
+    pause: () => sleep(RETRY_MS, signal),
   });
 }

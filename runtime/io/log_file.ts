@@ -1,3 +1,4 @@
+import { AbortScope } from "../lib/async.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
@@ -275,13 +276,14 @@ async function punchHole(path: string, from: number, to: number): Promise<void> 
   const args = ["--punch-hole", "--offset", String(from), "--length", String(to - from), "--", path];
   let output: Deno.CommandOutput;
   try {
+    using deadline = new AbortScope([], { timeoutMs: PUNCH_TIMEOUT_MS });
     output = await new Deno.Command("fallocate", {
       args,
       stdin: "null",
       stdout: "null",
       stderr: "piped",
       env: { LC_ALL: "C" },
-      signal: AbortSignal.timeout(PUNCH_TIMEOUT_MS),
+      signal: deadline.signal,
     }).output();
   } catch (error) {
     throw errorFromIo(error, `trim log "${path}"`);

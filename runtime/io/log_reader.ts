@@ -89,7 +89,8 @@ async function* readLogParts(log: LogFile, options: ReadLogOptions = {}): AsyncG
       const now = performance.now();
       quietSince ??= now;
       if (now - quietSince >= QUIET_MS) break;
-      await changes.next(version, firstOf(signal, AbortSignal.timeout(QUIET_MS)));
+      using deadline = new AbortScope([signal], { timeoutMs: QUIET_MS });
+      await changes.next(version, deadline.signal);
       continue;
     }
     await changes.next(version, wakeUp);

@@ -3,7 +3,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
-import { sleep } from "../lib/async.ts";
+import { AbortScope, sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 
@@ -109,7 +109,8 @@ export class TaskProcess {
    * containerd retains the process's entry until the container ends.
    */
   async delete(deadlineMs: number): Promise<void> {
-    const signal = AbortSignal.timeout(deadlineMs);
+    using deadline = new AbortScope([], { timeoutMs: deadlineMs });
+    const { signal } = deadline;
     for (;;) {
       try {
         await this.#client.tasks.deleteProcess(this.#name(), { timeoutMs: deadlineMs });

@@ -175,7 +175,7 @@ export function setTimer(callback: () => void, delayMs: number): () => void {
   return () => clearTimeout(timer);
 }
 
-/** Waits `ms` milliseconds. Unlike `node:timers/promises`, it loads no module of Node, and throws the signal's own reason. */
+/** Waits `ms` milliseconds. Unlike `node:timers/promises`, it follows a fake clock, and throws the signal's own reason. */
 export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     if (signal?.aborted) return reject(signal.reason);
@@ -189,4 +189,14 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
     }, ms);
     signal?.addEventListener("abort", onAbort, { once: true });
   });
+}
+
+/** Like {@linkcode sleep}, but does not keep the process alive. */
+export function sleepUnref(ms: number): Promise<void> {
+  return new Promise((resolve) => Deno.unrefTimer(setTimeout(resolve, ms)));
+}
+
+/** Waits for the next turn of the event loop, so that a long computation lets timers and I/O run. */
+export function nextTurn(): Promise<void> {
+  return new Promise((resolve) => setImmediate(resolve));
 }

@@ -1,4 +1,4 @@
-import { AbortScope, setTimer, untilAborted } from "./async.ts";
+import { AbortScope, sleep, untilAborted } from "./async.ts";
 import { RuntimeError } from "./errors.ts";
 
 /** Number of readings of the counter within one timeout. Counting them, and not the time, ignores stalls of this process. */
@@ -24,9 +24,7 @@ export async function whileProgressing<T>(
   using scope = new AbortScope([signal, stalled.signal]);
   const watch = async () => {
     for (let last, unchanged = 0; unchanged < READINGS;) {
-      // Without node:timers, which each command would have to load.
-      const due = Promise.withResolvers<void>(), cancel = setTimer(due.resolve, idleMs / READINGS);
-      await untilAborted(due.promise, done.signal).finally(cancel);
+      await sleep(idleMs / READINGS, done.signal);
       const current = await counter();
       unchanged = current === last ? unchanged + 1 : 0;
       last = current;

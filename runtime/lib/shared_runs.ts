@@ -1,5 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import { Mutex } from "async-mutex";
+import { sleepUnref } from "./async.ts";
 
 /** Serializes and coalesces runs of an operation: all calls during a run share the next run. */
 export class SharedRuns<T = void> {
@@ -22,7 +22,7 @@ export class SharedRuns<T = void> {
       return this.#work();
     });
     if (this.#intervalMs > 0) {
-      void this.#mutex.runExclusive(() => setTimeout(this.#intervalMs, undefined, { ref: false }));
+      void this.#mutex.runExclusive(() => sleepUnref(this.#intervalMs));
     }
     return this.#next;
   }

@@ -1,5 +1,4 @@
-import { setTimeout as delay } from "node:timers/promises";
-import { AbortScope, untilAborted } from "../lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
@@ -123,7 +122,7 @@ export class BackEnds {
     const stalled = new AbortController(), done = new AbortController();
     const probe = async () => {
       for (;;) {
-        await delay(WATCH_MS, undefined, { signal: done.signal });
+        await sleep(WATCH_MS, done.signal);
         const state = await this.check((await this.current())!, {
           stallMs: this.#context.stepMs - WATCH_MS,
           isBusy: true,

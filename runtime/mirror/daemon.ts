@@ -1,9 +1,9 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, constants, existsSync, openSync, readSync, writeSync } from "node:fs";
 import { readdir } from "node:fs/promises";
-import { setTimeout as delay } from "node:timers/promises";
 import { readCounters, readIfThere } from "../container/lost_processes.ts";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
+import { sleep } from "../lib/async.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
@@ -105,7 +105,7 @@ export class Daemon {
       for (const beganMs = performance.now(); Deno.statSync(`${this.dir}/ready`).size === 0;) {
         if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has ended");
         if (performance.now() - beganMs > TIMEOUT_MS) throw new Error("it did not become ready in time");
-        await delay(pollPauseMs(beganMs), undefined, { signal });
+        await sleep(pollPauseMs(beganMs), signal);
       }
       await this.#protect(child.pid!);
     } catch (cause) {
@@ -241,7 +241,7 @@ export class Daemon {
   }
 
   async #until(isDone: () => Promise<boolean>): Promise<void> {
-    for (const beganMs = performance.now(); !await isDone(); await delay(pollPauseMs(beganMs))) {
+    for (const beganMs = performance.now(); !await isDone(); await sleep(pollPauseMs(beganMs))) {
       if (performance.now() - beganMs > TIMEOUT_MS) {
         throw new RuntimeError("timeout", `Cannot stop "${this.dir}": its disk hangs`);
       }

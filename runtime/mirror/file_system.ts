@@ -1,11 +1,10 @@
 import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { basename } from "node:path";
-import { setTimeout as delay } from "node:timers/promises";
 import { readCounters, readIfThere } from "../container/lost_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
 import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
-import { untilAborted } from "../lib/async.ts";
+import { sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
@@ -268,7 +267,7 @@ export class FileSystem {
       await readIfThere(backingFile) === `${this.#device}\n`;
     ) {
       if (performance.now() > endMs) throw new Error("the file system is still in use");
-      await delay(POLL_MS, undefined, { signal });
+      await sleep(POLL_MS, signal);
     }
   }
 

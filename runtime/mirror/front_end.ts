@@ -1,5 +1,4 @@
-import { setTimeout as delay } from "node:timers/promises";
-import { AbortScope, untilAborted } from "../lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
@@ -306,7 +305,7 @@ export class FrontEnd {
       options: { driver: "qcow2", file, size: MAX_COPY_BYTES + TRAILER_BYTES },
     });
     while ((await monitor.execute<{ status: string }[]>("query-jobs"))[0].status !== "concluded") {
-      await delay(POLL_MS);
+      await sleep(POLL_MS);
     }
     await monitor.execute("blockdev-add", { driver: "qcow2", "node-name": OVERLAY, file, backing: NODE });
   }
@@ -333,7 +332,7 @@ export class FrontEnd {
         );
         const left = all.find(({ type }) => type === "nbd");
         if (left === undefined) return await work(monitor, scope.signal);
-        if (left["shutting-down"]) await delay(POLL_MS);
+        if (left["shutting-down"]) await sleep(POLL_MS);
         else await monitor.execute("block-export-del", { id: left.id, mode: "hard" });
       }
     }, scope.signal);

@@ -3,9 +3,8 @@ import { createHash } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, open, statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { setImmediate } from "node:timers/promises";
 import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
-import { allDone } from "../lib/async.ts";
+import { allDone, nextTurn } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
@@ -220,7 +219,7 @@ export class Image {
         block = this.#nextData(file, block);
         if (block < endOf(range) && blocks.push(block) === MAX_LISTED_BLOCKS) return blocks;
         if (performance.now() < yieldAtMs) continue;
-        await setImmediate();
+        await nextTurn();
         yieldAtMs = performance.now() + SLICE_MS;
       }
     }

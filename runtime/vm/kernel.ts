@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
+import { AbortScope } from "../lib/async.ts";
 import { vmError } from "./selection.ts";
 
 /** Maximum size of a kernel's file, bytes. A larger one is refused. */
@@ -114,13 +115,14 @@ async function decompress(
 ): Promise<Uint8Array> {
   const name = DECOMPRESSORS[data.subarray(0, 2).toHex()];
   if (name === undefined) return data;
+  using deadline = new AbortScope([], { timeoutMs: DECOMPRESS_TIMEOUT_MS });
   const child = new Deno.Command(find(name), {
     args: ["-dc"],
     clearEnv: true,
     stdin: "piped",
     stdout: "piped",
     stderr: "null",
-    signal: AbortSignal.timeout(DECOMPRESS_TIMEOUT_MS),
+    signal: deadline.signal,
   }).spawn();
   const [, ended] = await Promise.allSettled([
     ReadableStream.from([data]).pipeTo(child.stdin),

@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { setTimeout as delay } from "node:timers/promises";
+import { sleep } from "../lib/async.ts";
 import { ignoreMissing } from "../lib/files.ts";
 
 /** Number of bytes that are read of a file that the supervisor has written. The rest is ignored. */
@@ -51,7 +51,7 @@ export class VmState {
       const [line] = this.#lines(`${name}.start`);
       if (line !== undefined) return line === "started" ? undefined : line.replace(/^failed /, "");
       if (hasEnded) return "the connection to the guest has ended";
-      await delay(POLL_MS, undefined, { signal });
+      await sleep(POLL_MS, signal);
     }
     return `the guest did not answer within ${Math.round(timeoutMs / 1000)} s`;
   }

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
-import { setTimeout as delay } from "node:timers/promises";
 import type { RamFile } from "../container_options.ts";
+import { sleep } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { fileIdentity } from "./boot_files.ts";
 import type { VmState } from "./state.ts";
@@ -115,7 +115,7 @@ export class Suspension {
       return `its supervisor cannot be reached (${reasonOf(error)})`;
     }
     for (const endMs = performance.now() + timeoutMs; performance.now() < endMs;) {
-      await delay(POLL_MS, undefined, { signal });
+      await sleep(POLL_MS, signal);
       const answer = this.#state.suspension();
       if (answer?.order === order && answer.state !== "busy") {
         return answer.state === wanted ? undefined : answer.reason;

@@ -3,8 +3,8 @@ import FakeTimers from "@sinonjs/fake-timers";
 
 /**
  * Replaces the process's timeouts, intervals, `Date` and `performance.now` until it is disposed. `performance.now` starts at 0, and
- * `Date` at the real time. `setImmediate`, `AbortSignal.timeout` and named imports from `node:timers/promises` stay real; code
- * under test can wait with `sleep` of runtime/lib/async.ts instead.
+ * `Date` at the real time. `setImmediate`, `AbortSignal.timeout` and named imports from `node:timers/promises` stay real, which
+ * is why the product waits with `sleep` and `AbortScope` of runtime/lib/async.ts.
  */
 export class FakeTime implements Disposable {
   readonly #clock = FakeTimers.install({

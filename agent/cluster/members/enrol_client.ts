@@ -135,7 +135,7 @@ export async function requestEnrolment(address: HostPort, options: EnrolOptions)
 /** Sends one request. Returns an endpoint if the member wants to be asked there. */
 async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment | Endpoint> {
   const { node, identity, token, subnet, recordsDigest, keysId, addressesFor, signal } = options;
-  const bounds = AbortSignal.any([signal, AbortSignal.timeout(ENROL_TIMEOUT_MS)]);
+  using deadline = new AbortScope([signal], { timeoutMs: ENROL_TIMEOUT_MS });
   const socket = connectTls({
     ...address,
     rejectUnauthorized: false, // both ends prove the token or their identities for this connection
@@ -146,7 +146,7 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
   });
   socket.on("error", () => {}); // `once` handles errors only until the connection is open
   try {
-    await secured(socket, address, { connectTimeoutMs: options.connectTimeoutMs, signal: bounds });
+    await secured(socket, address, { connectTimeoutMs: options.connectTimeoutMs, signal: deadline.signal });
     const serverCertificate = peerCertificate(socket);
     if (socket.alpnProtocol !== PROTOCOL.enrolment || serverCertificate === undefined) {
       throw new Error("it does not accept requests to join");
@@ -169,7 +169,7 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
       ...token !== undefined && { tokenId: token.id, tokenProof: proveKey(key!, "client", transcript) },
     };
     writeFrame(socket, toBinary(EnrolRequestSchema, create(EnrolRequestSchema, request)));
-    const bytes = await readFrame(socket, { maxBytes: MAX_RESPONSE_BYTES, signal: bounds });
+    const bytes = await readFrame(socket, { maxBytes: MAX_RESPONSE_BYTES, signal: deadline.signal });
     const response = fromBinary(EnrolResponseSchema, bytes);
     authenticate(response, { ...options, transcript });
     const { keys, records, members, nodeId, closedPorts, seenHost } = response;

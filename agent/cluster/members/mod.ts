@@ -4,8 +4,8 @@
  * This file keeps a node up to date, also with what it has missed while it was away.
  */
 
-import { setTimeout as delay } from "node:timers/promises";
 import type { Serf } from "../../../gossip/serf.ts";
+import { AbortScope, sleepUnref } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -163,7 +163,7 @@ export class Members implements AsyncDisposable {
       records,
       // A node that has moved must get its answer in time, although its former address is silent.
       isClone: (instance) =>
-        Promise.race([options.isClone(instance), delay(START_ANSWER_MS / 2, false, { ref: false })]),
+        Promise.race([options.isClone(instance), sleepUnref(START_ANSWER_MS / 2).then(() => false)]),
       onOtherKeys: (nodeId, keys) => {
         if (!isLater(keys, this.keyring!.id)) return;
         // Fails if the keys cannot be stored, for example because the disk is full.
@@ -337,6 +337,7 @@ export class Members implements AsyncDisposable {
     const { node, identity, records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
     if (addresses.length === 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed: [] };
+    using deadline = new AbortScope([], { timeoutMs });
     const outcome = await catchUp(addresses, {
       node,
       identity,
@@ -349,7 +350,7 @@ export class Members implements AsyncDisposable {
         (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),
       isDenied: (nodeId) => this.enrolled.isDenied(nodeId),
       merge: (received) => records.merge(received, { isVouched: true }),
-      signal: AbortSignal.timeout(timeoutMs),
+      signal: deadline.signal,
     });
     for (const { keys, nodeId, address } of outcome.answers) {
       if (!await this.keyring!.install(keys)) continue;

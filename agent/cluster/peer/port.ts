@@ -3,6 +3,7 @@ import net from "node:net";
 import tls from "node:tls";
 import { keepAccepting } from "../../../runtime/deno/keep_accepting.ts";
 import { nodeStream, SocketTransport, UnauthenticatedConnections } from "../../../gossip/mod.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { formatHostPort, plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -238,8 +239,11 @@ export class PeerPort implements AsyncDisposable {
    */
   #pass(socket: tls.TLSSocket, { place, handler }: { place: Place; handler: SelfAuthenticating }): void {
     const { certificate, limits } = this.#options;
-    const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(limits.enrolMs)]);
-    void handler.take(socket, { certificate: certificate.der, signal }).finally(() => place.release());
+    const deadline = new AbortScope([this.#closing.signal], { timeoutMs: limits.enrolMs });
+    void handler.take(socket, { certificate: certificate.der, signal: deadline.signal }).finally(() => {
+      deadline[Symbol.dispose]();
+      place.release();
+    });
   }
 
   /**

@@ -8,6 +8,7 @@ import {
   type RecordService,
   type RecordVersion,
 } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import {
@@ -157,7 +158,8 @@ export class RecordSync implements Disposable {
     const { signal } = this.#options;
     if (keys.length === 0) return;
     try {
-      await this.#transfer(nodeId, keys, AbortSignal.any([signal, AbortSignal.timeout(CATCH_UP_MS)]));
+      using deadline = new AbortScope([signal], { timeoutMs: CATCH_UP_MS });
+      await this.#transfer(nodeId, keys, deadline.signal);
     } catch {
       this.counters.failed++;
     }
@@ -166,7 +168,8 @@ export class RecordSync implements Disposable {
   /** Like {@linkcode catchUp}, for records whose keys are unknown: fetches all that the member has in a newer version. */
   async catchUpAll(nodeId: string): Promise<void> {
     try {
-      await this.fetch(nodeId, AbortSignal.any([this.#options.signal, AbortSignal.timeout(CATCH_UP_MS)]));
+      using deadline = new AbortScope([this.#options.signal], { timeoutMs: CATCH_UP_MS });
+      await this.fetch(nodeId, deadline.signal);
     } catch {
       this.counters.failed++;
     }
@@ -222,7 +225,8 @@ export class RecordSync implements Disposable {
     this.counters.pulls++;
     let digest: bigint | undefined;
     try {
-      digest = await this.fetch(nodeId, AbortSignal.any([signal, AbortSignal.timeout(PULL_TIMEOUT_MS)]));
+      using deadline = new AbortScope([signal], { timeoutMs: PULL_TIMEOUT_MS });
+      digest = await this.fetch(nodeId, deadline.signal);
     } catch (error) {
       this.counters.failed++;
       if (!signal.aborted) log.warn("cannot fetch records", { node: nodeId, reason: reasonOf(error) });

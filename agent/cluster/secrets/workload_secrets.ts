@@ -1,7 +1,6 @@
-import { setTimeout } from "node:timers/promises";
 import type { RamFile } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { secretKey, secretNameOf, type SecretSources } from "../../spec/secrets.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
@@ -68,7 +67,7 @@ export class WorkloadSecrets {
       if (record.key === key && record.value !== undefined) arrived.resolve(record);
     });
     try {
-      const timeout = setTimeout(ARRIVAL_MS, undefined, { signal: end.signal });
+      const timeout = sleep(ARRIVAL_MS, end.signal);
       const record = await untilAborted(Promise.race([arrived.promise, timeout]), signal);
       if (record !== undefined) return record;
     } finally {

@@ -1,8 +1,7 @@
-import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { LockRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { MAX_LOCKS, RELEASED_LOCK_MS } from "./core/limits.ts";
 import type { StateFetcher } from "./state_fetcher.ts";
@@ -121,7 +120,7 @@ export async function takeWithin(
   for (;;) {
     const lock = await take();
     if (lock.kind === "granted" || performance.now() > endMs) return lock;
-    await setTimeout(SHORT_POLL_MS, undefined, { signal });
+    await sleep(SHORT_POLL_MS, signal);
   }
 }
 
@@ -133,7 +132,7 @@ export async function patiently(
   for (;;) {
     const lock = await take();
     if (lock.kind === "granted") return lock;
-    await setTimeout(POLL_MS);
+    await sleep(POLL_MS);
     signal.throwIfAborted();
   }
 }

@@ -1,6 +1,5 @@
 import net from "node:net";
-import { setTimeout } from "node:timers/promises";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import type { HostPort } from "../../config.ts";
 import { MACHINE_RETRY_MS } from "./core/limits.ts";
 
@@ -54,7 +53,7 @@ export async function measureLoss(
   const answers: Promise<boolean>[] = [];
   while (answers.length < count && !signal.aborted) {
     answers.push(answersAtOnce(address, signal));
-    await setTimeout(intervalMs);
+    await sleep(intervalMs);
   }
   return (count - (await Promise.all(answers)).filter(Boolean).length) / count;
 }

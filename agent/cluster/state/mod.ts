@@ -4,7 +4,6 @@
  * Its inputs come from agent/node/cluster_gossip.ts, and agent/node/cluster_effects.ts performs its effects.
  */
 
-import { setTimeout } from "node:timers/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Gauge, type Registry } from "prom-client";
 import { systemRandom } from "../../../gossip/mod.ts";
@@ -12,6 +11,7 @@ import type { WorkloadState } from "../../../proto/gen/cluster/services/api/clus
 import { RequestRecordSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RecordService } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AgentConfig } from "../../config.ts";
@@ -163,7 +163,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
       if (joins.length === 0 && membership.serf.formerMembers === 0) return;
       const endMs = performance.now() + MAX_JOIN_WAIT_MS;
       while ((!core.hasJoined || recordSync.isBehind) && performance.now() < endMs) {
-        await setTimeout(JOIN_POLL_MS, undefined, { signal });
+        await sleep(JOIN_POLL_MS, signal);
       }
     },
     recordKinds: {

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { setTimeout } from "node:timers/promises";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
@@ -95,7 +95,7 @@ export class CertificateOrder {
       if (order.status === "ready") await this.#finalize(order, key);
       const pollMs = polls === 0 ? 0 : backoffMs(polls - 1, { firstMs: FIRST_POLL_MS, maxMs: MAX_POLL_MS });
       const demandedMs = order.status === "ready" ? 0 : Math.min(MAX_DEMANDED_MS, retryAfterMs);
-      await setTimeout(Math.max(pollMs, demandedMs), undefined, { signal });
+      await sleep(Math.max(pollMs, demandedMs), signal);
     }
   }
 

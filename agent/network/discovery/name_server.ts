@@ -1,6 +1,6 @@
 import type { Log } from "../../../runtime/lib/log.ts";
 import { parseSubnet } from "../../../runtime/network/mod.ts";
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { Directory } from "./directory.ts";
 import { DirectoryFile } from "./directory_file.ts";
@@ -73,7 +73,11 @@ export class NameServer implements AsyncDisposable {
     if (this.#resolver !== undefined) return this.#resolver.resolve(container, name);
     const records = this.stored.resolve(container, name);
     if (records !== undefined) return records;
-    return untilAborted(this.#opened.promise, AbortSignal.timeout(WAIT_MS))
-      .then((resolver) => resolver.resolve(container, name));
+    return this.#untilOpened().then((resolver) => resolver.resolve(container, name));
+  }
+
+  async #untilOpened() {
+    using deadline = new AbortScope([], { timeoutMs: WAIT_MS });
+    return await untilAborted(this.#opened.promise, deadline.signal);
   }
 }

@@ -76,7 +76,7 @@ export class OwnNetwork implements AsyncDisposable {
     return { ...used, targets: { ...used.targets, publishedPorts } };
   }
 
-  /** Probes this node's own network, and the targets of members. Throws an AbortError. */
+  /** Probes this node's own network, and the targets of members. Throws the signal's reason. */
   send(all: readonly ProbeTargets[], caller: AbortSignal): Promise<ProbeResult[]> {
     const { nodeId, membership, prober } = this.#options,
       signal = AbortSignal.any([caller, this.#closing.signal]);

@@ -4,6 +4,7 @@ import {
   type ProbeResult,
   type ProbeTargets,
 } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Block, Ports } from "../../../runtime/network/firewall/mod.ts";
@@ -132,7 +133,8 @@ export class Survey {
   ): Promise<ProbeResult[]> {
     const { nodeId, own } = this.#options;
     if (id === nodeId) {
-      return await own.send(targets, AbortSignal.any([signal, AbortSignal.timeout(STEP_MS)]));
+      using deadline = new AbortScope([signal], { timeoutMs: STEP_MS });
+      return await own.send(targets, deadline.signal);
     }
     return (await this.#client(id).sendProbes({ targets }, { signal, timeoutMs: STEP_MS })).results;
   }

@@ -1,4 +1,3 @@
-import { setImmediate } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { machineAddresses, usableAddresses } from "../../../gossip/mod.ts";
 import {
@@ -11,6 +10,7 @@ import {
 import { Allowlist } from "../../../runtime/allowlist.ts";
 import { type DiskLevel, diskLevelOf } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { nextTurn } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -181,7 +181,8 @@ export class ClusterCheck {
     const fates: Fate[][] = [];
     for (const { id } of nodes) {
       // In a large cluster, the agent must do its other work in between.
-      await setImmediate(undefined, { signal });
+      await nextTurn();
+      signal.throwIfAborted();
       fates.push(forecast.ofNode(id));
     }
     const text = `the policies of ${

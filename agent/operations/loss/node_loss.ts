@@ -1,4 +1,3 @@
-import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
@@ -6,6 +5,7 @@ import {
   LossPeerService,
   type RestoreAbandonedRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
@@ -336,7 +336,7 @@ export class NodeLoss {
     for (;;) {
       const lock = await this.#options.locks.take(key, "its node is being declared lost");
       if (lock.kind === "granted") return () => lock.release();
-      await setTimeout(RETRY_MS, undefined, { signal });
+      await sleep(RETRY_MS, signal);
     }
   }
 
@@ -453,7 +453,7 @@ export class NodeLoss {
         if (placed.nodeId !== selfId) await states.catchUp(placed.nodeId);
         node = placed.response.node;
       } catch (cause) {
-        await setTimeout(RETRY_MS, undefined, { signal });
+        await sleep(RETRY_MS, signal);
         node = runningOn();
         if (node === undefined && attempt === MAX_STARTS) {
           throw new Error(`Cannot start ${name}: ${reasonOf(cause)}`, { cause });

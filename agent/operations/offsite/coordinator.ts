@@ -1,4 +1,3 @@
-import { setTimeout } from "node:timers/promises";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import {
   type OffsiteProgress,
@@ -9,7 +8,7 @@ import {
   SavedVolumeSchema,
   type SavedWorkload,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
@@ -116,7 +115,7 @@ export class Coordinator implements AsyncDisposable {
         // Also if the failure could not be recorded.
         pauseMs = BACKUP_RETRY_MS;
       }
-      await setTimeout(pauseMs, undefined, { signal }).catch(() => {}); // the agent is stopping
+      await sleep(pauseMs, signal).catch(() => {}); // the agent is stopping
     }
   }
 

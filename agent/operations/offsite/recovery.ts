@@ -1,4 +1,3 @@
-import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -8,7 +7,7 @@ import {
   type SavedCluster,
   type SavedVolume,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { endsWithTime, nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
@@ -249,7 +248,7 @@ export class Recovery {
   ): Promise<void> {
     const { apps, urls } = this.#options;
     onStep(`starting application ${name}`);
-    for (;; await setTimeout(POLL_MS, undefined, { signal })) {
+    for (;; await sleep(POLL_MS, signal)) {
       const [record, rollout] = [apps.record(name), apps.rollout(name)?.value];
       if (record === undefined) return void outcome.problems.push(`application "${name}" does not exist`);
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") continue;

@@ -1,5 +1,4 @@
-import { setTimeout } from "node:timers/promises";
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { isWithin } from "../io/deadlines.ts";
@@ -57,7 +56,7 @@ export class HandOvers implements AsyncDisposable {
     const { openMs, close, log } = this.options;
     const { signal } = this.#disposing;
     try {
-      await setTimeout(openMs, undefined, { signal });
+      await sleep(openMs, signal);
       using _migration = await migrateConnections(log, signal);
       await close();
     } catch (error) {

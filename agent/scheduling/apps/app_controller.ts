@@ -1,5 +1,6 @@
 import type { AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
@@ -217,7 +218,8 @@ export class AppController implements Disposable {
 
   async #logs(id: string): Promise<string> {
     try {
-      const signal = AbortSignal.any([this.#options.signal, AbortSignal.timeout(LOG_MS)]);
+      using deadline = new AbortScope([this.#options.signal], { timeoutMs: LOG_MS });
+      const { signal } = deadline;
       return (await this.#options.calls.logs(id, { tail: LOG_LINES, signal })).slice(-MAX_LOG_LENGTH);
     } catch {
       return ""; // the reason of the failure is known without them

@@ -1,4 +1,4 @@
-import { setImmediate } from "node:timers/promises";
+import { nextTurn } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -175,7 +175,7 @@ export class AppGarbage {
       const spared = sparesOthers && name !== locked ? Math.max(least, 1) : least;
       if (spared > 0 && store.names.has(name) && store.revisionCount(name) <= spared + 1) continue;
       // Revisions are decoded on the way, and the agent must do its other work in between.
-      await setImmediate();
+      await nextTurn();
       const plan = () => this.#evictionOf(name, { lack: result.lack, spared });
       const evict = async () => {
         const eviction = plan();

@@ -1,4 +1,4 @@
-import { setTimeout } from "node:timers/promises";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { BackupScope, PlannedVolume } from "../../storage/backups/backups.ts";
@@ -74,7 +74,7 @@ export class ReplicaBackups {
       this.#changing.add(id);
       manager.changeBackups(workload, template.backup).catch(async (error) => {
         log.warn("cannot change the backup settings of a replica", { id, reason: reasonOf(error) });
-        await setTimeout(RETRY_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+        await sleep(RETRY_MS, signal).catch(() => {}); // the agent is stopping
       }).then(() => {
         this.#changing.delete(id);
         this.adjust(application);

@@ -1,4 +1,3 @@
-import { setTimeout as delay } from "node:timers/promises";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { Query } from "../../../gossip/mod.ts";
 import {
@@ -7,6 +6,7 @@ import {
   WorkloadService,
 } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine, FoundLog } from "../../../runtime/engine.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView, Location } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -83,7 +83,7 @@ export class LogSearch {
     { isLost, signal }: { isLost: boolean; signal: AbortSignal },
   ): Promise<Location | undefined> {
     const { core, states } = this.#options;
-    if (isLost) await delay(LOST_DELAY_MS, undefined, { signal }).catch(() => {});
+    if (isLost) await sleep(LOST_DELAY_MS, signal).catch(() => {});
     else if (nodeId !== undefined) await states.catchUp(nodeId);
     const endMs = performance.now() + NEXT_LOG_MS;
     while (!signal.aborted && !core.isStopped(id)) {
@@ -106,7 +106,7 @@ export class LogSearch {
               "and no other node runs the workload yet",
         );
       }
-      await delay(NEXT_LOG_POLL_MS, undefined, { signal }).catch(() => {});
+      await sleep(NEXT_LOG_POLL_MS, signal).catch(() => {});
     }
   }
 

@@ -1,5 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isServing } from "../../cluster/state/core/instances.ts";
 import { type Lock, type Locks, patiently } from "../../cluster/state/locks.ts";
@@ -63,7 +63,7 @@ export class SetMoves {
     for (;;) {
       const name = this.unhealthy(workload);
       if (name === undefined || performance.now() >= endMs) return name;
-      await setTimeout(POLL_MS, undefined, { signal });
+      await sleep(POLL_MS, signal);
     }
   }
 }

@@ -1,9 +1,9 @@
-import { setTimeout } from "node:timers/promises";
 import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -207,7 +207,7 @@ export class VolumeReceiver implements IncomingVolumes {
   ): Promise<void> {
     const { network, identity, log } = this.#options;
     let last = { bytes: Infinity, atMs: 0 };
-    while (await setTimeout(REPORT_MS, true, { signal }).catch(() => false)) {
+    while (await sleep(REPORT_MS, signal).then(() => true, () => false)) {
       try {
         const { volumes } = await network.client(VolumeService, from).list({ name }, { signal });
         const own = volumes.at(0)?.copies.find(({ nodeId }) => nodeId === identity.nodeId);

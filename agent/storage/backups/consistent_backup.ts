@@ -1,5 +1,4 @@
-import { setTimeout } from "node:timers/promises";
-import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { syncFileSystem } from "../../../runtime/lib/files.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
@@ -131,7 +130,7 @@ function watchRepositories(sources: readonly VolumeSource[]): Disposable & { los
     for (;;) {
       using scope = new AbortScope([ended.signal], { timeoutMs: MAX_PAUSED_SILENCE_MS, ignoresStalls: true });
       await untilAborted(Array.fromAsync(files.list("config", scope.signal)), scope.signal);
-      await setTimeout(PROBE_MS, undefined, { signal: ended.signal });
+      await sleep(PROBE_MS, ended.signal);
     }
   };
   for (const source of sources) {

@@ -1,6 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import type { RestoreTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -285,7 +284,7 @@ export class InPlaceRestores implements AsyncDisposable {
           onStall?.(new RuntimeError("unavailable", reasonOf(error), { cause: error }));
         }
         const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LONGEST_RETRY_MS });
-        return setTimeout(delayMs, undefined, { signal });
+        return sleep(delayMs, signal);
       },
     });
   }

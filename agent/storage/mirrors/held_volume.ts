@@ -1,5 +1,4 @@
-import { setTimeout } from "node:timers/promises";
-import { allDone } from "../../../runtime/lib/async.ts";
+import { allDone, sleep } from "../../../runtime/lib/async.ts";
 import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
@@ -194,7 +193,7 @@ export class HeldVolume {
     const pause = () =>
       retryMs === undefined
         ? nextTick(everyMs, signal)
-        : setTimeout(this.#failures.has(loop) ? retryMs : everyMs, true, { signal }).catch(() => false);
+        : sleep(this.#failures.has(loop) ? retryMs : everyMs, signal).then(() => true, () => false);
     while (await pause()) {
       try {
         if (this.isHeld) await work();

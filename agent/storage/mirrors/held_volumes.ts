@@ -1,3 +1,4 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
@@ -91,12 +92,12 @@ export class HeldVolumes implements AsyncDisposable {
   /** Unmounts all volumes, after their workloads have stopped, because the machine shuts down. Never throws. */
   async shutDown(): Promise<void> {
     this.#isClosed = true;
-    const deadline = AbortSignal.timeout(SHUTDOWN_FLUSH_MS);
+    using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
     await Promise.all(
       Array.from(
         this.#volumes.values(),
         (volume) =>
-          volume.shutDown(deadline).catch((error) =>
+          volume.shutDown(deadline.signal).catch((error) =>
             this.#context.log.warn("cannot record the clean unmount of a volume", {
               volume: volume.mount.name,
               reason: reasonOf(error),

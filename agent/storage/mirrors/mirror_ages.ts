@@ -1,5 +1,4 @@
-import { setTimeout } from "node:timers/promises";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
@@ -20,7 +19,7 @@ export async function askAge(
     timeoutMs: shouldRetry ? RETRY_TIMEOUT_MS : ANSWER_MS,
     ignoresStalls: true,
   });
-  for (; !nodes.isRevoked(mirror.nodeId); await setTimeout(RETRY_MS, undefined, { signal })) {
+  for (; !nodes.isRevoked(mirror.nodeId); await sleep(RETRY_MS, signal)) {
     try {
       return await nodes.peer(mirror, value).inspect(scope.signal);
     } catch (error) {

@@ -1,4 +1,4 @@
-import { setTimeout } from "node:timers/promises";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { PeerError } from "../../../runtime/mirror/contract.ts";
@@ -93,7 +93,7 @@ export class Repairs {
         });
       }
       using scope = this.#mount.whileOpen(signal);
-      await setTimeout(POLL_MS, undefined, { signal: scope.signal });
+      await sleep(POLL_MS, scope.signal);
     }
   }
 
@@ -276,7 +276,7 @@ export class Repairs {
         onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
           this.progress.set(copy.id, { ratio: doneBytes / Math.max(1, totalBytes), totalBytes });
           while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
-            await setTimeout(POLL_MS, undefined, { signal: scope.signal });
+            await sleep(POLL_MS, scope.signal);
           }
         },
         signal: scope.signal,

@@ -1,6 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { allDone } from "../../../runtime/lib/async.ts";
+import { allDone, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { MirrorReport } from "../../cluster/state/core/contract.ts";
@@ -54,7 +53,7 @@ export class Takeovers {
     let isMounted = false;
     queue.add(takeover, performance.now());
     try {
-      while (!queue.tryBegin(takeover, performance.now())) await setTimeout(POLL_MS, undefined, { signal });
+      while (!queue.tryBegin(takeover, performance.now())) await sleep(POLL_MS, signal);
       isMounted = await this.#takeLost(known);
     } finally {
       queue.end(takeover, { isMounted, nowMs: performance.now() });

@@ -1,6 +1,6 @@
-import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import type { Deadline, Deadlines, Fence } from "../../../runtime/container/fence.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -131,7 +131,7 @@ export class Leases implements AsyncDisposable {
   async #extend(lease: Lease): Promise<void> {
     const { fence, log } = this.#options;
     for (let attempt = 1; attempt <= EXTEND_ATTEMPTS; attempt++) {
-      if (attempt > 1) await setTimeout(TICK_MS);
+      if (attempt > 1) await sleep(TICK_MS);
       try {
         const askedMs = fence.nowMs();
         const value = await this.#setLease(lease, RESTART_LEASE_MS);
@@ -174,7 +174,7 @@ export class Leases implements AsyncDisposable {
       } catch (error) {
         log.error("cannot renew leases", { reason: reasonOf(error) });
       }
-      await setTimeout(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, undefined, { signal }).catch(() => {}); // closing
+      await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // closing
     }
     await this.#lock.idle();
   }
@@ -185,7 +185,7 @@ export class Leases implements AsyncDisposable {
     const { signal } = this.#closing;
     const earlyMs = STOP_SHARE * leaseMs;
     while (
-      await setTimeout(this.#deadlines?.size === 0 ? earlyMs : TICK_MS, true, { signal }).catch(() => false)
+      await sleep(this.#deadlines?.size === 0 ? earlyMs : TICK_MS, signal).then(() => true, () => false)
     ) {
       const expiring = await this.#expiring(earlyMs);
       for (const { id, isRunning } of expiring.size > 0 ? users() : []) {

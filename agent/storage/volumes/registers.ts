@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
-import { setTimeout } from "node:timers/promises";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -166,7 +166,7 @@ export class Registers {
     );
     const known = changes.map((each) => each.known);
     for (let attempt = 1; attempt <= MAX_JOINT_ATTEMPTS; attempt++) {
-      if (attempt > 1) await setTimeout(Math.random() * backoffMs(attempt - 1, { firstMs: CONFLICT_MS }));
+      if (attempt > 1) await sleep(Math.random() * backoffMs(attempt - 1, { firstMs: CONFLICT_MS }));
       if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
     }
     const reason = "other nodes keep changing the volumes that are used with it; try again";
@@ -277,7 +277,7 @@ export class Registers {
 
   /** Asks voters that seem to be down only if the others do not suffice: a failover has many rounds, and each call costs CPU time. */
   async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
-    if (conflicts > 0) await setTimeout(Math.random() * conflicts * CONFLICT_MS);
+    if (conflicts > 0) await sleep(Math.random() * conflicts * CONFLICT_MS);
     const votes: Vote[] = [];
     const enough = Promise.withResolvers<void>();
     const ask = async (voter: Voter) => {

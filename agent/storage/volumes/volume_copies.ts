@@ -1,5 +1,4 @@
-import { setTimeout } from "node:timers/promises";
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -343,7 +342,7 @@ export class VolumeCopies implements AsyncDisposable {
       this.#options.log.info("waiting until the lease of a volume's previous node has expired", { name });
     }
     this.#waits.set(key, endMs);
-    await setTimeout(Math.max(0, endMs - performance.now()), undefined, { signal });
+    await sleep(Math.max(0, endMs - performance.now()), signal);
     await this.cluster.registers.change(register, endWait(register));
     this.#waits.delete(key);
   }

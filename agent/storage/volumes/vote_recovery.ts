@@ -1,4 +1,4 @@
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Register, Vote, Voter } from "./core/register.ts";
@@ -73,7 +73,8 @@ export class VoteRecovery {
 
   async #untilJoined(): Promise<void> {
     if (this.#hasJoined) return;
-    await untilAborted(this.#joined.promise, AbortSignal.timeout(JOIN_MS)).catch((cause) => {
+    using deadline = new AbortScope([], { timeoutMs: JOIN_MS });
+    await untilAborted(this.#joined.promise, deadline.signal).catch((cause) => {
       throw new RuntimeError("unavailable", "Cannot vote: this node is joining the cluster", { cause });
     });
   }

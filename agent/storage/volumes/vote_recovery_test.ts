@@ -46,7 +46,7 @@ Deno.test("a voter votes without an unreachable one, and learns from it when it 
     return registers.votes.get(at.base.id)!.accepted;
   });
   at.away.add("n1");
-  assert.equal((await at.n3.read(at.base)).value.holder, "n1");
+  assert.equal((await time.run(at.n3.read(at.base))).value.holder, "n1");
 });
 
 Deno.test("voters that all start at once do not wait for each other", async () => {

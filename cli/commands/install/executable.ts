@@ -3,6 +3,7 @@ import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -36,7 +37,8 @@ export async function checkReadsData(
 
 async function askVersion(path: string, shown: string): Promise<Partial<VersionInfo>> {
   let reason = 'it does not answer to "version --json"';
-  const signal = AbortSignal.timeout(START_TIMEOUT_MS);
+  using deadline = new AbortScope([], { timeoutMs: START_TIMEOUT_MS });
+  const { signal } = deadline;
   try {
     const command = new Deno.Command(path, {
       args: ["version", "--json"],

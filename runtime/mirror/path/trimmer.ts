@@ -1,5 +1,5 @@
 import { open } from "node:fs/promises";
-import { setImmediate } from "node:timers/promises";
+import { nextTurn } from "../../lib/async.ts";
 import type { FileSystem } from "../file_system.ts";
 import type { Image } from "../image.ts";
 import type { SystemCalls } from "../system_calls.ts";
@@ -58,11 +58,11 @@ export class Trimmer {
     const { image, calls } = this.#parts;
     await using file = await open(image.path);
     const hasData = (offset: number, bytes: number) => calls.nextData(file.fd, offset) < offset + bytes;
-    for (let start, end = 0; (start = calls.nextData(file.fd, end)) < Infinity; await setImmediate()) {
+    for (let start, end = 0; (start = calls.nextData(file.fd, end)) < Infinity; await nextTurn()) {
       end = start + MIN_EXTENT_BYTES;
       // This skips the scattered metadata of empty block groups.
       if (!hasData(end - MIN_EXTENT_BYTES / 2, MIN_EXTENT_BYTES / 2)) continue;
-      for (; hasData(end, STEP_BYTES); await setImmediate()) end += STEP_BYTES;
+      for (; hasData(end, STEP_BYTES); await nextTurn()) end += STEP_BYTES;
       yield { start, end };
     }
   }

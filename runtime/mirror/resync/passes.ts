@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { setTimeout as delay } from "node:timers/promises";
+import { sleep } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { blocksOf, countBlocks, rangesOf, subtract } from "./block_ranges.ts";
 import { compareBlocks, compareParts } from "./comparison.ts";
@@ -175,8 +175,8 @@ function pacer({ bytesPerSecond, isPaused, signal }: PassOptions): (bytes: numbe
   let lastMs = performance.now();
   return async (bytes) => {
     const leftMs = lastMs + 1_000 * bytes / bytesPerSecond - performance.now();
-    if (leftMs > 0) await delay(leftMs, undefined, { signal });
-    while (isPaused?.()) await delay(PAUSE_MS, undefined, { signal });
+    if (leftMs > 0) await sleep(leftMs, signal);
+    while (isPaused?.()) await sleep(PAUSE_MS, signal);
     lastMs = performance.now();
   };
 }

@@ -1,5 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { sleep } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { parseAddress } from "../../lib/ip_address.ts";
 import { NAMESPACE_SYMBOLS, withinNamespace } from "./enter_namespace.ts";
@@ -64,7 +64,7 @@ export class PortProber implements Disposable {
   #probing = 0;
   #isDisposed = false;
 
-  /** Returns the state of a port. Throws `failed` if this machine has no socket for it, and an AbortError. */
+  /** Returns the state of a port. Throws `failed` if this machine has no socket for it, and the signal's reason. */
   async probe(target: PortTarget, settings: ProbeSettings = {}): Promise<PortState> {
     const { netnsPath, timeoutMs = ANSWER_MS, insists, signal } = settings;
     const pending = new Set<number>();
@@ -77,7 +77,7 @@ export class PortProber implements Disposable {
         if (errors.includes(0)) return "open";
         if (errors.length > 0) failure = stateOf(errors[0]);
         if (failure !== "silent" && !insists) break;
-        await setTimeout(pollMs(waitedMs), undefined, { signal });
+        await sleep(pollMs(waitedMs), signal);
       }
       return failure;
     } finally {

@@ -1,4 +1,4 @@
-import { setTimeout as delay } from "node:timers/promises";
+import { sleep } from "../../lib/async.ts";
 import type { QueuedPacket, Verdict } from "./packet_queue.ts";
 
 /** Maximum number of packets that wait for one workload. A further one drops the oldest, which a TCP client sends again. */
@@ -141,7 +141,7 @@ export class Gate implements SleepGate {
       );
       for (const port of ports) listening.add(port);
       if (ports.length > 0) this.#pass();
-      else await delay(Math.min(PROBE_DELAY_MS, 1 + (performance.now() - startedMs) * PROBE_DELAY_SHARE));
+      else await sleep(Math.min(PROBE_DELAY_MS, 1 + (performance.now() - startedMs) * PROBE_DELAY_SHARE));
     }
     this.#isProbing = false;
   }

@@ -1,5 +1,5 @@
-import { setTimeout } from "node:timers/promises";
 import { cString, errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { sleep } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { ipv4Bytes } from "../../lib/ipv4.ts";
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
@@ -26,7 +26,7 @@ const SYMBOLS = {
 
 /**
  * Implements {@linkcode Tunnel.echo} (RFC 792). Requests are not fragmented, whatever the MTU of the route. Takes 1.5 s unless the largest
- * is answered. Throws `failed` if this machine cannot send into the tunnel, and an AbortError.
+ * is answered. Throws `failed` if this machine cannot send into the tunnel, and the signal's reason.
  */
 export const echo: Tunnel["echo"] = async (gateway, { sizes, signal }) => {
   using stack = new DisposableStack();
@@ -57,7 +57,7 @@ export const echo: Tunnel["echo"] = async (gateway, { sizes, signal }) => {
     for (const size of poll % POLLS_PER_ROUND === 0 ? sizes : []) {
       if (size > largest) send(raw, request(id, size), BigInt(size - IP_HEADER_BYTES), 0);
     }
-    await setTimeout(POLL_MS, undefined, { signal });
+    await sleep(POLL_MS, signal);
     for (let reads = 0; reads < MAX_READS; reads++) {
       const size = Number(recv(raw, head, BigInt(head.length), MSG_TRUNC));
       if (size < 0) break;
