@@ -12,6 +12,9 @@ const TAIL_LINES = 60;
 /** Saves CPU time where one process runs many nodes. Other tests go without it, because some measure their memory. */
 const FEW_COLLECTIONS = "--v8-flags=--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
 
+/** Script that runs a command, and then prints its CPU seconds in user and kernel mode. */
+const TIMED = 'TIMEFORMAT="CPU seconds: %0U %0S"; time "$@"';
+
 /** One process: test files that share their loaded modules, or a check that counts as one test. */
 export type Job = { files: readonly string[] } | { name: string; command: readonly string[] };
 
@@ -28,6 +31,8 @@ export interface Outcome extends Counts {
   errors: string;
   /** For each failed test, the file that declares it, which may be a helper of the test file. */
   failedIn: string[];
+  /** CPU time of the process and its descendants, except daemons and containers, for which it does not wait. */
+  cpuSeconds: number;
 }
 
 /** Returns a job's name for messages. */
@@ -46,12 +51,16 @@ export async function runJob(
     prefix: `${nameOf(job).replace(/\W+/g, "-")}-`,
     suffix: ".log",
   });
-  const [program, ...args] = "command" in job ? job.command : await testCommand(job.files, `${log}.ts`);
+  const command = "command" in job ? job.command : await testCommand(job.files, `${log}.ts`);
   signal.throwIfAborted();
   // A file, because a pipe would stay open in a daemon that a failed test has left.
   const output = openSync(log, "a");
   const env = { ...Deno.env.toObject(), NO_COLOR: "1" };
-  const child = spawn(program, args, { detached: true, stdio: ["ignore", output, output], env });
+  const child = spawn("bash", ["-c", TIMED, "job", ...command], {
+    detached: true,
+    stdio: ["ignore", output, output],
+    env,
+  });
   const kill = () => {
     try {
       Deno.kill(-child.pid!, "SIGKILL");
@@ -88,7 +97,12 @@ async function testCommand(files: readonly string[], module: string): Promise<st
 function outcomeOf(output: string, { isOk, isCheck }: { isOk: boolean; isCheck: boolean }): Outcome {
   const summary = output.match(/^(ok|FAILED) \| \d+ passed.*/gm)?.at(-1);
   const count = (word: string) => Number(new RegExp(`(\\d+) ${word}`).exec(summary ?? "")?.[1] ?? 0);
-  const counts = { passed: count("passed"), skipped: count("ignored") };
+  const [, user = 0, system = 0] = /CPU seconds: (\d+) (\d+)$/m.exec(output) ?? [];
+  const counts = {
+    passed: count("passed"),
+    skipped: count("ignored"),
+    cpuSeconds: Number(user) + Number(system),
+  };
   if (isOk && (isCheck || summary !== undefined)) {
     return { ...counts, ...summary === undefined && { passed: 1 }, failed: 0, errors: "", failedIn: [] };
   }

@@ -1,8 +1,6 @@
+import { cpus } from "node:os";
 import { type Counts, type Job, nameOf, type Outcome, runJob } from "./jobs.ts";
 import { type Concurrency, runPooled } from "./pool.ts";
-
-/** Least time between two lines of progress, milliseconds. */
-const PROGRESS_MS = 60_000;
 
 /** Where a run writes, and what interrupts it. */
 interface TestRunOptions {
@@ -26,27 +24,30 @@ export class TestRun {
     return this.#counts.failed > 0;
   }
 
-  /** Runs jobs in their order. */
+  /** Runs jobs in their order, and prints what each has cost. */
   async stage(
     title: string,
     { jobs, concurrency }: { jobs: readonly Job[]; concurrency: Concurrency },
   ): Promise<void> {
-    const { print } = this.#options, startedMs = performance.now();
-    let done = 0, printedMs = startedMs;
+    const { print } = this.#options, startedMs = performance.now(), busyBeforeMs = busyMs();
+    let done = 0;
     const run = async (job: Job) => {
+      const jobStartedMs = performance.now();
       const outcome = await runJob(job, this.#options);
       for (const key of ["passed", "failed", "skipped"] as const) this.#counts[key] += outcome[key];
       if (outcome.failed > 0) {
         this.#failures.push({ job, outcome });
         print(`${title}: a failure in ${nameOf(job)}`);
       }
-      if (++done < jobs.length && performance.now() - printedMs < PROGRESS_MS) return;
-      printedMs = performance.now();
       print(
-        `${title}: ${done} of ${jobs.length} jobs done after ${Math.round((printedMs - startedMs) / 1000)} s`,
+        `  ${++done}/${jobs.length} ${nameOf(job)}: ${outcome.cpuSeconds} CPU s in ${
+          secondsSince(jobStartedMs)
+        } s`,
       );
     };
     await runPooled(jobs.map((job) => () => run(job)), concurrency);
+    const cpuSeconds = Math.round((busyMs() - busyBeforeMs) / 1000);
+    print(`${title}: ${cpuSeconds} CPU s of the whole machine in ${secondsSince(startedMs)} s`);
   }
 
   /** Counts a test that cannot run on this machine. */
@@ -93,4 +94,13 @@ export class TestRun {
     for (const { job, outcome } of this.#failures) print(`FAILED: ${nameOf(job)}\n${outcome.errors}`);
     print(`${passed} passed, ${failed} failed, ${skipped} skipped`);
   }
+}
+
+/** Returns the time for which all cores have worked since the machine's start. */
+function busyMs(): number {
+  return cpus().reduce((sum, { times }) => sum + times.user + times.nice + times.sys + times.irq, 0);
+}
+
+function secondsSince(startedMs: number): number {
+  return Math.round((performance.now() - startedMs) / 1000);
 }

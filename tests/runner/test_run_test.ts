@@ -28,6 +28,7 @@ Deno.test("a test that fails twice is printed in full, and counted once", async 
   );
   assert.match(output, /^FAILED: \S+1_test.ts\n.*the reason.*\n1 passed, 1 failed, 1 skipped$/ms);
   assert.doesNotMatch(output, /FLAKY/);
+  assert.match(output, /1\/1 \S+0_test.ts and 1 more: \d+ CPU s in \d+ s$/m);
 });
 
 Deno.test("a file that passes only alone is named as flaky, with its first failure", async () => {
