@@ -90,6 +90,11 @@ export class ClusterEffects {
         return this.#options.takeovers.relieveOf(effect.nodeId, effect.workload.sourceRequest!);
       case "end-duplicate":
         return this.#endDuplicate(effect);
+      case "message-refused":
+        return log.warn("cannot handle a message of the cluster", {
+          name: effect.name,
+          reason: reasonOf(effect.error),
+        });
       case "lose-name":
         return this.#background(() => this.#loseName(effect));
       case "end-stopped":

@@ -445,7 +445,7 @@ export class ContainerNetworks implements Network {
 
   /** See {@linkcode readFirewall}. */
   readFirewall({ isQuick }: { isQuick: boolean }): Promise<Firewall> {
-    return readFirewall({ isQuick, run: this.#run });
+    return readFirewall({ isQuick, run: this.#run, log: this.#log });
   }
 
   pause(): Disposable {

@@ -81,6 +81,8 @@ export interface Records {
   level(quota: Quota): QuotaLevel;
   /** Returns the value of a record, decrypted if it is sealed. Throws `unavailable` without the sealing key. */
   open(record: StoredRecord): Uint8Array;
+  /** Opens and decodes a record. If either throws, it logs that once and returns undefined, so that one bad record hides no others. */
+  read<T>(record: StoredRecord, decode: (value: Uint8Array) => T): T | undefined;
   /**
    * Calls `changed` whenever any member changes a record whose key starts with `prefix`. A removed record has no value. Returns a
    * function that removes the listener.
@@ -120,6 +122,7 @@ export class RecordStore implements Records, AsyncDisposable {
   readonly #options: RecordStoreOptions;
   readonly #listeners: RecordListeners;
   readonly #changes: Change[] = [];
+  readonly #unreadable = new WeakSet<StoredRecord>();
   #isWriting = false;
   #writing: Promise<void> | undefined;
   /** Size of the file after its last compaction, bytes. */
@@ -196,6 +199,19 @@ export class RecordStore implements Records, AsyncDisposable {
     if (record.isSealed) return unseal(record as SignedRecord, this.#options.keys);
     if (record.value !== undefined) return record.value;
     throw new RuntimeError("not-found", `Cannot open record "${record.key}": it was removed`);
+  }
+
+  read<T>(record: StoredRecord, decode: (value: Uint8Array) => T): T | undefined {
+    try {
+      return decode(this.open(record));
+    } catch (error) {
+      if (this.#unreadable.has(record)) return undefined;
+      this.#unreadable.add(record);
+      this.#options.log.warn("ignoring a record that cannot be read", {
+        key: record.key,
+        reason: reasonOf(error),
+      });
+    }
   }
 
   listen(prefix: string, changed: RecordListener): () => void {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { recordAuthor } from "../../trust/beacon/signatures.ts";
 import { memoryIdentity } from "../../trust/beacon/testing.ts";
 import { MAX_KEY_LENGTH, MAX_VALUE_BYTES } from "./core/limits.ts";
@@ -15,6 +16,16 @@ const WRITER = new URL("./test_writer.ts", import.meta.url).pathname;
 
 const bytes = (text: string) => new TextEncoder().encode(text);
 const wire = (record: unknown) => create(RecordSchema, toWire(record as SignedRecord));
+
+Deno.test("a record that cannot be decoded is ignored, and logged once", async () => {
+  const logged: unknown[] = [];
+  const store = await memoryStore({ log: { ...silentLog, warn: (_, fields) => logged.push(fields) } });
+  const record = await store.put("app/x", bytes("value"));
+  const refuse = () => assert.fail("malformed");
+  assert.deepEqual([store.read(record, refuse), store.read(record, refuse)], [undefined, undefined]);
+  assert.deepEqual(logged, [{ key: "app/x", reason: "malformed" }]);
+  assert.equal(store.read(record, (value) => value.length), 5);
+});
 
 Deno.test("of concurrent writes that replace the same version one succeeds", async () => {
   const store = await memoryStore();

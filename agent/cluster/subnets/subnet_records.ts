@@ -127,13 +127,8 @@ export class SubnetRecords {
   }
 
   #read(key: string): Claim | undefined {
-    const value = this.#records.get(key)?.value;
-    if (value === undefined) return undefined;
-    try {
-      return parseClaim(fromBinary(SubnetRecordSchema, value));
-    } catch {
-      return undefined;
-    }
+    const record = this.#records.get(key);
+    return record && this.#records.read(record, (value) => parseClaim(fromBinary(SubnetRecordSchema, value)));
   }
 
   async #write(key: string, claim: Claim): Promise<void> {

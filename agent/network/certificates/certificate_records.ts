@@ -43,7 +43,7 @@ interface StoredAccount extends AcmeAccountRecord {
   thumbprint: string;
 }
 
-type RecordAccess = Pick<Records, "get" | "list" | "open" | "put" | "remove" | "listen">;
+type RecordAccess = Pick<Records, "get" | "list" | "read" | "put" | "remove" | "listen">;
 
 /** Typed access to the encrypted records of domain certificates, certificate orders and ACME accounts, which all members store. */
 export class CertificateRecords {
@@ -199,7 +199,7 @@ export class CertificateRecords {
 
   #order(prefix: string, name: string): StoredOrder | undefined {
     const record = this.#records.get(keyOf(prefix, name));
-    return record && this.#read(record, (value) => fromBinary(CertificateOrderRecordSchema, value));
+    return record && this.#records.read(record, (value) => fromBinary(CertificateOrderRecordSchema, value));
   }
 
   async #putOrder(prefix: string, name: string, order: OrderInit): Promise<StoredRecord> {
@@ -214,24 +214,15 @@ export class CertificateRecords {
     });
   }
 
-  /** Decrypts and decodes a record like {@linkcode #read}, and caches the result in `known`. */
+  /** Decrypts and decodes a record like {@linkcode Records.read}, and caches the result in `known`. */
   #readOnce<T extends object>(
     known: WeakMap<StoredRecord, T>,
     record: StoredRecord,
     decode: (value: Uint8Array) => T,
   ): T | undefined {
-    const result = known.get(record) ?? this.#read(record, decode);
+    const result = known.get(record) ?? this.#records.read(record, decode);
     if (result !== undefined) known.set(record, result);
     return result;
-  }
-
-  /** Decrypts and decodes a record. Returns undefined if that fails. */
-  #read<T>(record: StoredRecord, decode: (value: Uint8Array) => T): T | undefined {
-    try {
-      return decode(this.#records.open(record));
-    } catch {
-      return undefined;
-    }
   }
 }
 

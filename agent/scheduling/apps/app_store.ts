@@ -493,13 +493,9 @@ export class AppStore
     if (record === undefined) return undefined;
     const known = this.#decoded.get(record);
     if (known !== undefined) return known as T;
-    try {
-      const value = decode(this.#records.open(record));
-      this.#decoded.set(record, value);
-      return value;
-    } catch {
-      return undefined; // malformed
-    }
+    const value = this.#records.read(record, decode);
+    if (value !== undefined) this.#decoded.set(record, value);
+    return value;
   }
 
   /** Returns undefined for a revision that cannot be read. Summaries are small, so all stay cached. */
@@ -535,12 +531,11 @@ export class AppStore
   }
 
   #read(record: StoredRecord): AppRevision | undefined {
-    try {
-      const revision = fromBinary(AppRevisionSchema, this.#records.open(record));
-      return revision.services.every(({ service }) => service?.template !== undefined) ? revision : undefined;
-    } catch {
-      return undefined; // sealed with a key that this node lacks, or malformed
-    }
+    return this.#records.read(record, (bytes) => {
+      const revision = fromBinary(AppRevisionSchema, bytes);
+      if (revision.services.every(({ service }) => service?.template !== undefined)) return revision;
+      throw new Error("a service has no template");
+    });
   }
 }
 

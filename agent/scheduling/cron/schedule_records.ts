@@ -43,11 +43,11 @@ export interface LastRun extends Decided {
 
 /** Stores schedules and their last runs in records that are replicated to all members. */
 export class ScheduleRecords {
-  readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "listen">;
+  readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "read" | "listen">;
   /** Cache of decoded schedules, by record. */
   readonly #known = new WeakMap<StoredRecord, Schedule>();
 
-  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "listen">) {
+  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "read" | "listen">) {
     this.#records = records;
   }
 
@@ -126,8 +126,8 @@ export class ScheduleRecords {
   }
 
   #read(record: StoredRecord): Schedule | undefined {
-    try {
-      const value = fromBinary(ScheduleRecordSchema, this.#records.open(record));
+    return this.#records.read(record, (bytes) => {
+      const value = fromBinary(ScheduleRecordSchema, bytes);
       return {
         id: record.key.slice(PREFIX.length),
         times: new CronTimes(value.cron, value.timeZone),
@@ -135,9 +135,7 @@ export class ScheduleRecords {
         createdBy: value.createdBy,
         request: value.request!,
       };
-    } catch {
-      return undefined;
-    }
+    });
   }
 }
 

@@ -18,7 +18,7 @@ export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtM
 
 export interface VolumeRecordsOptions {
   nodeId: string;
-  records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
+  records: Pick<Records, "get" | "list" | "read" | "put" | "remove" | "listen">;
   votes: Pick<VoteStore, "get" | "list">;
 }
 
@@ -97,7 +97,12 @@ export class VolumeRecords {
 
   #decode(record: StoredRecord | undefined): Register | undefined {
     if (record?.value === undefined) return undefined;
-    if (!this.#decoded.has(record)) this.#decoded.set(record, decode(record.key, record.value));
+    if (!this.#decoded.has(record)) {
+      this.#decoded.set(
+        record,
+        this.#options.records.read(record, (bytes) => decode(record.key, bytes)),
+      );
+    }
     return this.#decoded.get(record);
   }
 }
@@ -123,11 +128,8 @@ export function plain<T extends object>(message: T): T {
   return JSON.parse(JSON.stringify(message, (key, value) => key.startsWith("$") ? undefined : value));
 }
 
-function decode(key: string, bytes: Uint8Array): Register | undefined {
-  try {
-    const value = plain(fromBinary(RegisterValueSchema, bytes));
-    return isRegister(value) && key === `${PREFIX}${value.id}` ? value : undefined;
-  } catch {
-    return undefined; // one invalid record must not hide all volumes
-  }
+function decode(key: string, bytes: Uint8Array): Register {
+  const value = plain(fromBinary(RegisterValueSchema, bytes));
+  if (isRegister(value) && key === `${PREFIX}${value.id}`) return value;
+  throw new Error("it is no valid register of this volume");
 }

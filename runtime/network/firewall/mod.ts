@@ -5,8 +5,9 @@
  */
 
 import { type RunCommand, runCommand } from "../../lib/command.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { readIfExists } from "../../lib/files.ts";
+import { type Log, silentLog } from "../../lib/log.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
 import { NFTABLES_CONF } from "./advice.ts";
 import type { Firewall } from "./blocks.ts";
@@ -24,23 +25,25 @@ export interface ReadOptions {
   /** Whether to leave out named sets if they all contain addresses. A list of banned ones can take seconds. */
   isQuick?: boolean;
   run?: RunCommand;
+  /** Gets the failures of `iptables-save`. Its rules are then missing from the result, or lack their extensions. */
+  log?: Log;
 }
 
 /** Reads the filters of other programs. A program that is not installed has none. Needs root. Throws `failed`. */
 export async function readFirewall(
-  { isQuick = false, run = runCommand }: ReadOptions = {},
+  { isQuick = false, run = runCommand, log = silentLog }: ReadOptions = {},
 ): Promise<Firewall> {
   const [listed, legacy, nftablesConf = ""] = await Promise.all([
     // Not the whole ruleset, because the agent's own tables grow with the cluster.
     output(run, "nft", "-j", "list", "chains"),
-    iptablesChains(run, { tool: "iptables-legacy", families: ["ip", "ip6"] }),
+    iptablesChains({ run, log }, { tool: "iptables-legacy", families: ["ip", "ip6"] }),
     readIfExists(NFTABLES_CONF),
   ]);
   const foreign = listed === ""
     ? []
     : parseNft(listed).filter(({ table }) => !table.startsWith("hypercore_"));
   const families = ["ip", "ip6"].filter((family) => foreign.some((chain) => chain.family === family));
-  const compatible = await iptablesChains(run, { tool: "iptables-nft", families });
+  const compatible = await iptablesChains({ run, log }, { tool: "iptables-nft", families });
   const keyOf = ({ family, table, name }: BaseChain) => `${family} ${table} ${name}`;
   const native = new Set(foreign.map(keyOf)).difference(new Set(compatible.map(keyOf)));
   const isNative = (chain: BaseChain) => native.has(keyOf(chain));
@@ -52,7 +55,10 @@ export async function readFirewall(
   return { chains, nftablesConf };
 }
 
-async function nftChains({ family, table }: BaseChain, { run, isQuick }: Required<ReadOptions>) {
+async function nftChains(
+  { family, table }: BaseChain,
+  { run, isQuick }: { run: RunCommand; isQuick: boolean },
+) {
   const what = ["list", "table", family, table];
   const terse = await output(run, "nft", "--terse", "-j", ...what);
   const items: Record<string, { type?: unknown; flags?: unknown }>[] = JSON.parse(terse).nftables;
@@ -65,13 +71,17 @@ async function nftChains({ family, table }: BaseChain, { run, isQuick }: Require
 }
 
 async function iptablesChains(
-  run: RunCommand,
+  { run, log }: { run: RunCommand; log: Log },
   { tool, families }: { tool: BaseChain["tool"]; families: readonly string[] },
 ): Promise<BaseChain[]> {
   const chains = families.map(async (family) => {
     const program = `${tool.replace("ip", family)}-save`;
     // It fails for a table with rules that only nft understands, and without the kernel's modules.
-    return parseIptables(await output(run, program).catch(() => ""), { tool, family });
+    const listing = await output(run, program).catch((error) => {
+      log.warn("cannot list the rules of iptables", { program, reason: reasonOf(error) });
+      return "";
+    });
+    return parseIptables(listing, { tool, family });
   });
   return (await Promise.all(chains)).flat();
 }

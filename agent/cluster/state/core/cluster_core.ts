@@ -37,6 +37,9 @@ import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./witnesses.ts";
 
+/** Least time between two effects `message-refused`, so that a member cannot fill the log; milliseconds. */
+const REFUSAL_REPORT_MS = 60_000;
+
 /**
  * Cluster logic of a node, as a state machine without I/O. Takes inputs and the time (`nowMs`, milliseconds since the epoch) and
  * returns effects, which the driver performs. The driver must call {@linkcode ClusterCore.tick} at {@linkcode nextWakeMs}.
@@ -58,6 +61,7 @@ export class ClusterCore {
   readonly #reads: Reads;
   readonly #derive: Derive;
   readonly #recordsDigest: () => bigint;
+  #refusalReportedMs = -Infinity;
   #local: LocalState | undefined;
   #selfMember: ClusterMember | undefined;
   #members: KnownMembers | undefined;
@@ -167,8 +171,8 @@ export class ClusterCore {
           if (doubt.nodeId === this.#context.selfId) this.#announcer.refute(this.#context.nowMs);
           else this.#detector.doubted(doubt);
         } else if (name === GOSSIP.stateBroadcast) this.#originals.receive(payload);
-      } catch {
-        this.#sync.refused++;
+      } catch (error) {
+        this.#refuse(name, error);
       }
     });
   }
@@ -178,8 +182,8 @@ export class ClusterCore {
     return this.#input(nowMs, () => {
       try {
         this.#heartbeats.received(fromBinary(DirectMessageSchema, payload));
-      } catch {
-        this.#sync.refused++;
+      } catch (error) {
+        this.#refuse("direct", error);
       }
     });
   }
@@ -470,6 +474,14 @@ export class ClusterCore {
     run();
     this.#settle();
     return this.#context.takeEffects();
+  }
+
+  #refuse(name: string, error: unknown): void {
+    this.#sync.refused++;
+    const { nowMs } = this.#context;
+    if (nowMs < this.#refusalReportedMs + REFUSAL_REPORT_MS) return;
+    this.#refusalReportedMs = nowMs;
+    this.#context.emit({ kind: "message-refused", name, error });
   }
 
   /** Ends each input: re-evaluates the workloads that it has touched, and lets each state machine emit the effects that are due. */

@@ -58,6 +58,8 @@ export type ClusterEffect =
    * stalled or has crashed. Result, if it does not within `withinMs`: `machineIsSilent`.
    */
   | { kind: "probe-machine" } & MachineProbe
+  /** Logs that the handling of a message has thrown: the message is malformed, or the core has a bug. */
+  | { kind: "message-refused"; name: string; error: unknown }
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
   | { kind: "lose-name"; id: string; winner: string }
   /**

@@ -290,6 +290,15 @@ Deno.test("arbitrary gossip input never throws", () => {
   assert.equal(a.list().length, 0);
 });
 
+Deno.test("a message that cannot be handled is reported, but a flood of them only once", () => {
+  const a = core("a"), malformed = Uint8Array.of(255);
+  const effects = [a.userEvent(START_MS, GOSSIP.doubt, malformed), a.direct(START_MS, malformed)].flat();
+  assert.deepEqual(effects.flatMap((each) => each.kind === "message-refused" ? each.name : []), [
+    GOSSIP.doubt,
+  ]);
+  assert.equal(a.sizes.refused, 2);
+});
+
 Deno.test("a workload is found by id, name and unique id prefix", () => {
   const bench = new Bench();
   const [a, b] = ["a", "b"].map((id) => bench.add(id));
