@@ -29,6 +29,8 @@ export interface CopyContext {
   checkpointMs?: number;
   /** Pause between heartbeats, milliseconds. */
   heartbeatMs?: number;
+  /** Pause between the flushes of closed files, milliseconds. */
+  flushMs?: number;
   /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
   hangMs?: number;
   /** Time after which a front end that does not answer is killed, milliseconds. */

@@ -75,6 +75,11 @@ export class FileSystem {
     this.#files = `${dir}/files`;
   }
 
+  /** The mount point, and the directory in it that has the volume's files. */
+  get paths(): { root: string; files: string } {
+    return { root: this.#root, files: `${this.#root}/${FILES}` };
+  }
+
   get isMounted(): boolean {
     return this.#loopName() !== undefined;
   }

@@ -18,6 +18,7 @@ import type {
   Peer,
 } from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
+import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
@@ -38,7 +39,7 @@ import { switchBackEnd } from "./switch.ts";
 const CHECKPOINT_MS = 30_000;
 /** Default of {@linkcode CopyContext.idleMs}. Much longer than it takes to drop a mirror. */
 const IDLE_MS = 30_000;
-/** Interval at which a missing heartbeat process is started, milliseconds. */
+/** Interval at which a missing heartbeat or flusher is started, milliseconds. */
 const REVIVE_MS = 5_000;
 
 /** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
@@ -49,6 +50,7 @@ export class HolderStack implements Holder {
   readonly #front: FrontEnd;
   readonly #backs: BackEnds;
   readonly #heartbeat: Heartbeat;
+  readonly #flusher: Flusher;
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
   /** Belongs to one mount. */
@@ -63,7 +65,7 @@ export class HolderStack implements Holder {
   #changes = { begun: 0, ended: 0 };
   /** End of the last checkpoint; infinity while one runs. */
   #checkpointAtMs = performance.now();
-  /** When the heartbeat process is looked for next; infinity meanwhile. */
+  /** When the heartbeat and the flusher are looked for next; infinity meanwhile. */
   #reviveAtMs = 0;
   /** Whether this mount's device has the long queue; unknown until this agent has set it. */
   #queue: { rate: WriteRate; isLong?: boolean } = { rate: new WriteRate() };
@@ -74,6 +76,7 @@ export class HolderStack implements Holder {
     this.#mirror = mirror;
     this.#front = new FrontEnd(context);
     this.#heartbeat = new Heartbeat(context);
+    this.#flusher = new Flusher(context, this.#front.daemon);
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
@@ -116,7 +119,7 @@ export class HolderStack implements Holder {
           this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode }),
           scope.signal,
         );
-        if (identity !== undefined) await this.#heartbeat.start(await this.#front.side());
+        if (identity !== undefined) await this.#startHelpers();
       } catch (error) {
         await this.#remove();
         throw error;
@@ -244,6 +247,7 @@ export class HolderStack implements Holder {
     return await this.#change(async (signal) => {
       try {
         if (!this.#fileSystem.isMounted) return false;
+        await this.#flusher.remove();
         await this.#whileProgressing(async (signal) => {
           await this.#fileSystem.unmount(signal);
           await this.#stamper.advance(signal);
@@ -303,7 +307,7 @@ export class HolderStack implements Holder {
     const [back, front] = await allDone([this.#backs.current(), this.#front.daemon.process()]);
     const isBusy = this.#fileSystem.isBusy(), written = this.#fileSystem.writtenBytes();
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
-    if (performance.now() >= this.#reviveAtMs) void this.#reviveHeartbeat();
+    if (performance.now() >= this.#reviveAtMs) void this.#reviveHelpers();
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
@@ -335,13 +339,23 @@ export class HolderStack implements Holder {
     }
   }
 
-  /** Starts the heartbeat if it was killed, or if version 0.1.0 has made the mount. Never throws. */
-  async #reviveHeartbeat(): Promise<void> {
+  /** Starts the heartbeat and the flusher, unless they run. They are two processes, so that no heartbeat waits for the end of a flush. */
+  async #startHelpers(): Promise<void> {
+    await allDone([
+      this.#heartbeat.start(await this.#front.side()),
+      this.#flusher.start(this.#fileSystem.paths),
+    ]);
+  }
+
+  /** Starts the heartbeat or the flusher if it is missing. Never throws. */
+  async #reviveHelpers(): Promise<void> {
     this.#reviveAtMs = Infinity;
     const { dir, log } = this.#context;
     await this.#turn.runExclusive(async () => {
-      if (this.#fileSystem.isMounted) await this.#heartbeat.start(await this.#front.side());
-    }).catch((error) => log.warn("cannot start the heartbeat of a volume", { dir, reason: reasonOf(error) }));
+      if (this.#fileSystem.isMounted) await this.#startHelpers();
+    }).catch((error) =>
+      log.warn("cannot start the heartbeat or flusher of a volume", { dir, reason: reasonOf(error) })
+    );
     this.#reviveAtMs = performance.now() + REVIVE_MS;
   }
 
@@ -387,7 +401,7 @@ export class HolderStack implements Holder {
     this.#queue = { rate: new WriteRate(), isLong: false };
     this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");
-    await this.#heartbeat.remove();
+    await allDone([this.#heartbeat.remove(), this.#flusher.remove()]);
     await this.#front.remove();
     await allDone([this.#backs.remove(), this.#fileSystem.remove()]);
   }

@@ -4,7 +4,10 @@ import { RuntimeError } from "../lib/errors.ts";
 
 const SYMBOLS = {
   __errno_location: { parameters: [], result: "pointer" },
+  close: { parameters: ["i32"], result: "i32" },
   fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
+  fanotify_init: { parameters: ["u32", "u32"], result: "i32" },
+  fanotify_mark: { parameters: ["i32", "u32", "u64", "i32", "buffer"], result: "i32" },
   fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
   ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32", nonblocking: true },
   ioctlWithNumber: { name: "ioctl", parameters: ["i32", "u64", "u64"], result: "i32", nonblocking: true },
@@ -20,6 +23,9 @@ const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57
 const O_DIRECT = Deno.build.arch === "aarch64" ? 0o200000 : 0o40000;
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_SYNC_FL] = [0x8008_6601n, 0x4008_6602n, 8];
 const LOOP_CTL_REMOVE = 0x4c81n;
+const [FAN_CLOEXEC, FAN_REPORT_FID, FAN_MARK_ADD_FILESYSTEM, AT_FDCWD] = [1, 0x200, 0x101, -100];
+/** FAN_ATTRIB, FAN_CLOSE_WRITE, FAN_MOVE, FAN_CREATE and FAN_DELETE, with FAN_ONDIR. */
+const FAN_CHANGES = 0x4000_03ccn;
 
 /** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
 export class SystemCalls implements Disposable {
@@ -50,6 +56,20 @@ export class SystemCalls implements Disposable {
     } finally {
       prctl(PR_SET_IO_FLUSHER, 0n, 0n, 0n, 0n);
     }
+  }
+
+  /**
+   * Returns a descriptor that has an event for each change in the file system at a mount point, except for writes to files that are still
+   * open; see fanotify(7). Its events keep no file in use. Undefined if the kernel refuses, as beyond `fs.fanotify.max_user_groups`.
+   */
+  watchFileSystem(root: string): { fd: number } & Disposable | undefined {
+    const { close, fanotify_init, fanotify_mark } = this.#library.symbols;
+    const fd = fanotify_init(FAN_CLOEXEC | FAN_REPORT_FID, constants.O_RDONLY);
+    if (fd < 0) return undefined;
+    if (fanotify_mark(fd, FAN_MARK_ADD_FILESYSTEM, FAN_CHANGES, AT_FDCWD, cString(root)) === 0) {
+      return { fd, [Symbol.dispose]: () => void this.#library.symbols.close(fd) };
+    }
+    close(fd);
   }
 
   /** Returns the first offset from `offset` on that is not in a hole of the file; infinity if there is none. */

@@ -65,6 +65,15 @@ Deno.test("a privileged guest is root in its own kernel, and nowhere else", asyn
     );
   });
 
+  await t.step("a file in Docker's folder reaches the node without a sync", async () => {
+    await run("echo 0 >/proc/sys/vm/dirty_writeback_centisecs; echo upload >/var/lib/docker/upload");
+    const args = ["-c", "-R", "cat upload", `${folder}/docker/disk.ext4`];
+    await until(
+      "the disk has it",
+      async () => (await site.host.run("debugfs", ...args)).stdout === "upload\n",
+    );
+  });
+
   await t.step("it leaves no setuid file or device on the node, and changes nothing read-only", async () => {
     const output = await run(`exec 2>/dev/null; mount -o remount,bind,rw /ro && echo remounted
       touch /ro/f /rw/f; chmod 6755 /rw/f; mknod /rw/null c 1 3; mknod /rw/disk b 7 0; mknod /null c 1 3 || echo no device

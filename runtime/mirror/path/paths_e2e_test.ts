@@ -12,8 +12,8 @@ import { type CopyNode, copyNodes } from "../testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../testing/store_node.ts";
 
 const sizeBytes = 64 << 20;
-/** No heartbeat raises a count of round trips, and each `check` starts a checkpoint. */
-const QUIET = { heartbeatMs: 3_600_000, checkpointMs: 0 };
+/** No heartbeat or flush raises a count of round trips, and each `check` starts a checkpoint. */
+const QUIET = { heartbeatMs: 3_600_000, flushMs: 3_600_000, checkpointMs: 0 };
 
 for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
   Deno.test(`the ${path} path keeps copies equal with few round trips`, async (t) => {

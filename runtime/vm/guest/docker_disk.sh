@@ -46,8 +46,13 @@ modprobe loop
 device=$(losetup -f)
 losetup "$device" $FILE
 # With `discard`, the node gets the space of deleted files back.
-mount -t ext4 -o discard,noinit_itable,errors=remount-ro "$device" "$FOLDER"
+mount -t ext4 -o discard,commit=2,noinit_itable,errors=remount-ro "$device" "$FOLDER"
 old=$(($(stat -c %s $FILE) >> 20))
 while sleep 1; do
   grow || true
+done >/dev/null 2>&1 &
+# The node cannot flush this kernel's cache to a volume's mirrors. Changes of names alone dirty no page, and are left to `commit`.
+while sleep 2; do
+  echo >/proc/sys/vm/stat_refresh || true
+  grep -q '^Dirty: *0 ' /proc/meminfo || sync -f "$FOLDER" || true
 done >/dev/null 2>&1 &

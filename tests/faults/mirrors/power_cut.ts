@@ -16,7 +16,11 @@ import { Records } from "./records.ts";
 import { firstDifference } from "./sparse_files.ts";
 
 const SIZE_BYTES = 32 << 20;
-const [FREQUENT, NEVER] = [{ heartbeatMs: 50, checkpointMs: 200 }, { heartbeatMs: 1e9, checkpointMs: 1e9 }];
+const [FREQUENT, NEVER] = [{ heartbeatMs: 50, flushMs: 50, checkpointMs: 200 }, {
+  heartbeatMs: 1e9,
+  flushMs: 1e9,
+  checkpointMs: 1e9,
+}];
 /** Pause between the probes of the holder, milliseconds. */
 const PROBE_MS = 150;
 /** Longest duration of a stall, and of a change of the back end that the cut interrupts; milliseconds. */
