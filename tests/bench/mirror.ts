@@ -3,7 +3,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { allDone } from "../../runtime/lib/async.ts";
 import { writeAll } from "../../runtime/lib/streams.ts";
 import { RATE_MEMORY_MS } from "../../runtime/mirror/path/write_rate.ts";
-import { FIRST_RELEASE, MixedBuilds } from "../faults/mixed_builds.ts";
+import { MixedBuilds } from "../faults/mixed_builds.ts";
 import { COMMITS } from "../support/commits.ts";
 import { postgresImage } from "../support/postgres.ts";
 import { machineFacts } from "./support/agent.ts";
@@ -15,18 +15,25 @@ const [WRITE_MIB, READ_MIB, IMPORT_MIB] = [64, 256, 200];
 const [PAGES, PAGE_BYTES] = [128, 8_192];
 /** Pause between the commits during an import, milliseconds. */
 const PAUSE_MS = 50;
+/** Duration of a run of pgbench. It spans two pauses of a volume's flusher. */
+const PGBENCH_SECONDS = 5;
 
 const COLUMNS: Record<PlaceKind, string> = {
   directory: "directory",
   standby: "synchronous standby",
-  before: "version 0.1.0",
+  "short-before": "short path before",
   short: "short path",
+  "fast-before": "fast path before",
   fast: "fast path",
 };
 
 const RATES = {
   pg1: { title: "`pgbench -N`, 1 client, per s", measure: transactions(1) },
   pg8: { title: "`pgbench -N`, 8 clients, per s", measure: transactions(8) },
+  pgfiles: {
+    title: "`pgbench -N`, 1 client, while files are closed, per s",
+    measure: transactions(1, { beside: "while :; do echo >upload; usleep 500000; done" }),
+  },
   scattered: { title: "scattered pages, per s", measure: scatteredPages },
   write: { title: "sequential writes, MiB/s", measure: sequentialWrites },
   read: { title: "sequential reads from the disk, MiB/s", measure: sequentialReads },
@@ -48,18 +55,23 @@ const IMPORTS = {
 
 /**
  * Measures PostgreSQL and files through real agents, in turns: in a directory, with a synchronous standby, and on mirrored volumes.
+ * If $HYPERCORE_BEFORE is the directory of an earlier build's bundle, that build takes turns too, on each selected path.
  * $HYPERCORE_ROWS, $HYPERCORE_COLUMNS and $HYPERCORE_DELAYS select a part, as lists with commas. Returns Markdown.
  */
 export async function mirrorBench(): Promise<string> {
   const rows = selected("HYPERCORE_ROWS", [...Object.keys(RATES), ...Object.keys(IMPORTS)]);
-  const kinds = selected("HYPERCORE_COLUMNS", Object.keys(COLUMNS) as PlaceKind[]);
+  const before = Deno.env.get("HYPERCORE_BEFORE");
+  const kinds = selected("HYPERCORE_COLUMNS", ["directory", "standby", "short", "fast"] as const)
+    .flatMap((kind): PlaceKind[] =>
+      before && (kind === "short" || kind === "fast") ? [`${kind}-before`, kind] : [kind]
+    );
   const delays = selected("HYPERCORE_DELAYS", [20, 5, 1, 0]);
-  const isEarlier = kinds.map((kind) => kind === "before");
-  await using builds = await MixedBuilds.create({ from: FIRST_RELEASE, isEarlier, staysMixed: false });
+  await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false], staysMixed: false });
   await using stack = new AsyncDisposableStack();
   const image = await postgresImage(["pg_basebackup"]), places: Place[] = [];
-  for (const [index, kind] of kinds.entries()) {
-    places.push(stack.use(await Place.start(kind, { bundle: builds.bundleOf(index), image })));
+  for (const kind of kinds) {
+    const bundle = kind.endsWith("-before") ? before! : builds.bundleOf(0);
+    places.push(stack.use(await Place.start(kind, { bundle, image })));
   }
   const rates = await rateTable(places, { rows, delays }), facts = machineFacts();
   const imports = await importTable(places.filter(({ kind }) => kind !== "directory"), rows);
@@ -71,7 +83,7 @@ async function rateTable(
   places: Place[],
   { rows, delays }: { rows: string[]; delays: number[] },
 ): Promise<string> {
-  const ratios = ([["short", "before"], ["fast", "before"], ["fast", "standby"]] as const)
+  const ratios = ([["short", "short-before"], ["fast", "fast-before"], ["fast", "standby"]] as const)
     .filter((pair) => pair.every((kind) => places.some((place) => place.kind === kind)));
   const lines = new Map(rows.map((row): [string, string[]] => [row, []]));
   for (const ms of delays) {
@@ -92,7 +104,7 @@ async function rateTable(
   }
   const heads = [
     ...places.map(({ kind }) => COLUMNS[kind]),
-    ...ratios.map((pair) => pair.join(" ÷ ").replace("before", "0.1.0")),
+    ...ratios.map((pair) => pair.join(" ÷ ")),
   ];
   return table(["", "round trip, ms", ...heads], [...lines.values()].flat());
 }
@@ -171,9 +183,17 @@ async function longestInsert(place: Place): Promise<number> {
   return Math.max(...output.matchAll(/^Time: ([\d.]+)/gm).map(([, ms]) => Number(ms))) / 1_000;
 }
 
-function transactions(clients: number): (place: Place) => Promise<number> {
-  return async (place) =>
-    Number(/^tps = (\S+)/m.exec(await place.sh(`pgbench -n -N -c ${clients} -T 2`))?.[1]);
+/** `beside` is a script that runs meanwhile. */
+function transactions(
+  clients: number,
+  { beside = "exec sleep 600" } = {},
+): (place: Place) => Promise<number> {
+  return async (place) => {
+    // What is left to flush must not fall into the turn of another place.
+    const output = await place.sh(`(${beside}) >/dev/null 2>&1 & trap "kill $!" EXIT
+      pgbench -n -N -c ${clients} -T ${PGBENCH_SECONDS}; ${place.isMirrored ? "busybox sync -f ." : ""}`);
+    return Number(/^tps = (\S+)/m.exec(output)?.[1]);
+  };
 }
 
 /** Overwrites every fourth page of a file and syncs it, as a checkpoint does. */
@@ -232,7 +252,7 @@ function hasRow({ kind }: Place, row: string): boolean {
 }
 
 /** Returns those of `all` that a variable lists; all without it. */
-function selected<T>(variable: string, all: T[]): T[] {
+function selected<T>(variable: string, all: readonly T[]): T[] {
   const known = all.map(String), wanted = Deno.env.get(variable)?.split(",") ?? known;
   const unknown = wanted.find((name) => !known.includes(name));
   if (unknown === undefined) return all.filter((each) => wanted.includes(String(each)));

@@ -5,10 +5,10 @@ import { DATA, IMAGE } from "../../e2e/postgres_table.ts";
 import { DelayRelay } from "../../support/delay_relay.ts";
 import type { TestImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
-import { storageDaemonDir } from "../../support/storage_daemon.ts";
+import { type PathName, storageDaemonDir } from "../../support/storage_daemon.ts";
 
-/** Where a database has its files: in a directory, in one with a synchronous standby, or on two copies of an earlier build or a data path. */
-export type PlaceKind = "directory" | "standby" | "before" | "short" | "fast";
+/** Where a database has its files: in a directory, in one with a synchronous standby, or on two copies on a data path of this or an earlier build. */
+export type PlaceKind = "directory" | "standby" | PathName | `${PathName}-before`;
 
 const PORT = 5432;
 const SCRIPT_TIMEOUT_MS = 600_000;
@@ -31,7 +31,7 @@ export class Place implements AsyncDisposable {
     { bundle, image }: { bundle: string; image: TestImage },
   ): Promise<Place> {
     await using undo = new AsyncDisposableStack();
-    const qemuDir = await storageDaemonDir(kind === "fast" ? "fast" : "short");
+    const qemuDir = await storageDaemonDir(kind.startsWith("fast") ? "fast" : "short");
     const cluster = await LiveCluster.start(kind === "directory" ? 1 : kind === "standby" ? 2 : 3, {
       flagsOf: (index) => index === 2 ? ["--tag", "copies=no"] : [],
       bundle,
@@ -104,9 +104,10 @@ export class Place implements AsyncDisposable {
     }
     if (!this.isMirrored) return;
     await untilInSync(this.#cluster, { name: "pg", count: 2 });
-    if (this.kind === "before") return;
     const [{ dataPath, dataPathReason }] = JSON.parse(await this.#first.ok("volume", "list", "--json"));
-    if (dataPath !== this.kind) throw new Error(`Cannot measure the path "${this.kind}": ${dataPathReason}`);
+    if (dataPath !== this.kind.split("-")[0]) {
+      throw new Error(`Cannot measure the path "${this.kind}": ${dataPathReason}`);
+    }
   }
 
   /** Returns a text that changes when a mirror is dropped, even if it has returned. */
