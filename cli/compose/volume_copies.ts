@@ -1,7 +1,6 @@
 import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import { groupsOf } from "../../agent/spec/service_groups.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseCopies, parseVolumeSize } from "../parse/mounts.ts";
 import { entriesOf, entryOf, invalid, parsedBy, type Value } from "./value.ts";
 
@@ -25,9 +24,4 @@ export function shareCopies(templates: readonly VmSpawnRequest[]): void {
       for (const template of members) template[key] = most;
     }
   }
-}
-
-/** Gives `fallback` to the services that ask for no copies; also to those without mounts, whose images may declare volumes. */
-export function settleCopies({ services }: Application, fallback = 0): void {
-  for (const { template } of services) template!.volumeCopies ||= fallback;
 }

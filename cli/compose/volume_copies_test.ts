@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { parseVolume } from "../parse/mounts.ts";
 import { errorOf, readFiles } from "./testing.ts";
-import { settleCopies } from "./volume_copies.ts";
 
 const compose = (settings: string) => `
 services:
@@ -10,10 +9,9 @@ services:
   c: {image: x}
 volumes: {files: , pg: {x-hypercore: {${settings}}}}`;
 
-Deno.test("the copies of a volume apply to its group, and --copies to the others", async () => {
+Deno.test("the copies of a volume apply to its group", async () => {
   const { application } = await readFiles({ "compose.yaml": compose("copies: 3, min_copies: 2, size: 1g") });
-  settleCopies(application, 2);
-  assert.deepEqual(application.services.map(({ template }) => template!.volumeCopies), [3, 3, 2]);
+  assert.deepEqual(application.services.map(({ template }) => template!.volumeCopies), [3, 3, 0]);
   assert.deepEqual(application.services.map(({ template }) => template!.volumeMinCopies), [2, 2, 0]);
   assert.deepEqual(application.services[0].template!.mounts.map(({ sizeBytes }) => sizeBytes), [
     1n << 30n,

@@ -79,7 +79,13 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(BackupService, fake.backups ?? {});
       router.service(FileService, fake.files ?? {});
       router.service(ScheduleService, fake.schedules ?? {});
-      router.service(AppService, { list: () => ({}), ...fake.apps });
+      router.service(AppService, {
+        list: () => ({}),
+        getProtection: () => ({}),
+        getFolders: () => ({}),
+        awaitCopies: () => ({}),
+        ...fake.apps,
+      });
       router.service(FolderService, {
         getSummary: () => ({}),
         async *listFiles() {},

@@ -17,16 +17,14 @@ import { readIfThere } from "./lost_processes.ts";
 const WATCHDOG = `${IS_RENEWED}${END_WAITING_VOLUMES}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
-  now=\${now%.*} detailed= expired=
+  now=\${now%.*} expired=
   while read -r deadline id copy seconds; do
-    if [ -n "$copy" ]; then detailed=$id; elif [ "$id" = "$detailed" ]; then continue; fi
     [ "$now" -ge "$deadline" ] || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
     [ -d "$2/$id" ] || continue
     # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
-    grep -qx "$deadline $id\${copy:+ $copy $seconds}" "$1" || continue
-    [ -z "$copy" ] && grep -q "^[0-9]* $id " "$1" && continue
+    grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
     [ -z "$pids" ] || kill -9 $pids
@@ -87,8 +85,11 @@ export class WatchdogFence implements Fence {
   }
 
   async read(): Promise<Map<string, number>> {
-    const lines = (await readIfThere(this.#path)).matchAll(/^(\d+) (\w+)$/gm);
-    return new Map(lines.map(([, seconds, id]) => [id, Number(seconds) * 1000]));
+    const earliest = new Map<string, number>();
+    for (const [, seconds, id] of (await readIfThere(this.#path)).matchAll(/^(\d+) (\w+) /gm)) {
+      earliest.set(id, Math.min(earliest.get(id) ?? Infinity, Number(seconds) * 1000));
+    }
+    return earliest;
   }
 
   async set(deadlines: Deadlines): Promise<void> {
@@ -140,17 +141,12 @@ export class WatchdogFence implements Fence {
   }
 }
 
-/**
- * Returns a container's lines in the file of deadlines. The last is `DEADLINE ID` with the earliest, which is all that version 0.1.0
- * understands or writes. A line `DEADLINE ID COPY_ID LEASE_SECONDS` for each volume comes first, and overrides it.
- */
+/** Returns a container's lines in the file of deadlines: `DEADLINE ID COPY_ID LEASE_SECONDS` for each volume. */
 function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
   const seconds = (ms: number) => Math.floor(ms / 1000);
-  const earliest = `${seconds(Math.min(...deadlines.map(({ atMs }) => atMs)))} ${id}\n`;
-  const details = deadlines.map(({ atMs, heartbeat = { copyId: "-", leaseMs: 0 } }) =>
+  return deadlines.map(({ atMs, heartbeat = { copyId: "-", leaseMs: 0 } }) =>
     `${seconds(atMs)} ${id} ${heartbeat.copyId} ${seconds(heartbeat.leaseMs)}\n`
   );
-  return [...details, earliest];
 }
 
 /** Replaces a file, also on a full disk. Syncs nothing: no container survives the power failure that would lose it. */

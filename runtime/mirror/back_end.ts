@@ -24,10 +24,10 @@ const HANG_MS = 20_000;
 export interface BackEnd {
   name: string;
   peers: string[];
-  /** Those of them whose exports are not fast. Version 0.1.0 does not record it. */
-  slowPeers?: string[];
-  /** Their exports, as `[host]:port`. Version 0.1.0 does not record them. */
-  addresses?: string[];
+  /** Those of them whose exports are not fast. */
+  slowPeers: string[];
+  /** Their exports, as `[host]:port`. */
+  addresses: string[];
   /** Whether the fsync after its exit has failed. Stored, because the kernel reports such an error only once. */
   hasLostWrites?: boolean;
 }
@@ -101,7 +101,7 @@ export class BackEnds {
 
   /** Returns the state of a back end, after probing its peers. */
   async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
-    const { name, peers, addresses = [] } = back, daemon = new Daemon(this.#context, name);
+    const { name, peers, addresses } = back, daemon = new Daemon(this.#context, name);
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
       using link = new SaturationWatch(this.#context, { addresses, probeMs: options.stallMs });

@@ -30,7 +30,7 @@ export const MIRROR_FLOOR = 0.5;
 export const SHUTDOWN_FLUSH_MS = 600_000;
 /** Pause between the heartbeats of a mounted volume: writes to all served copies that need no agent. Milliseconds. */
 export const HEARTBEAT_MS = 2_000;
-/** Longest {@linkcode Mirror.idleMs} of a healthy mount, whether or not its agent runs; milliseconds. Version 0.1.0 sends no heartbeats. */
+/** Longest {@linkcode Mirror.idleMs} of a healthy mount, whether or not its agent runs; milliseconds. */
 export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
 /** What the operator is told about a volume after {@linkcode Holder.abort}. */
 export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not synced";
@@ -241,15 +241,12 @@ export interface Peer {
   /** Id of that copy, `[\w-]{1,64}`. */
   id: string;
   open(request: ExportRequest, signal: AbortSignal): Promise<OpenExport & { host: string }>;
-  /** Returns undefined if that node has version 0.1.0. */
-  listData(range: BlockRange, signal: AbortSignal): Promise<number[] | undefined>;
-  /** Version 0.1.0 refuses blocks that are not consecutive. */
+  listData(range: BlockRange, signal: AbortSignal): Promise<number[]>;
   checksums(blocks: number[], signal: AbortSignal): Promise<Uint8Array>;
   inspect(signal: AbortSignal): Promise<CopyReport>;
   read(request: BlockRead, signal: AbortSignal): Promise<Uint8Array>;
   write(request: BlockWrite, signal: AbortSignal): Promise<void>;
-  /** Returns false, and changes nothing, if that node has version 0.1.0. */
-  punch(request: BlockPunch, signal: AbortSignal): Promise<boolean>;
+  punch(request: BlockPunch, signal: AbortSignal): Promise<void>;
 }
 
 export interface CopyReport extends CopyAge {
@@ -275,7 +272,7 @@ export interface ExportRequest {
 export interface OpenExport {
   /** Its TCP port. */
   port: number;
-  /** Whether each write is durable when this export answers it, and it can punch holes. Version 0.1.0 never says so. */
+  /** Whether each write is durable when this export answers it, and it can punch holes. */
   isFast?: boolean;
 }
 

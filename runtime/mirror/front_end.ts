@@ -114,7 +114,7 @@ export class FrontEnd {
     await removeFuseFile(sideFile(this.#context.dir));
   }
 
-  /** Returns how the daemon was set up; undefined if version 0.1.0 has started it. */
+  /** Returns how the daemon was set up; undefined until its start is complete. */
   async mode(): Promise<FrontMode | undefined> {
     const text = await readIfExists(`${this.daemon.dir}/mode.json`);
     return text === undefined ? undefined : JSON.parse(text);
@@ -126,12 +126,9 @@ export class FrontEnd {
     return mode !== undefined && mode.obstacle === undefined;
   }
 
-  /**
-   * Returns the FUSE file for all I/O beside the loop device's. Writes to it must be buffered, so that they take turns. A mount of version
-   * 0.1.0 has only one file, which is safe because its loop device is buffered too.
-   */
-  async side(): Promise<string> {
-    return await this.mode() === undefined ? this.device : sideFile(this.#context.dir);
+  /** The FUSE file for all I/O beside the loop device's. Writes to it must be buffered, so that they take turns. */
+  get side(): string {
+    return sideFile(this.#context.dir);
   }
 
   /** Makes the kernel send no more discards during this mount. Waits for those that are under way. */
@@ -166,7 +163,7 @@ export class FrontEnd {
   async flush(signal: AbortSignal): Promise<void> {
     // A flush does not wait for direct writes that are under way. An empty transaction does.
     await this.#session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
-    await run(["sync", "--", await this.side()], { signal });
+    await run(["sync", "--", this.side], { signal });
   }
 
   /** Writes ASCII text to the end of a device of `sizeBytes`, durably. */
@@ -175,7 +172,7 @@ export class FrontEnd {
     { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
   ): Promise<void> {
     const position = [`seek=${sizeBytes - text.length}`, "oflag=seek_bytes"];
-    await run(["dd", `of=${await this.side()}`, ...position, "conv=nocreat,notrunc,fsync", "status=none"], {
+    await run(["dd", `of=${this.side}`, ...position, "conv=nocreat,notrunc,fsync", "status=none"], {
       stdin: text,
       signal,
     });
@@ -185,7 +182,7 @@ export class FrontEnd {
   async requireSize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     const request = {
       program: "stat",
-      args: ["--format=%s", "--", await this.side()],
+      args: ["--format=%s", "--", this.side],
       timeoutMs: TIMEOUT_MS,
       signal,
     };
@@ -200,12 +197,12 @@ export class FrontEnd {
   /** Adopts the size of a new, larger back end. */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     // Only a request makes the daemon reconnect.
-    await run(["dd", `if=${await this.side()}`, "of=/dev/null", "count=1"], { signal });
+    await run(["dd", `if=${this.side}`, "of=/dev/null", "count=1"], { signal });
     await this.#session(
       (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
       signal,
     );
-    for (const file of new Set([await this.side(), this.device])) {
+    for (const file of [this.side, this.device]) {
       await run(["timeout", String(TIMEOUT_MS / 1_000), "sh", "-c", REFRESH_SIZE, file, String(sizeBytes)], {
         signal,
       });

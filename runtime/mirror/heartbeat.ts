@@ -32,7 +32,6 @@ export class Heartbeat {
 
   constructor(context: CopyContext) {
     this.#context = context;
-    // In the front end's directory, which an agent of version 0.1.0 removes too.
     this.#daemon = new Daemon(context, "front/heartbeat");
   }
 

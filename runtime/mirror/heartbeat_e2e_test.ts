@@ -94,14 +94,14 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
     assert.deepEqual([await a.copy.holder.unansweredMs(), await a.store.active()], [Infinity, []]);
   });
 
-  await step("waiting writes end also with deadlines of version 0.1.0, which name no copy", async () => {
+  await step("waiting writes end after the deadline", async () => {
     await a.copy.holder.catchUp(b, FULL_SPEED);
     await a.mount([b]);
     await fence.set(new Map([["db", [renewed(a.id, DEADLINE_MS)]]]));
     await b.copy.mirror.close();
     const write = run(["dd", "if=/dev/zero", `of=${a.data}/waiting`, "count=1", "conv=fsync"]);
     const hasFailed = write.then(() => false, () => true), front = await a.pid("front");
-    await Deno.writeTextFile(`${a.site.dir}/fence`, "0 db\n");
+    await fence.set(new Map([["db", [renewed(a.id, 1_000)]]]));
     await until("the front end is killed", () => !existsSync(`/proc/${front}`));
     assert.ok(await hasFailed);
   });

@@ -98,8 +98,8 @@ export class HolderStack implements Holder {
 
   async dataPath(): Promise<DataPath | undefined> {
     const [mode, back] = await allDone([this.#front.mode(), this.#backs.current()]);
-    if (!this.#fileSystem.isMounted) return undefined;
-    return describePath({ mode, hasDirectIo: this.#fileSystem.hasDirectIo(), slowPeers: back?.slowPeers });
+    if (!this.#fileSystem.isMounted || mode === undefined || back === undefined) return undefined;
+    return describePath({ mode, hasDirectIo: this.#fileSystem.hasDirectIo(), slowPeers: back.slowPeers });
   }
 
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
@@ -342,7 +342,7 @@ export class HolderStack implements Holder {
   /** Starts the heartbeat and the flusher, unless they run. They are two processes, so that no heartbeat waits for the end of a flush. */
   async #startHelpers(): Promise<void> {
     await allDone([
-      this.#heartbeat.start(await this.#front.side()),
+      this.#heartbeat.start(this.#front.side),
       this.#flusher.start(this.#fileSystem.paths),
     ]);
   }
@@ -386,8 +386,7 @@ export class HolderStack implements Holder {
       calls: this.#context.calls,
     });
     try {
-      // A node can go back to version 0.1.0 while its copy stays in sync.
-      if (slowPeers?.length !== 0) await this.#front.refuseDiscards(signal);
+      if (slowPeers.length > 0) await this.#front.refuseDiscards(signal);
       else if ((await this.#front.mode())?.canTrim) await trimmer.trimIfDue(signal);
     } catch (error) {
       const { dir, log } = this.#context;

@@ -288,7 +288,7 @@ export class Image {
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
     await using file = await open(this.path);
     const { size: sizeBytes } = await file.stat();
-    // In an image of version 0.1.0 the file system reaches the end. The last sector is then workload data, even if it looks like a stamp.
+    // In an image without a trailer the file system reaches the end. The last sector is then workload data, even if it looks like a stamp.
     if (await superblockSize(file) > sizeBytes - TRAILER_BYTES) return { sizeBytes };
     const sector = Buffer.alloc(STAMP_BYTES);
     await file.read(sector, 0, STAMP_BYTES, sizeBytes - STAMP_BYTES);

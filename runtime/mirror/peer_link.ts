@@ -57,7 +57,7 @@ export function openLink(
   }, limits);
 }
 
-/** Writes a stamp to a peer whose copy has the size of `image`. It is an ordinary block, which version 0.1.0 stores too. */
+/** Writes a stamp to a peer whose copy has the size of `image`. It is sent as an ordinary block. */
 export async function sendStamp(
   { peer, key }: PeerLink,
   stamp: Stamp,

@@ -38,7 +38,6 @@ export class SpaceGuard {
   readonly #floor: number;
 
   constructor(context: CopyContext, image: Image) {
-    // In the export's directory, which an agent of version 0.1.0 removes too.
     this.#daemon = new Daemon(context, "export/guard");
     this.#image = image;
     this.#floor = MIRROR_FLOOR * (context.diskReserve ?? 0);

@@ -29,7 +29,7 @@ export type MountIdentity = Pick<Stamp, "mountId" | "epoch">;
 
 /** What a node knows about the age of its copy. */
 export interface CopyAge {
-  /** Absent for a blank copy, and for images and nodes of version 0.1.0. */
+  /** Absent for a blank copy, and for an image without a trailer. */
   stamp?: Stamp;
   /** Whether the machine has run without a break since the copy got a stamp, so that it cannot have returned from a snapshot. */
   isUninterrupted: boolean;

@@ -29,7 +29,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
   };
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
 
-  await step("an image of version 0.1.0 gets a trailer, whatever its last sector is", async () => {
+  await step("an image gets a trailer at its first mount, whatever its last sector is", async () => {
     await run(["dd", `of=${a.image}`, `seek=${sizeBytes / STAMP_BYTES - 1}`, "conv=notrunc"], {
       stdin: encodeStamp({ mountId: "of-a-workload", epoch: 1, counter: 9, atMs: 0 }),
     });

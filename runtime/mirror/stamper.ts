@@ -16,7 +16,7 @@ import {
 
 /** The beginning of a dirty bitmap: a copy of this size that has reached this stamp differs from the holder's only in dirty blocks. */
 interface Baseline {
-  /** Name of the bitmap. An agent of version 0.1.0 replaces bitmaps, and leaves their baselines. */
+  /** Name of the bitmap, which is replaced before its baseline. */
   bitmap: string | undefined;
   stamp: Stamp;
   sizeBytes: number;

@@ -15,7 +15,6 @@ is_renewed() {
  * Defines the shell function `end_waiting_volumes STATE_DIR NOW_SECONDS "(COPY_ID)…"`, for a watchdog that calls it repeatedly. It kills the
  * front end of each of these copies whose loop device has had requests for some time, and has completed none; see the kernel's
  * Documentation/block/stat.rst. Without an agent they would wait for ever, and so would each `sync` of the machine.
- * An empty id stands for all copies: the watchdog outlives a return to version 0.1.0, whose deadlines name none.
  */
 export const END_WAITING_VOLUMES = `
 end_waiting_volumes() {
@@ -25,7 +24,7 @@ end_waiting_volumes() {
     read -r file <"$loop/backing_file" && read -r reads _ _ _ writes _ _ _ pending _ <"$loop/../stat" || continue
     case $file in "$1"/mirrors/*/device) [ "$pending" -gt 0 ] || continue ;; *) continue ;; esac
     dir=\${file%/device}
-    case $3 in *"(\${dir##*/})"* | *"()"*) front=$dir/front ;; *) continue ;; esac
+    case $3 in *"(\${dir##*/})"*) front=$dir/front ;; *) continue ;; esac
     read -r pid <"$front/ready" && [ "/proc/$pid/cwd" -ef "$front" ] || continue
     waiting="$waiting($pid $reads $writes)"
     case $waited in *"($pid $reads $writes)"*) kill -9 "$pid" ;; esac

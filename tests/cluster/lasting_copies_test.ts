@@ -5,11 +5,11 @@ import { until } from "../support/until.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
 import { clientOf, untilRecordsAgree } from "./nodes.ts";
 
-/** Returns a service with a volume of this name, if any. `volumeCopies` is where the command of version 0.1.0 puts `--copies`. */
-function service(name: string, volume?: string, volumeCopies?: number) {
+/** Returns a service with a volume of this name, if any. */
+function service(name: string, volume?: string) {
   const mounts = volume === undefined ? [] : [{ type: "volume", source: `blog_${volume}`, target: "/data" }];
   const health = { test: ["CMD", "true"], startIntervalMs: 1_000 };
-  return { name, template: { imageRef: "db:1", memory: 32, mounts, health, volumeCopies } };
+  return { name, template: { imageRef: "db:1", memory: 32, mounts, health } };
 }
 
 Deno.test("--copies stays with an application until --copies 1", async ({ step }) => {
@@ -51,13 +51,13 @@ Deno.test("--copies stays with an application until --copies 1", async ({ step }
     assert.equal(await shown(), 2);
   });
 
-  await step("it lasts as long as the volumes, and the flag of version 0.1.0 counts", async () => {
+  await step("it lasts as long as the volumes", async () => {
     await rollOut(apps.remove({ application }));
     await until("it is removed", async () => (await apps.list({})).applications.length === 1);
     const asked = { application, services: ["db"], volumes: ["blog_pg"] };
     assert.equal((await apps.getProtection(asked)).copies, 2);
     assert.equal((await apps.getProtection({ ...asked, volumes: ["shop_pg"] })).copies, 0);
-    await up([service("web", undefined, 2), service("db", "pg", 2)]);
+    await up([web, db]);
     assert.deepEqual([(await up([web, db])).changed, await shown()], [[], 2]);
   });
 

@@ -162,7 +162,6 @@ function realTags(seed: number): (name: string) => Map<string, string> {
       [TAG.fingerprint, bytes(45).toBase64()],
       [TAG.voter, bytes(8).toHex()],
       [TAG.hopPort, "7947"],
-      ...[TAG.minCopies, TAG.routes, TAG.furtherSubnets].map((tag) => [tag, "1"] as const),
     ]);
 }
 

@@ -194,8 +194,6 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       ...(config.respawn && { [TAG.respawn]: "1" }),
       [TAG.voter]: voterId,
       [TAG.minCopies]: "1",
-      [TAG.routes]: "1",
-      [TAG.privilegedGuests]: "1",
       [TAG.furtherSubnets]: "1",
       [TAG.watchers]: "1",
       [TAG.quotas]: "1",

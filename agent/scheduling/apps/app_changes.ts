@@ -42,7 +42,6 @@ import {
   checkApplication,
   checkImages,
   checkPullPolicy,
-  checkRoutesKnown,
   checkSecrets,
   checkTakeOver,
   notFound,
@@ -180,8 +179,6 @@ export class AppChanges {
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,
     }));
-    // The command of version 0.1.0 writes its --copies into all templates.
-    const mayHideCopies = services.every(({ declaredCopies }) => declaredCopies > 0);
     checkCopies(copies);
     checkImages(application, action);
     parseBackup(backup);
@@ -206,7 +203,7 @@ export class AppChanges {
         contents,
         folders: application.folders,
         backup,
-        copies: copies || remembered || (mayHideCopies ? undefined : 0),
+        copies: copies || remembered,
         cause: ["deploy", ...only].join(" "),
         policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
         isRenewed: (service) => recreated.includes(service),
@@ -478,9 +475,6 @@ export class AppChanges {
         declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
-      if (!options.isRepair) {
-        checkRoutesKnown(revision, { before, nodes: this.#options.view.liveNodes(), ...options });
-      }
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) {
         const { plannedNodes, forcedOrders, volumeNodes, warnings } = await this.#options.preflight.check(

@@ -16,7 +16,6 @@ import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { slotId } from "../../../runtime/volumes/names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
 import { ANN, BOB } from "../../proxy/testing/users.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { toWire } from "../../cluster/records/wire.ts";
@@ -230,15 +229,11 @@ Deno.test("only an administrator takes over the version of a tag, and later revi
   ]);
 });
 
-Deno.test("a service gets routes only when all nodes know them, and its plan has no hash", async () => {
+Deno.test("the plan of a changed password has no hash", async () => {
   const store = new AppStore(await memoryStore());
-  const on = (tags: Record<string, string>) =>
-    changesOf(store, [{ id: "a", name: "n2", tags, cordoned: false }]);
   const shop = (user: string) => application([routed({ domain: "a.test", path: "/x", users: [user] })]);
-  await assert.rejects(on({ hc: "1" }).deploy(shop(ANN)), /node "n2" cannot serve; upgrade that node first/);
-  assert.equal(store.record("shop"), undefined);
-  await on({ hc: "1", [TAG.routes]: "1" }).deploy(shop(ANN));
-  const { plan } = await on({ hc: "1" }).deploy(shop(BOB));
+  await changesOf(store).deploy(shop(ANN));
+  const { plan } = await changesOf(store).deploy(shop(BOB));
   const fields = plan.changes[0].fields.map(({ field, before, after }) => [field, before, after]);
   assert.deepEqual(fields, [["passwords", "***", "***"]]);
   assert.deepEqual([...store.rulesOf("shop").ofReplicas.values()].map(([{ users }]) => users), [[BOB]]);
@@ -271,7 +266,7 @@ Deno.test("applications share a domain only by different paths, and only if they
   }
 });
 
-Deno.test("a replica of 0.1.0 is not replaced, and its successors inherit its host name", async () => {
+Deno.test("a replica that is named after its id stays, and its successors inherit that name", async () => {
   const id = "0123456789ab",
     shop = (imageRef: string) => application([{ name: "mq", template: { imageRef } }]);
   const deployed = async (store: AppStore, imageRef: string) =>

@@ -1,17 +1,10 @@
 import { createHash } from "node:crypto";
 import { compileRegExp } from "../../../gossip/regexp.ts";
-import type {
-  Application,
-  AppRevision,
-  Content,
-  Service,
-  TakeOver,
-} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Application, Content, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
-import { ignoresRoutes } from "../../cluster/state/core/tags.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
@@ -24,7 +17,6 @@ import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { checkNoTtl } from "../../spec/ttl.ts";
 import { isVm } from "../../spec/vm.ts";
-import type { LiveNode } from "./core/global_services.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
 import { takeOverProblem } from "./core/take_over.ts";
@@ -127,24 +119,6 @@ export function checkTakeOver(
   throw new RuntimeError(
     "denied",
     `Cannot ${action}: keeping the versions of its images needs a token with the role admin`,
-  );
-}
-
-/** Throws `precondition` if a revision gives a service its first routes, and one of the nodes would not serve them. */
-export function checkRoutesKnown(
-  { services }: Pick<AppRevision, "services">,
-  { before, nodes, action }: { before: readonly Service[]; nodes: readonly LiveNode[]; action: string },
-): void {
-  const routed = before.filter(({ template }) => template!.routing).map(({ name }) => name);
-  const added = services.find(({ service }) => service!.template!.routing && !routed.includes(service!.name));
-  const old = nodes.find(({ tags }) => ignoresRoutes(tags));
-  if (added === undefined || old === undefined) return;
-  throw refusal(
-    action,
-    "precondition",
-    `service "${
-      added.service!.name
-    }" has routes, which node "${old.name}" cannot serve; upgrade that node first`,
   );
 }
 

@@ -12,19 +12,14 @@ import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads
 import type { Judgement } from "../../trust/policy/evaluate.ts";
 import { reservedMilliCpus } from "../../spec/cpu_limit.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
-import { hasPrivilegedGuest, isVm, needsKvm } from "../../spec/vm.ts";
+import { isVm } from "../../spec/vm.ts";
 import {
   brokenConstraint,
   type Constraint,
   type NodeAttributes,
   parseConstraints,
 } from "../../cluster/state/constraints.ts";
-import {
-  ignoresMinCopies,
-  ignoresRoutes,
-  lacksPrivilegedGuests,
-  TAG,
-} from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -323,15 +318,6 @@ export class OfferRanking {
       return `the workload is restricted to node "${request.node}"`;
     }
     if (candidate.cordoned) return "it is cordoned";
-    if (request.volumeMinCopies > 1 && ignoresMinCopies(candidate.tags)) {
-      return "it must be upgraded for min_copies";
-    }
-    if (request.routing !== undefined && ignoresRoutes(candidate.tags)) {
-      return "it must be upgraded for routes";
-    }
-    if ((hasPrivilegedGuest(request) || needsKvm(request)) && lacksPrivilegedGuests(candidate.tags)) {
-      return "it must be upgraded for privileged microVMs and the option accelerator";
-    }
     const broken = brokenConstraint(constraints, candidate);
     if (broken === TAG.ttl) return "it must be upgraded for a time to live";
     if (broken !== undefined) return `constraint "${broken}" is not met`;

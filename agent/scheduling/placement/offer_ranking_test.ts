@@ -4,7 +4,6 @@ import {
   CapacitySchema,
   type Offer,
   OfferSchema,
-  RuntimeSelectionSchema,
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { seededRandom } from "../../../gossip/random.ts";
@@ -45,19 +44,6 @@ Deno.test("the node with the most free memory is ranked first", () => {
   placing.refused("c", "no memory is left");
   assert.equal(placing.isSettled, true);
   assert.deepEqual([placing.next(), placing.next(), placing.next()], ["b", "a", undefined]);
-});
-
-Deno.test("a node of 0.1.0 is not asked for a privileged VM, nor for one that needs KVM", () => {
-  const nodes = [
-    candidate("old", { tags: { hc: "1" } }),
-    candidate("new", { tags: { hc: "1", "hc.pg": "1" } }),
-  ];
-  const asked = (privileged: boolean, options = {}) =>
-    placement(nodes, { privileged, runtime: create(RuntimeSelectionSchema, { name: "vm", options }) }).ask()
-      .sort();
-  assert.deepEqual([asked(false), asked(true), asked(false, { accelerator: "kvm" })], [["new", "old"], [
-    "new",
-  ], ["new"]]);
 });
 
 Deno.test("half of the responses suffice if one is an offer", () => {

@@ -156,14 +156,12 @@ export class CopyNodes {
           `Cannot reach node "${nodeName}": it is not a member of the cluster`,
         );
       },
-      listData: async (range, signal) =>
-        (await client().listData({ copy, ...range }, { signal }).catch(ignoreUnimplemented))?.blocks,
+      listData: async (range, signal) => (await client().listData({ copy, ...range }, { signal })).blocks,
       checksums: async (blocks, signal) => {
         const ranges = rangesOf(blocks), request = ranges.length === 1 ? ranges[0] : { blocks };
         return (await client().checksums({ copy, ...request }, { signal })).checksums;
       },
-      punch: async (request, signal) =>
-        await client().punch({ copy, ...request }, { signal }).catch(ignoreUnimplemented) !== undefined,
+      punch: async (request, signal) => void await client().punch({ copy, ...request }, { signal }),
       inspect: async (signal) => {
         try {
           const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });

@@ -163,7 +163,7 @@ export class Leases implements AsyncDisposable {
       try {
         const isUsed = usedBy(users());
         for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
-        // The first renewal may wait for voters, and a watchdog of version 0.1.0 ignores heartbeats.
+        // The first renewal may wait for voters.
         if (this.#deadlines === undefined) await this.#setFence();
         const all = [...this.#leases.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));

@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import type { ServiceImpl } from "@connectrpc/connect";
 import {
   NodeFolderService,
   type NodeSurvey,
@@ -38,18 +38,15 @@ export function clusterNodeFolders(
   return {
     async survey(request, context) {
       const only = request.measuringNode === "" ? undefined : view.node(request.measuringNode);
-      const nodes: NodeSurvey[] = [], outdated: string[] = [];
+      const nodes: NodeSurvey[] = [];
       const missing = await askNodes(core, {
         isWanted: ({ id }) => only === undefined || id === only.id,
-        async ask({ id, name, isSelf }) {
+        async ask({ id, isSelf }) {
           // Only measuring takes long.
           const call = only === undefined ? { signal: context.signal } : forwarded(context);
           const answer = isSelf
             ? await local.survey(request, context)
-            : await network.client(NodeFolderService, id).survey(request, call).catch((error) => {
-              if (ConnectError.from(error.cause).code === Code.Unimplemented) outdated.push(name);
-              throw error;
-            });
+            : await network.client(NodeFolderService, id).survey(request, call);
           nodes.push({ ...answer.nodes![0] as NodeSurvey, isCalled: isSelf });
         },
         signal: context.signal,
@@ -59,7 +56,7 @@ export function clusterNodeFolders(
           missing[name] = "it is unreachable";
         }
       }
-      return { nodes: nodes.sort((a, b) => a.node < b.node ? -1 : 1), missing, outdated };
+      return { nodes: nodes.sort((a, b) => a.node < b.node ? -1 : 1), missing };
     },
     fill(request, context) {
       const { id, isSelf } = view.node(request.node);

@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CommandError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -16,10 +15,6 @@ export async function awaitCopies(
   const action = `"${name}" is deployed, but its data is not mirrored yet`;
   const timer = setTimeout(() => void io.err("waiting until the volumes have a second copy\n"), QUIET_MS);
   const { problems } = await api.client(AppService).awaitCopies({ application: name }, interrupt.callOptions)
-    .catch((error) =>
-      ConnectError.from(error).code === Code.Unimplemented
-        ? { problems: [] }
-        : api.failure(action, interrupt)(error)
-    ).finally(() => clearTimeout(timer));
+    .catch(api.failure(action, interrupt)).finally(() => clearTimeout(timer));
   if (problems.length > 0) throw new CommandError(`${action}: ${printable(problems.join("; "), Infinity)}`);
 }

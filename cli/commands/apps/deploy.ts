@@ -20,7 +20,6 @@ import { DockerEngine } from "./docker/engine.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
 import { NotePrinter } from "./notes.ts";
 import { ask } from "./question.ts";
-import { adaptToOldAgent } from "./protection.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
 import { sourceOf } from "./folders/local_folder.ts";
@@ -60,7 +59,6 @@ export async function deployProject(
 async function carryOut(deployment: Deployment, recreated: string[] | undefined): Promise<number> {
   const { project: { application: { name } }, isDryRun, notes, api, io } = deployment;
   const tasks = await plan(deployment);
-  await adaptToOldAgent(deployment);
   await confirm(tasks, deployment);
   if (isDryRun) {
     await prepareData(

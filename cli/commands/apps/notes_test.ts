@@ -138,12 +138,12 @@ Deno.test("an ignored bind.recursive is a warning if it would hide or protect so
   }
 });
 
-Deno.test("a dropped protection, and the data warnings of version 0.1.0, are printed beyond the five notes", async () => {
-  const old = [
+Deno.test("a dropped protection, and the agent's warnings, are printed beyond the five notes", async () => {
+  const sent = [
     "db uses /srv/db of n2; what it wrote on n1 is not copied",
     "mail stays on n1 (unreachable), where its data in /srv/mail is",
   ];
-  await using project = await projectWith({ notes: old }, {
+  await using project = await projectWith({ warnings: sent }, {
     networks: {
       default: {
         driver_opts: {
@@ -168,7 +168,7 @@ Deno.test("a dropped protection, and the data warnings of version 0.1.0, are pri
   });
   const warnings = lines.filter((line) => line.startsWith("warning: ")).join("\n");
   for (
-    const part of [...old, "runs as root", "its restriction applies only", "on all addresses", "enable_icc"]
+    const part of [...sent, "runs as root", "its restriction applies only", "on all addresses", "enable_icc"]
   ) {
     assert(warnings.includes(part), `${part}: ${lines.join("\n")}`);
   }

@@ -17,8 +17,6 @@ import { NotePrinter } from "./notes.ts";
 
 /** Maximum length of a printed problem or log line. */
 const MAX_LINE_LENGTH = 2_000;
-/** Matches the warnings about data that an agent of version 0.1.0 sends as notes. */
-const OLD_DATA_WARNING = /; what it wrote on \S+ is not copied| \(unreachable\).*, where its data in /;
 
 /** API call that changes an application, and the options for printing its progress. */
 export interface Rollout {
@@ -59,9 +57,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
         }
         await notes.print([
           ...notesOf("detail", plan.details),
-          ...plan.notes.flatMap((text) =>
-            notesOf(OLD_DATA_WARNING.test(text) ? "warning" : "action", [text])
-          ),
+          ...notesOf("action", plan.notes),
           ...notesOf("warning", plan.warnings),
         ]);
       }

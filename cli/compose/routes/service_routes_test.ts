@@ -30,7 +30,6 @@ Deno.test("routes refine the domains or the URL of a service, or name a domain",
     "front /",
     "staging / users 1",
   ]);
-  // An agent of 0.1.0 sees only these fields.
   for (const { ports, domains, routing } of templates) {
     assert.deepEqual([ports, domains, routing?.port], [{}, [], 3000]);
   }

@@ -18,11 +18,10 @@ export interface FrontMode {
 
 /** What is known about a mount. */
 interface MountFacts {
-  /** Absent if an earlier version has made the mount. */
-  mode?: FrontMode;
+  mode: FrontMode;
   hasDirectIo: boolean;
-  /** Ids of the served peers that need flushes; absent if an earlier version has started the back end. */
-  slowPeers?: readonly string[];
+  /** Ids of the served peers that need flushes. */
+  slowPeers: readonly string[];
 }
 
 const REFUSES_FLAG = "refuses synchronous files (chattr +S) or holes";
@@ -36,7 +35,7 @@ export const NO_FUSE_CONTROL: Obstacle = {
 
 /** Returns the obstacle that a peer is if it has declined the fast path. */
 export function slowPeer(peerId: string): Obstacle {
-  return { peerId, reason: `a mirror has Hypercore 0.1.0, or a file system that ${REFUSES_FLAG}` };
+  return { peerId, reason: `a mirror has a file system that ${REFUSES_FLAG}` };
 }
 
 /** Returns why the daemon that prints this for `--version` must get one write at a time; undefined if its version is safe. */
@@ -52,14 +51,11 @@ export function versionObstacle(output: string): Obstacle | undefined {
 
 /** Returns the path of a mount. */
 export function describePath({ mode, hasDirectIo, slowPeers }: MountFacts): DataPath {
-  const earlier = "an earlier version of Hypercore has set it up; that changes at its next mount";
-  if (mode === undefined) return { kind: "buffered", reason: earlier };
   if (!hasDirectIo) {
     if (mode.obstacle?.reason === NO_FUSE_CONTROL.reason) return { kind: "buffered", ...mode.obstacle };
     return { kind: "buffered", reason: "the kernel of its node refuses direct I/O for the loop device" };
   }
   if (mode.obstacle !== undefined) return { kind: "short", ...mode.obstacle };
-  if (slowPeers === undefined) return { kind: "short", reason: earlier };
   if (slowPeers.length > 0) return { kind: "short", ...slowPeer(slowPeers[0]) };
   const note = mode.canTrim ? "" : ", but deleted files keep their space until its next mount";
   return { kind: "fast", reason: `QEMU handles parallel writes, and all copies write synchronously${note}` };

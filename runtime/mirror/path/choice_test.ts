@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { describePath, versionObstacle } from "./choice.ts";
+import { versionObstacle } from "./choice.ts";
 
 Deno.test("only versions of QEMU that are known to handle parallel writes get them", () => {
   const versions = ["7.2.22", "9.0.10", "10.0.8", "10.0.10", "10.0.13", "10.1.0", "10.2.1", "11.1.2", "x"];
@@ -7,11 +7,4 @@ Deno.test("only versions of QEMU that are known to handle parallel writes get th
     versionObstacle(`qemu-storage-daemon version ${each}`) === undefined
   );
   assert.deepEqual(safe, ["10.0.10", "10.0.13"]);
-});
-
-Deno.test("a mount or back end of an earlier version is not reported as fast", () => {
-  const mount = describePath({ hasDirectIo: false, slowPeers: [] });
-  const backEnd = describePath({ mode: { canTrim: true }, hasDirectIo: true });
-  assert.deepEqual([mount.kind, backEnd.kind], ["buffered", "short"]);
-  for (const { reason } of [mount, backEnd]) assert.match(reason, /earlier version.*next mount/);
 });

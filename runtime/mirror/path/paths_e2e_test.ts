@@ -82,11 +82,11 @@ for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
         });
       });
 
-      await step("a mirror of version 0.1.0 that joins gets flushes, and no discards", async () => {
+      await step("a mirror that declines the fast path gets flushes, and no discards", async () => {
         await a.copy.holder.serve([]);
-        await a.copy.holder.catchUp(outdated(b), FULL_SPEED);
-        await a.copy.holder.serve([outdated(b)]);
-        await assertPath(a, "short", /a mirror has Hypercore 0\.1\.0/);
+        await a.copy.holder.catchUp(needingFlushes(b), FULL_SPEED);
+        await a.copy.holder.serve([needingFlushes(b)]);
+        await assertPath(a, "short", /a mirror has a file system that refuses/);
         assert.equal(await count(8 << 10, 2), 2);
         await assert.rejects(
           run(["fallocate", "--punch-hole", "-o", "512", "-l", "512", a.device]),
@@ -170,7 +170,7 @@ async function assertPath(node: CopyNode, kind: DataPath["kind"], reason: RegExp
 }
 
 /** Returns a peer that ignores the wish for the fast path. */
-function outdated(node: CopyNode): Peer {
+function needingFlushes(node: CopyNode): Peer {
   return { ...node, open: (request, signal) => node.open({ ...request, wantsFastPath: undefined }, signal) };
 }
 

@@ -7,7 +7,6 @@
  * @module
  */
 import { allDone } from "../../lib/async.ts";
-import { blocksOf } from "./block_ranges.ts";
 import { MAX_CHECKSUM_BLOCKS, MAX_LISTED_BLOCKS, type Peer, PeerError } from "../contract.ts";
 import { type BlockImage, differingBlocks } from "../image.ts";
 import { callPeer } from "../peer_link.ts";
@@ -66,7 +65,6 @@ async function* listParts(peer: Peer, { image, signal }: Options): AsyncGenerato
       image.listData([rest]),
       callPeer(peer, (signal) => peer.listData(rest, signal), { signal }),
     ]);
-    if (theirs === undefined) break;
     if (!theirs.every((block, at) => block > (theirs[at - 1] ?? first - 1) && block < end)) {
       throw new PeerError(peer.id, "its list of blocks is invalid");
     }
@@ -81,10 +79,5 @@ async function* listParts(peer: Peer, { image, signal }: Options): AsyncGenerato
       const [ownHoles, peerHoles] = sets.map((set) => blocks.filter((block) => !set.has(block)));
       yield { blocks, ownHoles, peerHoles };
     }
-  }
-  // A peer of version 0.1.0 may have data anywhere.
-  for (; first < end; first += MAX_CHECKSUM_BLOCKS) {
-    const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);
-    yield { blocks: blocksOf({ first, count }), ownHoles: [], peerHoles: [] };
   }
 }

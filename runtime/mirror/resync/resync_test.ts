@@ -66,22 +66,6 @@ Deno.test("a file system without holes gets zeros in place of its data", async (
   assert.deepEqual(await contentsOf(pair.other), { 2: 0, 3_000: 0 });
 });
 
-Deno.test("a peer of version 0.1.0 gets zeros only where it has data", async () => {
-  for (const hasBitmap of [true, false]) {
-    using pair = await imagePair([{ 1: 1 }, { 2: 9, 3_000: 9 }], 256 << 20);
-    const { peer } = pair.link, { checksums } = peer;
-    peer.listData = () => Promise.resolve(undefined);
-    peer.punch = () => Promise.resolve(false);
-    peer.checksums = (blocks) => {
-      assert.equal(rangesOf(blocks).length, 1);
-      return checksums(blocks, signal);
-    };
-    await (hasBitmap ? pair.sendAll() : equalize(pair.link, { ...FULL_SPEED, image: pair.image }));
-    assert.deepEqual(await contentsOf(pair.other), { 1: 1 });
-    assert.equal(pair.asked.filter((call) => call.startsWith("write")).length, 3);
-  }
-});
-
 Deno.test("no block is missed between two lists of data", async () => {
   const all = blocksOf({ first: 0, count: 5 * MAX_LISTED_BLOCKS });
   const everyNth = (n: number, [range]: readonly BlockRange[]) =>
@@ -167,7 +151,7 @@ async function imagePair(contents: Contents[], sizeBytes = MAX_COPY_BYTES) {
     checksums: (blocks) => noted("checksums", other.checksums(blocks)),
     read: ({ blocks }) => other.read(blocks),
     write: ({ blocks, data }) => noted(`write ${blocks.length}`, other.write(blocks, data)),
-    punch: ({ ranges }) => noted("punch", other.punch(ranges).then(() => true)),
+    punch: ({ ranges }) => noted("punch", other.punch(ranges)),
   };
   const link = { ...address, peer, key: "" };
   const sendAll = async () => send(link, transfersOf(await extentsOf(image, EVERYTHING)), { image, signal });

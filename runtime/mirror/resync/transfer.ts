@@ -4,15 +4,8 @@
  * @module
  */
 import { batchesOf, endOf, rangesOf, subtract } from "./block_ranges.ts";
-import {
-  BLOCK_BYTES,
-  type BlockRange,
-  MAX_CHECKSUM_BLOCKS,
-  MAX_LISTED_BLOCKS,
-  MAX_PUNCH_RANGES,
-  MAX_WRITE_BLOCKS,
-} from "../contract.ts";
-import { type BlockImage, differingBlocks, isZero } from "../image.ts";
+import { type BlockRange, MAX_LISTED_BLOCKS, MAX_PUNCH_RANGES, MAX_WRITE_BLOCKS } from "../contract.ts";
+import { type BlockImage, isZero } from "../image.ts";
 import { callPeer, type PeerLink } from "../peer_link.ts";
 import { pipeline, TransferWindow } from "./pipeline.ts";
 
@@ -78,14 +71,5 @@ export async function send(
 }
 
 async function sendHoles({ peer, key }: PeerLink, ranges: BlockRange[], signal: AbortSignal): Promise<void> {
-  if (await callPeer(peer, (signal) => peer.punch({ key, ranges }, signal), { signal })) return;
-  // A peer of version 0.1.0 gets zeros, but only where it has something else.
-  for (const part of ranges.values().flatMap((range) => batchesOf([range], MAX_CHECKSUM_BLOCKS))) {
-    const sums = await callPeer(peer, (signal) => peer.checksums(part, signal), { signal });
-    const filled = rangesOf(differingBlocks(part, [sums, new Uint8Array()]));
-    for (const blocks of batchesOf(filled, MAX_WRITE_BLOCKS)) {
-      const data = new Uint8Array(blocks.length * BLOCK_BYTES);
-      await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
-    }
-  }
+  await callPeer(peer, (signal) => peer.punch({ key, ranges }, signal), { signal });
 }

@@ -52,7 +52,7 @@ export abstract class StoreNode implements Peer {
 
   listData: Peer["listData"] = (range) => this.copy.mirror.listData(range);
 
-  punch: Peer["punch"] = (request) => this.copy.mirror.punch(request).then(() => true);
+  punch: Peer["punch"] = (request) => this.copy.mirror.punch(request);
 
   inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
 

@@ -47,7 +47,7 @@ export interface CutPlan {
   seed: number;
   /** The path that the holder's QEMU allows. */
   path: PathName;
-  /** One that `needs flushes` answers like an agent of version 0.1.0. Events hit the last one. */
+  /** One that `needs flushes` declines the fast path. Events hit the last one. */
   mirrors: readonly ("same QEMU" | "other QEMU" | "needs flushes")[];
   /** Whether heartbeats, checkpoints and probes are frequent. Otherwise there are none, because their flushes could hide a missing one. */
   isBusy: boolean;

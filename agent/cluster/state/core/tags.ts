@@ -19,8 +19,6 @@ export const TAG = {
   voter: "vt",
   /** "1" if the agent knows `min_copies`. Version 0.1.0 would ignore that field of a volume, and drop it. */
   minCopies: "hc.min",
-  /** "1" if the agent knows the `routing` of services. Version 0.1.0 serves nothing for such a service. */
-  routes: "hc.rt",
   /** "1" if the agent routes the further subnets of other nodes. Version 0.1.0 knows only their first. */
   furtherSubnets: "hc.sn",
   /** "1" if the agent sends its heartbeats to its watchers. Version 0.1.0 gossips them, and expects that of all others. */
@@ -31,8 +29,6 @@ export const TAG = {
   history: "hc.h",
   /** "1" if the agent removes workloads after their time to live. */
   ttl: TTL_TAG,
-  /** "1" if the agent runs privileged guests. In version 0.1.0 they get only all capabilities. */
-  privilegedGuests: "hc.pg",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -92,16 +88,6 @@ export function isBeingRemoved(
 /** Reports whether a member with these tags runs an agent that does not know `min_copies`. */
 export function ignoresMinCopies(tags: Readonly<Record<string, string>> = {}): boolean {
   return !isForeign({ tags }) && tags[TAG.minCopies] === undefined;
-}
-
-/** Reports whether a member with these tags runs an agent that does not know the `routing` of services. */
-export function ignoresRoutes(tags: Readonly<Record<string, string>> = {}): boolean {
-  return !isForeign({ tags }) && tags[TAG.routes] === undefined;
-}
-
-/** Reports whether a member with these tags runs an agent that knows neither privileged guests nor the option `accelerator`. */
-export function lacksPrivilegedGuests(tags: Readonly<Record<string, string>> = {}): boolean {
-  return !isForeign({ tags }) && tags[TAG.privilegedGuests] === undefined;
 }
 
 /** Reports whether a member with these tags runs an agent that knows only the first subnet of each node. */

@@ -13,7 +13,7 @@ type Settings = Pick<Mirroring, "wanted" | "requested">;
 
 /**
  * Returns the `--copies` that an application must have had, by the settings of the existing volumes of its services that declare no copies;
- * zero for none. For an application that was removed without its volumes, or that version 0.1.0 has deployed.
+ * zero for none. For an application that was removed without its volumes, or whose revision does not state it.
  */
 export function copiesOfVolumes(volumes: readonly Settings[]): number {
   const requested = volumes.at(0)?.requested ?? 0;
@@ -43,7 +43,7 @@ export function withCopies(
       ...service,
       template: { ...service.template!, volumeCopies },
     });
-    // Version 0.1.0 has not stored where a number comes from.
+    // A workload that became a service does not tell where its number comes from.
     const count = service.declaredCopies === undefined
       ? Math.max(service.template!.volumeCopies, copies)
       : service.declaredCopies || copies;

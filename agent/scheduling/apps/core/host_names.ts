@@ -18,8 +18,8 @@ export function usesDefaultHostname({ hostname, networkMode, hostNamespaces }: V
 }
 
 /**
- * Returns the `stored` names, updated with those that the replicas of `releases` have now. Version 0.1.0 names a replica after its
- * workload id, and a single workload that became a replica has its own name. Of several releases of a service, the last one counts.
+ * Returns the `stored` names, updated with those that the replicas of `releases` have now. A single workload that became
+ * a replica has its own name. Of several releases of a service, the last one counts.
  */
 export function inheritedNames(
   application: string,
@@ -34,7 +34,6 @@ export function inheritedNames(
   for (const replica of desiredReplicas({ services: releases })) {
     const { id, release } = replica, request = requests.get(id);
     if (!usesDefaultHostname(release.service!.template!)) continue;
-    // A controller of version 0.1.0 ignores the name in the revision.
     const given = request === undefined ? release.hostnames[id] : request.hostname || request.name;
     names[slotIdOf(application, replica)] = given || id;
   }

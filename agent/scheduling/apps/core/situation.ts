@@ -147,7 +147,7 @@ export function replicaOn(
 
 /**
  * Returns what tells an application from earlier ones of its name. All its revisions have the same secret key, and no others do. Empty
- * for the revision that version 0.1.0 has made of a workload, which has no key.
+ * for a revision without a key.
  */
 export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): string {
   if (contentKey.length === 0) return "";

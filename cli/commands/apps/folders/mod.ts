@@ -4,7 +4,6 @@
  * See docs/explanations/compose.md.
  */
 
-import { Code, ConnectError } from "@connectrpc/connect";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -28,13 +27,7 @@ export async function sendFolders(
 ): Promise<void> {
   const { api, application, interrupt, io, volumeNodes } = options;
   const { volumes } = await api.client(VolumeService).list({}, { signal: interrupt.signal }).catch(
-    (error) => {
-      // On an agent of version 0.1.0, a token with a scope sees no volumes, and may still mount folders that begin empty.
-      if (seeds.length === 0 && ConnectError.from(error).code === Code.PermissionDenied) {
-        return { volumes: [] };
-      }
-      return api.failure("Cannot list the volumes")(error);
-    },
+    api.failure("Cannot list the volumes"),
   );
   // A deleted volume whose backups remain is listed without a node.
   const nodes = new Map(volumes.filter(({ node }) => node !== "").map(({ name, node }) => [name, node]));

@@ -1,6 +1,5 @@
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { Code, ConnectError } from "@connectrpc/connect";
 import { type Placed, withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import {
@@ -20,11 +19,9 @@ export async function useKnownFolders(
   project: ComposeApplication,
   { api, action }: { api: Api; action: string },
 ): Promise<GetFoldersResponse> {
-  const { name, services } = project.application, none = create(GetFoldersResponseSchema);
-  if (bindsOf(services).length === 0) return none;
-  const known = await api.client(AppService).getFolders({ application: name }).catch((error) =>
-    ConnectError.from(error).code === Code.Unimplemented ? none : api.failure(action)(error)
-  );
+  const { name, services } = project.application;
+  if (bindsOf(services).length === 0) return create(GetFoldersResponseSchema);
+  const known = await api.client(AppService).getFolders({ application: name }).catch(api.failure(action));
   useVolumes(project, known.folders?.volumes ?? []);
   return known;
 }

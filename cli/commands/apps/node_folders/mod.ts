@@ -12,8 +12,7 @@ import { isPinned } from "../../../../agent/spec/folders.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { AppFoldersSchema, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { CommandError } from "../../../exit.ts";
-import { formatLines, printable } from "../../../output/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { protectionOf } from "../protection.ts";
@@ -121,19 +120,10 @@ async function convert(
   const trees = treesToProtect(dataBinds(bindsOf(services), excluded), { services, wanted })
     .filter((tree) => tree.some((bind) => isDeployed(bind, deployment) || used.includes(bind.path)));
   if (trees.length === 0) return [];
-  const { nodes, missing, outdated } = await survey(
+  const { nodes, missing } = await survey(
     [...new Set(trees.flat().map(({ path }) => path))],
     deployment,
   );
-  if (outdated.length > 0) {
-    const { path } = trees[0][0];
-    throw new CommandError(printable(
-      `${action}: ${
-        outdated[0]
-      } has version 0.1.0, and would go back to the folder ${path}; upgrade all nodes first`,
-      Infinity,
-    ));
-  }
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   const converted = (known.folders?.volumes ?? []).filter(({ volume }) => volume !== "");
   const conversions = planConversions(trees, {

@@ -65,9 +65,8 @@ async function readOwnPaths(
 ): Promise<{ sent: Sent[]; stay: string[] }> {
   const { project, root, known, api, action, io } = deployment, sent: Sent[] = [], stay: string[] = [];
   if (root === undefined || paths.size === 0) return { sent, stay };
-  const { nodes, outdated } = await survey([...paths.keys()], deployment);
-  const called = nodes.find(({ isCalled }) => isCalled);
-  if (called === undefined || outdated.length > 0) return { sent, stay };
+  const { nodes } = await survey([...paths.keys()], deployment);
+  const called = nodes.find(({ isCalled }) => isCalled)!;
   const { smallContent } = await import("./small_content.ts");
   using interrupt = untilInterrupted(io);
   using local = root.sources(await entriesToRead([...paths.keys()], root));

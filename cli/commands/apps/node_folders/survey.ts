@@ -22,23 +22,20 @@ export function rootAccess({ options, io }: Deployment): RootAccess | undefined 
   }
 }
 
-/** Asks all nodes what they have at these paths. Root sees what its own node does not allow yet. `outdated` nodes have version 0.1.0. */
+/** Asks all nodes what they have at these paths. Root sees what its own node does not allow yet. */
 export async function survey(
   paths: readonly string[],
   { api, action, root }: Surveyor,
-): Promise<Pick<Situation, "nodes" | "missing"> & { outdated: string[] }> {
+): Promise<Pick<Situation, "nodes" | "missing">> {
   const sources = paths.map((path) => ({ path }));
   const answer = await api.client(NodeFolderService).survey({ sources }).catch((error) => {
-    const { code } = ConnectError.from(error);
-    if (code === Code.Unimplemented) return undefined;
-    if (code !== Code.PermissionDenied) return api.failure(action)(error);
+    if (ConnectError.from(error).code !== Code.PermissionDenied) return api.failure(action)(error);
     throw new CommandError(
       `${action}: this token cannot copy ${
         paths[0]
       } from a node; deploy once as root on the node that has it`,
     );
   });
-  if (answer === undefined) return { nodes: [], missing: {}, outdated: [api.address] };
   const nodes = answer.nodes.map((node): NodeView => ({
     ...node,
     facts: new Map(paths.map((path, at) => [path, { ...node.sources[at] }])),
@@ -50,7 +47,7 @@ export async function survey(
     using local = root.sources(await entriesToRead(refused, root));
     for (const path of refused) called.facts.set(path, await local.inspect(path));
   }
-  return { nodes, missing: answer.missing, outdated: answer.outdated };
+  return { nodes, missing: answer.missing };
 }
 
 /** Sets the sizes of the conversions' sources. */

@@ -377,7 +377,7 @@ export type Service = Message<"hypercore.v1.Service"> & {
   isGlobal: boolean;
 
   /**
-   * Set in revisions, except by version 0.1.0: the number of copies that the service was deployed with. Its template has the one that applies.
+   * Set in revisions by a deployment: the number of copies that the service was deployed with. Its template has the one that applies.
    *
    * @generated from field: optional uint32 declared_copies = 43;
    */
@@ -1711,7 +1711,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   forcedOrders: { [key: string]: string };
 
   /**
-   * See DeployRequest.copies; zero for none. Absent if that is unknown, as in revisions of version 0.1.0.
+   * See DeployRequest.copies; zero for none. Absent if that is unknown.
    *
    * @generated from field: optional uint32 copies = 22;
    */
@@ -1756,7 +1756,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
   nodes: ReplicaNode[];
 
   /**
-   * Host names by workload id. Empty if the service sets or shares one, and in revisions of version 0.1.0, where they are the ids.
+   * Host names by workload id. Empty if the service sets or shares one.
    *
    * @generated from field: map<string, string> hostnames = 11;
    */

@@ -336,7 +336,7 @@ export const FirewallBlockSchema: GenMessage<FirewallBlock> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_connectivity, 8);
 
 /**
- * How nodes test each other's network for "hypercore check". Implemented in agent/operations/connectivity/. Version 0.1.0 lacks it.
+ * How nodes test each other's network for "hypercore check". Implemented in agent/operations/connectivity/.
  *
  * @generated from service hypercore.v1.ConnectivityPeerService
  */

@@ -1061,7 +1061,7 @@ export const LossPeerService: GenService<{
     output: typeof EndMoveResponseSchema;
   },
   /**
-   * Describes the callee's copies of mirrored volumes. Version 0.1.0 lacks it.
+   * Describes the callee's copies of mirrored volumes.
    *
    * @generated from rpc hypercore.v1.LossPeerService.ListCopies
    */

@@ -405,7 +405,7 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
   instanceId: string;
 
   /**
-   * Only with a token; version 0.1.0 sends neither.
+   * Only with a token.
    *
    * @generated from field: hypercore.v1.CallBack call_back = 20;
    */

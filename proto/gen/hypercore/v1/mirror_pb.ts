@@ -64,7 +64,7 @@ export type SetVolumeResponse = Message<"hypercore.v1.SetVolumeResponse"> & {
   names: string[];
 
   /**
-   * That of the request. Version 0.1.0 ignores it, and answers with zero.
+   * That of the request.
    *
    * @generated from field: uint32 min_copies = 2;
    */
@@ -314,7 +314,7 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   refusal: string;
 
   /**
-   * Space that the copy can take without the disk's reserve, including what it has; can be negative. Version 0.1.0 does not tell.
+   * Space that the copy can take without the disk's reserve, including what it has; can be negative.
    *
    * @generated from field: optional double room_bytes = 2;
    */
@@ -417,7 +417,7 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
   count: number;
 
   /**
-   * Blocks that are not consecutive. `count` is then zero, which version 0.1.0 refuses.
+   * Blocks that are not consecutive. `count` is then zero.
    *
    * @generated from field: repeated uint32 blocks = 4;
    */
@@ -796,8 +796,6 @@ export const CopyService: GenService<{
     output: typeof CopyChecksumsResponseSchema;
   },
   /**
-   * Version 0.1.0 has neither Inspect nor Read.
-   *
    * @generated from rpc hypercore.v1.CopyService.Inspect
    */
   inspect: {
@@ -822,8 +820,6 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * Version 0.1.0 has neither ListData nor Punch.
-   *
    * @generated from rpc hypercore.v1.CopyService.ListData
    */
   listData: {
@@ -860,7 +856,7 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * From the holder, before it drops mirrors: asks whose fault their silence is. Version 0.1.0 has neither Judge nor Relieve.
+   * From the holder, before it drops mirrors: asks whose fault their silence is.
    *
    * @generated from rpc hypercore.v1.CopyService.Judge
    */
@@ -880,7 +876,7 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * From a node that cannot reach a holder's agent: asks whether its writes still arrive. Version 0.1.0 lacks it.
+   * From a node that cannot reach a holder's agent: asks whether its writes still arrive.
    *
    * @generated from rpc hypercore.v1.CopyService.GetIdleTimes
    */

@@ -829,7 +829,7 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   epoch: number;
 
   /**
-   * Absent if it has none, and in the backups of version 0.1.0.
+   * Absent if it has none.
    *
    * @generated from field: hypercore.v1.SavedMirroring mirroring = 10;
    */

@@ -110,7 +110,7 @@ export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   freeWorkloads: number;
 
   /**
-   * Including those of the subnets that it can still claim. Absent for a node of 0.1.0, which does not count them.
+   * Including those of the subnets that it can still claim.
    *
    * @generated from field: optional uint32 free_addresses = 5;
    */
@@ -357,7 +357,7 @@ export const StateUpdateSchema: GenMessage<StateUpdate> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 12);
 
 /**
- * Version of a node's state. In gossip it follows a change or refutes a Doubt; while version 0.1.0 is a member, it is gossiped every few seconds.
+ * Version of a node's state. In gossip it follows a change or refutes a Doubt.
  *
  * @generated from message hypercore.v1.Heartbeat
  */
@@ -398,7 +398,7 @@ export const HeartbeatSchema: GenMessage<Heartbeat> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 13);
 
 /**
- * A packet for a few members with the tag "hc.w", which is not passed on.
+ * A packet for a few members, which is not passed on.
  *
  * @generated from message hypercore.v1.DirectMessage
  */
@@ -556,7 +556,7 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   siblings?: SiblingLimit | undefined;
 
   /**
-   * The callee refuses with ABORTED if it has more workloads than this, which the caller has counted there. Version 0.1.0 ignores it.
+   * The callee refuses with ABORTED if it has more workloads than this, which the caller has counted there.
    *
    * @generated from field: optional uint32 max_workloads = 23;
    */
@@ -1107,7 +1107,7 @@ export const PeerService: GenService<{
   },
   /**
    * Fails with FAILED_PRECONDITION if a replica on the callee must not stop, because the callee could not start its
-   * successor. Changes nothing. The name must stay: a controller of 0.1.0 would take an unknown call for a refusal.
+   * successor. Changes nothing.
    *
    * @generated from rpc hypercore.v1.PeerService.StandBy
    */
@@ -1137,7 +1137,7 @@ export const PeerService: GenService<{
     output: typeof EvictResponseSchema;
   },
   /**
-   * Returns the state of the callee's instance of a workload, before the caller ends its own. Not in version 0.1.0.
+   * Returns the state of the callee's instance of a workload, before the caller ends its own.
    *
    * @generated from rpc hypercore.v1.PeerService.CheckInstance
    */
@@ -1147,7 +1147,7 @@ export const PeerService: GenService<{
     output: typeof CheckInstanceResponseSchema;
   },
   /**
-   * Returns once the callee has fetched the state of a node, and routes by it. Not in version 0.1.0.
+   * Returns once the callee has fetched the state of a node, and routes by it.
    *
    * @generated from rpc hypercore.v1.PeerService.SyncRoutes
    */

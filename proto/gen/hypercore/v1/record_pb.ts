@@ -26,7 +26,7 @@ export type ListVersionsRequest = Message<"hypercore.v1.ListVersionsRequest"> & 
   buckets: bigint[];
 
   /**
-   * Allows the callee to return large buckets in `split`. Version 0.1.0 ignores it.
+   * Allows the callee to return large buckets in `split`.
    *
    * @generated from field: bool may_split = 2;
    */

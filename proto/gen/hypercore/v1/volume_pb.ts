@@ -147,7 +147,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   minCopies: number;
 
   /**
-   * How writes reach the copies ("fast", "short" or "buffered"), and why. Empty without a mount, and from a holder of version 0.1.0.
+   * How writes reach the copies ("fast", "short" or "buffered"), and why. Empty without a mount.
    *
    * @generated from field: string data_path = 40;
    */
@@ -192,7 +192,7 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   progress: number;
 
   /**
-   * While it catches up: amount of data that is compared or sent in all. Zero from a holder of version 0.1.0.
+   * While it catches up: amount of data that is compared or sent in all.
    *
    * @generated from field: double total_bytes = 10;
    */

@@ -810,7 +810,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   hasDefaultHostname: boolean;
 
   /**
-   * Hexadecimal digits that tell its application from earlier ones of the same name. Empty if version 0.1.0 has started it.
+   * Hexadecimal digits that tell its application from earlier ones of the same name.
    *
    * @generated from field: string application_id = 40;
    */
