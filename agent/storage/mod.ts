@@ -237,7 +237,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     collectGarbage({ everyMs, makeRoom }) {
       const timer = setInterval(() => {
         volumes.removeAbandonedCopies().catch((error) =>
-          log.warn("cannot delete copies of failed moves", { reason: reasonOf(error) })
+          log.warn("cannot delete expired copies of volumes", { reason: reasonOf(error) })
         );
         void makeRoom().then(() => sharedImages.garbage.collect());
       }, everyMs);

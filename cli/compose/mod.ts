@@ -70,6 +70,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     notes,
     contents,
     seeds: new Map(),
+    keptFiles: new Map(),
     folderVolumes: [],
     excludedFolders: [],
   };
@@ -114,6 +115,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     folderVolumes: project.folderVolumes,
     excludedFolders: project.excludedFolders,
     seeds: [...project.seeds.values()],
+    keptFiles: [...project.keptFiles.values()],
     builds,
     folder: reaches.folder,
     reaches: reaches.all,

@@ -1,4 +1,5 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { SeededFile } from "../../runtime/volumes/seed_mark.ts";
 import type { Note } from "../output/notes.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
@@ -29,6 +30,7 @@ export interface ComposeApplication {
   notes: readonly Note[];
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
+  keptFiles: readonly KeptFile[];
   folderVolumes: readonly FolderVolume[];
   /** Paths of the nodes that `x-hypercore.excluded_folders` keeps from becoming volumes. */
   excludedFolders: readonly string[];
@@ -63,6 +65,14 @@ export interface Reach {
   name: string;
   /** Keys of the Compose files, or variable files, that use it. */
   usedBy: string[];
+}
+
+/** A small local file that a service can write. It is sent with the application, as the first content of a file in a volume. */
+export interface KeptFile {
+  volume: string;
+  /** Absolute path here. The file has the same name in the volume. */
+  path: string;
+  file: SeededFile;
 }
 
 /** A volume that is initialized with the files of a local folder. */

@@ -10,7 +10,7 @@ const STAGE = "./.hypercore-update";
 const find = (actions: string) =>
   `xargs -0r sh -c 'for p; do if [ -e "$p" ] || [ -L "$p" ]; then printf "%s\\0" "$p"; fi; done' sh |
 xargs -0r sh -c 'find "$@" -ignore_readdir_race -path ${STAGE} -prune -o ${actions}' sh`;
-const LIST = find(String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s %C@\0%l\0"`);
+const LIST = find(String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0"`);
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
 /** Extracts the standard input. What exists keeps its owner, and a directory its mode, because services often set those. */
@@ -35,15 +35,17 @@ interface PathOptions {
 export async function listFiles(
   dir: string,
   { paths, signal }: PathOptions,
-): Promise<Omit<FolderFile, "$typeName">[]> {
+): Promise<(Omit<FolderFile, "$typeName"> & { sizeBytes: number })[]> {
   const fields = await run(LIST, { dir, input: pathList(paths), signal });
-  return Array.from({ length: fields.length / 5 }, (_, at) => {
-    const [path, type, mode, stamp, content] = fields.slice(at * 5, at * 5 + 5);
+  return Array.from({ length: fields.length / 7 }, (_, at) => {
+    const [path, type, mode, size, changed, modified, content] = fields.slice(at * 7, at * 7 + 7);
     return {
       path: path.slice(2),
       type,
       mode: type === "f" ? parseInt(mode, 8) & 0o777 : 0,
-      stamp: type === "d" ? "" : stamp,
+      stamp: type === "d" ? "" : `${size} ${changed}`,
+      sizeBytes: Number(size),
+      modifiedMs: Math.floor(Number(modified) * 1000),
       content,
     };
   }).filter(({ path }) => path !== "");
@@ -68,16 +70,52 @@ export async function applyReceived(dir: string, { paths, signal }: PathOptions)
   await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), signal });
 }
 
+/** Sets the permissions of files. The caller syncs them. */
+export async function changeModes(
+  dir: string,
+  { modes, signal }: { modes: readonly { path: string; mode: number }[]; signal: AbortSignal },
+): Promise<void> {
+  for (const [mode, files] of Map.groupBy(modes, ({ mode }) => mode & 0o777)) {
+    await run(`xargs -0r chmod ${mode.toString(8)}`, {
+      dir,
+      input: pathList(files.map(({ path }) => path)),
+      signal,
+    });
+  }
+}
+
+/** Copies files with their parent directories, owners and attributes to the new directory `target`. The caller syncs them. */
+export async function copyFiles(
+  dir: string,
+  { paths, target, signal }: PathOptions & { target: string },
+): Promise<void> {
+  await Deno.mkdir(target, { mode: 0o755 });
+  await run('xargs -0r cp --archive --parents --reflink=auto -t "$1"', {
+    dir,
+    others: [target],
+    input: pathList(paths),
+    signal,
+  });
+}
+
 export async function discardReceived(dir: string): Promise<void> {
   await run(`rm -rf ${STAGE}`, { dir, input: pathList([]), signal: new AbortController().signal });
 }
 
-/** Runs a shell script in `dir`. Returns the fields of its output, each of which ends with a zero byte. */
+/** Runs a shell script in `dir`, with `others` as its arguments. Returns the fields of its output, each of which ends with a zero byte. */
 async function run(
   script: string,
-  { dir, input, signal }: { dir: string; input: AsyncIterable<Uint8Array>; signal: AbortSignal },
+  { dir, others = [], input, signal }: {
+    dir: string;
+    others?: string[];
+    input: AsyncIterable<Uint8Array>;
+    signal: AbortSignal;
+  },
 ): Promise<string[]> {
-  await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${script}`, dir], { writable: [dir], signal });
+  await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${script}`, dir, ...others], {
+    writable: [dir, ...others],
+    signal,
+  });
   const [failure, output] = await Promise.all([
     shell.feed(input),
     new Response(shell.output).text(),

@@ -1,7 +1,8 @@
 /** The first content of volumes: the files of an image, or a file of the project. */
 
-import { createHash } from "node:crypto";
+import { createReadStream } from "node:fs";
 import { dirname } from "node:path";
+import { buffer } from "node:stream/consumers";
 import type { RamFile } from "../container_options.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
@@ -16,8 +17,11 @@ import {
   syncTree,
 } from "../lib/files.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
-import { nameWithTime } from "./names.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
+import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
+
+/** Number of bytes by which a file in a volume is compared with deployed ones, which are all smaller. */
+const COMPARED_BYTES = 1 << 20;
 
 /**
  * Shell script that mounts the layers $2, relative to the directory $1, at $3, and copies their files to $4, with owners, modes and
@@ -100,36 +104,48 @@ export async function fillIfEmpty(
 }
 
 /**
- * Writes a file of the project to a volume. If the same content was deployed last time, it keeps the containers' edits. If new content
- * replaces such edits, they are kept as `NAME-DATE-TIME`. The file is prepared at `draft`, outside the volume.
+ * Writes a file of the project to a volume, unless a container has written the one that is there. The file is prepared at `draft`,
+ * outside the volume.
  */
 export async function seedFile(
   volume: ForeignFile,
   { name, file, draft }: { name: string; file: RamFile; draft: string },
 ): Promise<void> {
-  // The last deployed digest is stored as the target of a symbolic link, so that no file under a container's control has to be opened.
-  const mark = `.${name}.deployed`;
-  const digest = createHash("sha256").update(file.data).update(`${file.uid}:${file.gid}:${file.mode}`).digest(
-    "hex",
-  );
-  using link = (await volume.stat(mark))?.isSymlink ? volume.openUnresolved(mark) : undefined;
-  const [lastDigest, lastMs] = link?.readLink().split("@") ?? [];
-  const present = await volume.stat(name);
-  if (present !== undefined && lastDigest === digest) return;
-  // The mtime is set in the past, so that any later write changes it.
-  const seededAt = new Date((Math.floor(Date.now() / 1000) - 1) * 1000);
+  using link = (await volume.stat(markName(name)))?.isSymlink
+    ? volume.openUnresolved(markName(name))
+    : undefined;
+  using present = await volume.stat(name) && volume.openUnresolved(name);
+  const mark = link?.readLink() ?? "";
+  if (present !== undefined && mark.startsWith(markOf(file))) return;
+  const found = present && await describe(present);
+  const wasWritten = found !== undefined && isWritten(found, mark),
+    isEqual = found?.content === contentDigest(file.data);
+  const setAccess = async (path: string) => {
+    await Deno.chown(path, file.uid, file.gid);
+    await Deno.chmod(path, file.mode);
+    await syncFile(path);
+  };
   await removeAll(draft);
-  await Deno.writeFile(draft, file.data, { mode: 0o600 });
-  await Deno.chown(draft, file.uid, file.gid);
-  await Deno.chmod(draft, file.mode);
-  await Deno.utime(draft, seededAt, seededAt);
-  await syncFile(draft);
-  if (present !== undefined && present.mtime!.getTime() !== Number(lastMs)) {
-    await volume.rename(name, nameWithTime(name, Date.now()));
+  if (wasWritten) {
+    if (!isEqual && isEdited(file, mark)) return;
+  } else if (isEqual) {
+    // In place, because another container may have it mounted.
+    await setAccess(present!.path);
+  } else {
+    await Deno.writeFile(draft, file.data, { mode: 0o600 });
+    await setAccess(draft);
+    await volume.moveIn(draft, name);
   }
-  await volume.moveIn(draft, name);
-  await Deno.symlink(`${digest}@${seededAt.getTime()}`, draft);
-  await volume.moveIn(draft, mark);
+  await Deno.symlink(markOf(file, { wasWritten }), draft);
+  await volume.moveIn(draft, markName(name));
+}
+
+/** Returns what {@linkcode isWritten} needs. Opens nothing but a regular file. */
+async function describe({ path }: ForeignFile): Promise<{ content: string; modifiedMs?: number }> {
+  const { isFile, mtime } = await Deno.stat(path);
+  if (!isFile) return { content: "" };
+  const data = await buffer(createReadStream(path, { end: COMPARED_BYTES }));
+  return { content: contentDigest(data), modifiedMs: mtime?.getTime() };
 }
 
 async function isSameFileSystem(a: string, b: string): Promise<boolean> {

@@ -192,10 +192,10 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
   });
 
   await t.step(
-    "a file in a volume keeps what was written until it is deployed with other content",
+    "a file in a volume keeps what was written, whatever is deployed",
     async () => {
       const mounts = [(await newVolume("kept"))("/app.db", { subpath: "file" })];
-      for (const [content, expected] of [["a", "a+"], ["a", "a++"], ["b", "b+"]]) {
+      for (const [content, expected] of [["a", "a+"], ["a", "a++"], ["b", "a+++"]]) {
         const data = new TextEncoder().encode(content);
         const files = [{ target: "/app.db", data, uid: 0, gid: 0, mode: 0o644, isDirectory: false }];
         await using box = await started({ mounts, files });
@@ -204,9 +204,6 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
         await bench.engine.restart(box.id, { files });
         assert.equal(await box.sh("cat /app.db"), expected);
       }
-      const dir = bench.volumes.dataPath("kept");
-      const older = Array.from(Deno.readDirSync(dir)).filter(({ name }) => name.startsWith("file-"));
-      assert.deepEqual(older.map(({ name }) => Deno.readTextFileSync(`${dir}/${name}`)), ["a++"]);
     },
   );
 

@@ -68,11 +68,12 @@ Deno.test("edits of a folder reach its volume, and destroy nothing unasked", asy
   await t.step("a deletion and a file that both have changed need --overwrite", async () => {
     Deno.removeSync(`${folder}/old`, { recursive: true });
     Deno.removeSync(`${folder}/conf`, { recursive: true });
-    assert.match(await deploy(), /not sent: they delete /);
+    write(folder, { run: "sent" });
+    assert.match(await deploy(), /lacks files that were sent earlier/);
     write(folder, { rows: "edited" });
-    assert.match(await deploy(), /not sent: "rows" changed in the volume/);
-    assert.equal(read("rows", "old/b"), "written,1");
-    await deploy("--overwrite", folder);
+    assert.match(await deploy(), /not sent: .* replaces 1 file \("rows"\) and deletes 2 files/);
+    assert.equal(read("rows", "old/b", "run"), "written,1,sent");
+    await deploy("--overwrite", folder, "--yes");
     assert.deepEqual([read("rows", "conf/own"), existsSync(`${volume}/old`)], ["edited,own", false]);
   });
   await t.step("the summary of many files is bounded, and one edit sends one file", async () => {
@@ -86,6 +87,12 @@ Deno.test("edits of a folder reach its volume, and destroy nothing unasked", asy
     write(folder, { [names[0]]: "22" });
     assert.match(await deploy(), /: 1 new or edited, 0 deleted/);
     assert.equal(read(names[0], names[1]), "22,1");
+    Deno.removeSync(`${folder}/${names[1]}`);
+    for (const text of ["3", "44"]) {
+      write(folder, { [names[0]]: text });
+      await deploy();
+      assert.equal(read(names[0], names[1]), `${text},1`);
+    }
   });
   await t.step("an update changes nothing if it is late, incomplete or leaves the volume", async () => {
     const update = (removed: string, count = 4) =>

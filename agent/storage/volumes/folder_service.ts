@@ -1,6 +1,7 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import {
+  type FileMode,
   FolderService,
   type FolderSummary,
   FolderSummarySchema,
@@ -12,11 +13,14 @@ import { syncFileSystem } from "../../../runtime/lib/files.ts";
 import { KeyedLock, Slots } from "../../../runtime/lib/locks.ts";
 import {
   applyReceived,
+  changeModes,
+  copyFiles,
   discardReceived,
   hashFiles,
   listFiles,
   receiveFiles,
 } from "../../../runtime/volumes/file_edits.ts";
+import { replacedName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
@@ -41,7 +45,7 @@ type Messages = AsyncIterator<UpdateFolderRequest>;
 
 export interface FoldersOptions extends Pick<ClusterVolumesOptions, "core" | "network" | "volumeRecords"> {
   records: Records;
-  volumes: Pick<NodeVolumes, "confirm" | "requireRoom">;
+  volumes: Pick<NodeVolumes, "confirm" | "requireRoom" | "create" | "remove">;
   manager: Pick<UsedVolumes, "volumes"> & {
     whilePaused(id: string, work: (signal: AbortSignal) => Promise<unknown>): Promise<void>;
   };
@@ -96,17 +100,22 @@ export function localFolders(options: FoldersOptions): Folders {
       const { start, rest } = await takeStart(requests), { signal } = context;
       const { volume, paths, summary = create(FolderSummarySchema) } = start;
       paths.forEach(checkPath);
-      await updates.run(volume, async () => {
+      return await updates.run(volume, async () => {
         const { id, path } = await ownVolume(volume, options);
-        if (paths.length > 0) await replaceFiles({ start, rest, path, signal }, options);
+        const keptVolume = paths.length > 0
+          ? await replaceFiles({ start, rest, path, signal }, options)
+          : undefined;
         await storeSummary({ id, summary }, options);
+        return { keptVolume };
       }, { signal });
-      return {};
     },
   };
 }
 
-/** Receives the files while the workloads run. Pauses them to verify that they have not written to these paths, and to replace them. */
+/**
+ * Receives the files while the workloads run. Pauses them to verify that they have not written to these paths, and to replace them.
+ * Returns the name of the volume with the old files that the client has asked to keep.
+ */
 async function replaceFiles(
   { start: { volume, paths, stamp }, rest, path, signal }: {
     start: UpdateFolderStart;
@@ -115,14 +124,16 @@ async function replaceFiles(
     signal: AbortSignal;
   },
   options: FoldersOptions,
-): Promise<void> {
+): Promise<string | undefined> {
   const { manager, volumes } = options;
-  const removed: string[] = [];
-  let isComplete = false;
+  const removed: string[] = [], kept = new Set<string>(), modes: FileMode[] = [];
+  let isComplete = false, hasBegun = false, keptVolume: string | undefined;
   async function* data() {
     for (let next = await rest.next(); !next.done; next = await rest.next()) {
       const { request } = next.value;
       if (request.case === "removed") removed.push(checkPath(request.value));
+      if (request.case === "kept") kept.add(checkPath(request.value));
+      if (request.case === "newMode") modes.push({ ...request.value, path: checkPath(request.value.path) });
       if (request.case === "data") yield request.value;
       isComplete = request.case === "end";
     }
@@ -131,21 +142,46 @@ async function replaceFiles(
     if (digestOfFiles(await listFiles(path, { paths, signal }), "stamp") !== stamp) {
       throw new Error("a service has just written to the edited files; deploy again");
     }
+    hasBegun = true;
     await applyReceived(path, { paths: removed, signal });
+    await changeModes(path, { modes, signal });
   };
   try {
     await receiveFiles(path, { archive: withRoom(data(), () => volumes.requireRoom([])), signal });
     if (!isComplete) throw new Error("the archive is incomplete");
+    // Before the pause, which must be short. The stamps then show that the copies are current.
+    if (kept.size > 0) keptVolume = await keepFiles({ volume, path, paths: [...kept], signal }, options);
     await syncFileSystem(path);
     const { usedBy } = await ownVolume(volume, options);
     await (usedBy === undefined ? apply(signal) : manager.whilePaused(usedBy, apply));
     await syncFileSystem(path);
     await volumes.confirm(volume, signal);
+    return keptVolume;
   } catch (error) {
-    throw refusal("update", volume, reasonOf(error));
+    // If this fails, the volume expires.
+    if (keptVolume && !hasBegun) await volumes.remove(keptVolume).catch(() => {});
+    const rescue = keptVolume && hasBegun ? `; its old files are in the volume ${keptVolume}` : "";
+    throw refusal("update", volume, reasonOf(error) + rescue);
   } finally {
     await discardReceived(path);
   }
+}
+
+/** Copies files of the volume at `path` to a new volume, and returns its name. Throws `exhausted` if the disk has no room for them. */
+async function keepFiles(
+  { volume, path, paths, signal }: { volume: string; path: string; paths: string[]; signal: AbortSignal },
+  { volumes, volumeRecords }: FoldersOptions,
+): Promise<string> {
+  let atMs = Date.now();
+  while (volumeRecords.holders(replacedName(volume, atMs)).length > 0) atMs += 1_000;
+  const name = replacedName(volume, atMs), files = await listFiles(path, { paths, signal });
+  await volumes.create(name, {
+    workload: "",
+    target: "",
+    sizeBytes: files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0),
+    fill: (dir) => copyFiles(path, { paths, target: `${dir}/data`, signal }),
+  });
+  return name;
 }
 
 async function storeSummary(

@@ -8,7 +8,7 @@ import {
   findSources,
   resolveSources,
 } from "../../../runtime/volumes/node_paths.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous, isReplacedName } from "../../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -24,6 +24,9 @@ import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./vo
 import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { overriddenCopies } from "./core/mirroring.ts";
+
+/** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
+const REPLACED_KEPT_MS = 7 * 86_400_000;
 
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   allowlist: Pick<Allowlist, "paths">;
@@ -325,10 +328,18 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return [...new Set([...volumeNames(mounts), ...anonymous.map(({ name }) => name)])];
   }
 
-  /** Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. */
+  /**
+   * Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. Also deletes the old
+   * volumes with files that a deploy has replaced, unless a workload has ever mounted them.
+   */
   async removeAbandonedCopies(): Promise<void> {
-    const deleteData = await this.taken.clean(this.#options.nowMs());
+    const { store, users, nowMs } = this.#options;
+    const deleteData = await this.taken.clean(nowMs());
     await deleteData();
+    for (const { name, workload, createdAtMs } of await store.list()) {
+      if (!isReplacedName(name) || workload !== "" || nowMs() - createdAtMs <= REPLACED_KEPT_MS) continue;
+      if (!users().some(({ volumes }) => volumes.includes(name))) await this.remove(name);
+    }
   }
 
   /**

@@ -32,14 +32,19 @@ export function folderFields(view: Pick<ClusterView, "withVolume">): FieldRules 
   return [
     rules(folder.GetFolderSummaryRequestSchema, { volume: ownVolume }),
     rules(folder.ListFolderFilesRequestSchema, { volume: ownVolume, paths: "free" }),
-    rules(folder.UpdateFolderRequestSchema, { start: "nested", ...all("free", "removed data end") }),
+    rules(folder.UpdateFolderRequestSchema, {
+      start: "nested",
+      newMode: "nested",
+      ...all("free", "removed data end kept"),
+    }),
+    rules(folder.FileModeSchema, all("free", "path mode")),
     rules(folder.UpdateFolderStartSchema, {
       volume: ownVolume,
       summary: "nested",
       ...all("free", "paths stamp node"),
     }),
     rules(folder.FolderSummarySchema, { depth: "free", parts: "nested" }),
-    rules(folder.FolderPartSchema, all("free", "stamp content modes")),
+    rules(folder.FolderPartSchema, all("free", "stamp content modes written")),
   ];
 }
 

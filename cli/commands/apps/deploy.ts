@@ -87,7 +87,7 @@ async function carryOut(deployment: Deployment, recreated: string[] | undefined)
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
 async function plan(deployment: Deployment): Promise<DeployTask[]> {
   const { project, options, notes, api, io } = deployment, { application } = project;
-  overwrittenFolders(deployment);
+  const overwritten = overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }): Note => ({
     kind: "warning",
@@ -110,6 +110,9 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
     },
     ...folders,
     ...move,
+    ...overwritten.length > 0
+      ? [await (await import("./folders/overwrite.ts")).planOverwrite(overwritten, deployment)]
+      : [],
   ];
 }
 
@@ -134,7 +137,7 @@ async function confirm(tasks: readonly DeployTask[], deployment: Deployment): Pr
 /** Has the agent validate the application, builds the images, stops what writes the data, and fills the volumes. */
 async function prepareData(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
   const { project, services, options, isDryRun, notes, io } = deployment;
-  const { seeds, folderVolumes, builds } = neededBy(services, project);
+  const { seeds, keptFiles, folderVolumes, builds } = neededBy(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
@@ -142,7 +145,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   }
   const changesData = seeds.length + builds.length > 0 || tasks.some(({ stop, fill }) => stop ?? fill);
   const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
-  if (!isValidated && !changesData && folderVolumes.length === 0) return;
+  if (!isValidated && !changesData && keptFiles.length + folderVolumes.length === 0) return;
   using interrupt = untilInterrupted(io);
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
@@ -161,9 +164,9 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);
   for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });
-  if (seeds.length + folderVolumes.length > 0) {
+  if (seeds.length + keptFiles.length + folderVolumes.length > 0) {
     const { sendFolders } = await import("./folders/mod.ts");
-    await sendFolders({ seeds, folderVolumes }, { ...preparation, volumeNodes });
+    await sendFolders({ seeds, keptFiles, folderVolumes }, { ...preparation, volumeNodes });
   }
 }
 
@@ -204,14 +207,15 @@ function fieldsOf(tasks: readonly DeployTask[]): DeployFields {
 
 /** Returns the absolute paths that `--overwrite` names. Throws {@linkcode UsageError} for one that is not sent to a volume. */
 function overwrittenFolders({ project, services, options, io }: Deployment): string[] {
-  const { seeds } = neededBy(services, project);
+  const { seeds, keptFiles } = neededBy(services, project);
+  const sources = [...seeds.map(sourceOf), ...keptFiles.map(({ path }) => path)];
   const paths = (options.overwrite ?? []).map((folder) => resolve(io.cwd(), folder));
-  const unknown = paths.find((path) => !seeds.some((seed) => sourceOf(seed) === path));
+  const unknown = paths.find((path) => !sources.includes(path));
   if (unknown === undefined) return paths;
   throw new UsageError(
     `--overwrite: "${
       printable(unknown)
-    }" is not a project folder that is synced to a volume; use the path from the warning`,
+    }" is not a folder or file of the project that is kept in a volume; use the path from the warning`,
   );
 }
 
@@ -237,12 +241,13 @@ export function selectServices({ name, services }: Application, given: readonly 
 export function neededBy(
   names: readonly string[],
   project: ComposeApplication,
-): Pick<ComposeApplication, "seeds" | "folderVolumes" | "builds"> {
+): Pick<ComposeApplication, "seeds" | "keptFiles" | "folderVolumes" | "builds"> {
   const templates = selectServices(project.application, names).map(({ template }) => template!);
+  const isMounted = ({ volume }: { volume: string }) =>
+    templates.some((each) => requestedVolumes(each).includes(volume));
   return {
-    seeds: project.seeds.filter(({ volume }) =>
-      templates.some((each) => requestedVolumes(each).includes(volume))
-    ),
+    seeds: project.seeds.filter(isMounted),
+    keptFiles: project.keptFiles.filter(isMounted),
     folderVolumes: project.folderVolumes,
     builds: project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image)),
   };

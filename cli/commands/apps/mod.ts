@@ -61,8 +61,8 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(
       onlyFlag(
         collected(
-          "--overwrite <folder>",
-          "sync this folder to its volume even if that deletes or replaces data",
+          "--overwrite <path>",
+          "send its edits even if they replace or delete what services wrote; asks first",
           String,
         ),
       ),

@@ -25,15 +25,18 @@ export interface Preparation extends FolderOptions, DeployFields {
 
 /** Validates the application with a dry run on the agent, then builds images and sends folders. */
 export async function prepare(
-  { seeds, folderVolumes, builds }: Pick<ComposeApplication, "seeds" | "folderVolumes" | "builds">,
+  { seeds, keptFiles, folderVolumes, builds }: Pick<
+    ComposeApplication,
+    "seeds" | "keptFiles" | "folderVolumes" | "builds"
+  >,
   preparation: Preparation,
 ): Promise<void> {
   const volumeNodes = preparation.isDryRun || seeds.length + builds.length === 0
     ? {}
     : await validate(preparation);
   if (builds.length > 0 && !preparation.isDryRun) await build(builds, preparation);
-  if (seeds.length + folderVolumes.length > 0) {
-    await sendFolders({ seeds, folderVolumes }, { ...preparation, volumeNodes });
+  if (seeds.length + keptFiles.length + folderVolumes.length > 0) {
+    await sendFolders({ seeds, keptFiles, folderVolumes }, { ...preparation, volumeNodes });
   }
 }
 

@@ -7,6 +7,8 @@ export interface Paragraph {
   /** Whole lines. Those that need consent begin with `!`. */
   text: string;
   needsConsent: boolean;
+  /** Whether the consent holds for this deployment only. */
+  isOnce?: boolean;
   /** Another way out than `--yes`, for the error without a terminal, such as "-p NAME selects the application". */
   alternative?: string;
 }
@@ -23,7 +25,10 @@ export async function ask(
         paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : "").join(""),
     );
   }
-  if (!await isConfirmed("Allow the items marked with !, now and for later deployments?", io)) {
+  const lasts = paragraphs.some(({ needsConsent, isOnce }) => needsConsent && !isOnce);
+  if (
+    !await isConfirmed(`Allow the items marked with !${lasts ? ", now and for later deployments" : ""}?`, io)
+  ) {
     throw new CommandError(`${action}: nothing was changed`);
   }
 }

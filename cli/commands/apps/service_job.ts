@@ -58,7 +58,7 @@ export async function startServiceJob(
   }
   using interrupt = untilInterrupted(io);
   const needed = neededBy([name], project);
-  if (needed.builds.length + needed.seeds.length + needed.folderVolumes.length > 0) {
+  if (Object.values(needed).some(({ length }) => length > 0)) {
     const notes = new NotePrinter({ io, isVerbose: options.verbose });
     await prepare(needed, {
       overwritten: [],

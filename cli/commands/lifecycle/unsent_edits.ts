@@ -34,7 +34,8 @@ async function unsentEdits({ selections, api, io, options }: Targets): Promise<s
   using interrupt = untilInterrupted(io);
   const paths = new Set<string>();
   for (const seed of neededBy(services, project).seeds) {
-    if ((await findEdits(seed, { api, interrupt })).edited.size > 0) paths.add(sourceOf(seed));
+    const { edited, now } = await findEdits(seed, { api, interrupt });
+    if ((seed.isReadOnly ? edited : edited.intersection(now.parts)).size > 0) paths.add(sourceOf(seed));
   }
   if (selectServices(application, services).some(({ template }) => template!.files.length > 0)) {
     const request = { application, services, pullPolicy: "missing", dryRun: true };

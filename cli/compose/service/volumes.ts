@@ -312,6 +312,9 @@ function sendFile(
       ? { uid: stat.uid ?? 0, gid: stat.gid ?? 0, mode: (stat.mode ?? 0o644) & 0o777 }
       : accessOf(stat);
     template.files.push(project.contents.add(data, { path: entry.target, access, isDirectory: false }));
+    if (isKept) {
+      project.keptFiles.set(path, { volume: volumeOf(path, project), path, file: { data, ...access } });
+    }
   } catch (error) {
     throw invalid(entry.item, `Cannot read "${printable(entry.source!)}": ${fileProblem(error)}`, {
       cause: error,

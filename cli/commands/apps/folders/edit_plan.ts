@@ -19,12 +19,20 @@ export interface Summary {
   parts: ReadonlyMap<string, Part>;
 }
 
-/** What makes the edited parts of a volume equal to those of the folder. */
+/** What brings the edited parts of a folder to its volume. */
 export interface EditPlan {
   sent: FolderFile[];
+  /** Files of the folder that differ from the volume's only in their permissions. */
+  newModes: FolderFile[];
+  /** Files of the volume whose place a sent one of the same type takes. */
+  replaced: FolderFile[];
   removed: FolderFile[];
-  /** Edited parts that a service has changed too. */
+  /** Edited parts that a service has changed too, or in which a file would give way to one of another type. */
   conflicts: string[];
+  /** Parts with files that the folder lacks and that stay in the volume, as the next summary must describe them. */
+  retained: Map<string, Part>;
+  /** Parts in which the folder now has what a service has written. They stay protected from older checkouts. */
+  copiedBack: string[];
 }
 
 /** Groups files by the path of their part. */
@@ -56,25 +64,75 @@ export function coveringPaths(parts: ReadonlySet<string>): string[] {
   return fits(outermost) ? outermost : ["."];
 }
 
-/** Compares the `edited` parts. `local` and `remote` must have the contents of their files. */
-export function planEdits(
-  edited: ReadonlySet<string>,
-  { base, local, remote }: { base: Summary; local: readonly FolderFile[]; remote: readonly FolderFile[] },
-): EditPlan {
-  const plan: EditPlan = { sent: [], removed: [], conflicts: [] };
+/** The three sides of a comparison. `local` and `remote` must have the contents of the edited parts' files. */
+interface Sides {
+  base: Summary;
+  local: readonly FolderFile[];
+  remote: readonly FolderFile[];
+  /** Whether files that the folder lacks are deleted. Otherwise `remote` need not have the parts that it lacks entirely. */
+  deletes: boolean;
+}
+
+/** Compares the `edited` parts. */
+export function planEdits(edited: ReadonlySet<string>, { base, local, remote, deletes }: Sides): EditPlan {
+  const plan: EditPlan = {
+    sent: [],
+    newModes: [],
+    replaced: [],
+    removed: [],
+    conflicts: [],
+    retained: new Map(),
+    copiedBack: [],
+  };
   const [ours, theirs] = [local, remote].map((files) => partsOf(files, base.depth));
   const [here, there] = [local, remote].map((files) => new Map(files.map((file) => [file.path, file])));
+  const isThere = ({ path, type, content }: FolderFile) =>
+    there.get(path)?.type === type && there.get(path)!.content === content;
   for (const part of edited) {
-    const [wanted, found] = [ours.get(part) ?? [], theirs.get(part) ?? []];
-    const harmless = [base.parts.get(part)?.content, digestOfFiles(wanted, "content")];
-    if (found.length > 0 && !harmless.includes(digestOfFiles(found, "content"))) plan.conflicts.push(part);
+    const [wanted, found] = [ours.get(part) ?? [], theirs.get(part) ?? []], before = base.parts.get(part);
     for (const file of wanted) {
-      const { type, content, mode } = there.get(file.path) ?? {};
-      if (type !== file.type || content !== file.content || mode !== file.mode) plan.sent.push(file);
+      if (isThere(file) && there.get(file.path)!.mode !== file.mode) plan.newModes.push(file);
     }
-    for (const file of found) if (here.get(file.path)?.type !== file.type) plan.removed.push(file);
+    if (digestOfFiles(wanted, "content") === before?.content) continue;
+    const sent = wanted.filter((file) => !isThere(file));
+    const staying = deletes ? [] : found.filter(({ path }) => !here.has(path));
+    const removed = found.filter(({ path, type }) =>
+      here.has(path) ? here.get(path)!.type !== type : deletes
+    );
+    const isWritten = found.length > 0 &&
+      (before?.written || digestOfFiles(found, "content") !== before?.content);
+    const isEqual = sent.length + removed.length + staying.length === 0;
+    if (isWritten && isEqual && base.parts.size > 0) plan.copiedBack.push(part);
+    if (isWritten ? sent.length + removed.length > 0 : !deletes && removed.length > 0) {
+      plan.conflicts.push(part);
+    }
+    for (const file of removed) plan.removed.push(file);
+    for (const file of sent) {
+      plan.sent.push(file);
+      if (there.get(file.path)?.type === file.type) plan.replaced.push(there.get(file.path)!);
+    }
+    if (deletes || before === undefined || (wanted.length > 0 && staying.length === 0)) continue;
+    const content = digestOfFiles([...wanted, ...staying], "content");
+    plan.retained.set(part, sent.length === 0 ? before : { ...before, stamp: "", content });
   }
   return plan;
+}
+
+/** Returns the files and links of the volume that a plan replaces or deletes. */
+export function lostFiles({ replaced, removed }: Pick<EditPlan, "replaced" | "removed">): FolderFile[] {
+  return [...replaced, ...removed].filter(({ type }) => type !== "d");
+}
+
+/**
+ * Adds to a folder's summary what a plan has learned about the volume. Retained parts are then no edits of a checkout that still has
+ * them. Returns undefined if there is nothing to add, or if it does not fit.
+ */
+export function summaryAfter(now: Summary, { retained, copiedBack }: EditPlan): Summary | undefined {
+  const parts = new Map([...now.parts, ...retained]);
+  for (const path of copiedBack) parts.set(path, { ...parts.get(path)!, written: true });
+  return retained.size + copiedBack.length > 0 && fits([...parts.keys()])
+    ? { depth: now.depth, parts }
+    : undefined;
 }
 
 function fits(paths: readonly string[]): boolean {

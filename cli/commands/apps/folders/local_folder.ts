@@ -39,9 +39,11 @@ export async function summarize(
     for (const file of members) {
       if (file.type === "f") file.content ||= await hashFile(join(folder, file.path), signal);
     }
+    const content = digestOfFiles(members, "content");
     parts.set(path, {
       stamp,
-      content: digestOfFiles(members, "content"),
+      content,
+      written: before?.content === content ? before.written : undefined,
       modes: digestOfFiles(members, "mode"),
     });
   }

@@ -1,6 +1,6 @@
 /**
  * Brings the folders of a project to their volumes: whole at first, and later their edits (send_edits.ts).
- * edit_plan.ts tells edits from what services have written.
+ * edit_plan.ts tells edits from what services have written, and overwrite.ts asks before they replace that.
  * See docs/explanations/compose.md.
  */
 
@@ -14,6 +14,7 @@ import { pack } from "../../../local_tar.ts";
 import { printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import { depthFor } from "./edit_plan.ts";
+import { resolveConflict } from "./kept_files.ts";
 import { listFolder, sourceOf, summarize } from "./local_folder.ts";
 import { type FolderOptions, sendEdits, updateVolume } from "./send_edits.ts";
 
@@ -22,7 +23,7 @@ import { type FolderOptions, sendEdits, updateVolume } from "./send_edits.ts";
  * created on the node that the dry run has planned for it. Throws CommandError if a folder's data is in another volume.
  */
 export async function sendFolders(
-  { seeds, folderVolumes }: Pick<ComposeApplication, "seeds" | "folderVolumes">,
+  { seeds, keptFiles, folderVolumes }: Pick<ComposeApplication, "seeds" | "keptFiles" | "folderVolumes">,
   options: FolderOptions & Pick<Plan, "volumeNodes"> & { application: Application },
 ): Promise<void> {
   const { api, application, interrupt, io, volumeNodes } = options;
@@ -41,6 +42,20 @@ export async function sendFolders(
       }" from the volume ${volume}: its data is in the volume ${existing}; mount its parent folders as before, ` +
         `or bring the data into the project with "hypercore volume export ${existing}" and remove that volume`,
     );
+  }
+  for (const kept of keptFiles.filter(({ volume }) => nodes.has(volume))) {
+    await resolveConflict(kept, options).catch((error) => {
+      if (
+        !(error instanceof CommandError) || interrupt.signal.aborted ||
+        options.overwritten.includes(kept.path)
+      ) throw error;
+      // The node protects the file, so a volume that cannot be read now need not hold up the other services.
+      return io.err(
+        `warning: ${error.message}; an edit of ${
+          printable(kept.path)
+        } applies only if no service has written that file\n`,
+      );
+    });
   }
   for (const seed of seeds) {
     const { volume, folder } = seed;

@@ -6,7 +6,16 @@ import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { packPaths } from "../../../local_tar.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { coveringPaths, depthFor, editedParts, planEdits, type Summary } from "./edit_plan.ts";
+import {
+  coveringPaths,
+  depthFor,
+  editedParts,
+  type EditPlan,
+  lostFiles,
+  planEdits,
+  type Summary,
+  summaryAfter,
+} from "./edit_plan.ts";
 import { listFolder, sourceOf, summarize } from "./local_folder.ts";
 
 const SHOWN_PATHS = 3;
@@ -16,7 +25,7 @@ export interface FolderOptions {
   api: Api;
   interrupt: Interrupt;
   io: Pick<Io, "err">;
-  /** Absolute paths of the folders whose edits may destroy data in their volumes. */
+  /** Absolute paths of the folders and files whose edits may replace and delete what services have written. */
   overwritten: readonly string[];
   isDryRun?: boolean;
 }
@@ -35,63 +44,127 @@ export async function findEdits(
   return { base, local, now, edited: editedParts(base, now) };
 }
 
-/** Sends what was edited in a folder since it was last sent. Sends nothing, with a warning, if that could destroy data. */
+/** A folder compared with its volume. */
+interface Comparison {
+  local: FolderFile[];
+  now: Summary;
+  /** The paths that were listed in the volume, and what is at and below them. */
+  paths: string[];
+  remote: FolderFile[];
+  plan: EditPlan;
+}
+
+/** Plans the edits of a folder. Changes nothing. */
+export async function compareFolder(
+  seed: VolumeSeed,
+  options: Pick<FolderOptions, "api" | "interrupt" | "overwritten">,
+): Promise<Comparison> {
+  const { base, local, now, edited } = await findEdits(seed, options);
+  const deletes = seed.isReadOnly || options.overwritten.includes(sourceOf(seed));
+  // A deploy from a clone must not read the whole database that it lacks.
+  const paths = coveringPaths(deletes ? edited : edited.intersection(now.parts));
+  const remote = paths.length === 0 ? [] : await listVolume({ volume: seed.volume, paths }, options);
+  return { local, now, paths, remote, plan: planEdits(edited, { base, local, remote, deletes }) };
+}
+
+/** Sends what was edited in a folder since it was last sent. Sends nothing, with a warning, if a service has changed the same files. */
 export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promise<void> {
-  const { volume, folder } = seed,
-    { api, interrupt, io, isDryRun } = options,
-    { signal, callOptions } = interrupt;
-  const client = api.client(FolderService),
-    failure = api.failure(`Cannot update volume "${volume}"`, interrupt);
-  const { base, local, now, edited } = await findEdits(seed, options), source = sourceOf(seed);
-  if (edited.size === 0) return;
-  const paths = coveringPaths(edited);
-  const remote = (await Array.fromAsync(client.listFiles({ volume, paths }, callOptions)).catch(failure))
-    .flatMap(({ files }) => files);
-  const { sent, removed, conflicts } = planEdits(edited, { base, local, remote });
-  const risk = conflicts.length > 0
-    ? `${pathsText(conflicts)} changed in the volume ${volume} too`
-    : !seed.isReadOnly && removed.length > 0
-    ? `they delete ${
-      pathsText(removed.map(({ path }) => path))
-    }, of which the volume ${volume} may have the only copy`
-    : undefined;
-  if (risk !== undefined && !options.overwritten.includes(source)) {
-    return await io.err(
-      formatLines([
-        `warning: the edits of ${source} are not sent: ${risk}; to send them, deploy with --overwrite ${source}`,
-      ]),
+  const { volume, folder } = seed, source = sourceOf(seed), { interrupt: { signal }, io, isDryRun } = options;
+  const isOverwritten = options.overwritten.includes(source);
+  const comparison = await compareFolder(seed, options), { local, now, paths, plan } = comparison;
+  if (plan.conflicts.length > 0 && !isOverwritten) {
+    const advised = plan.retained.size === 0
+      ? comparison
+      : await compareFolder(seed, { ...options, overwritten: [source] });
+    return await warnOfConflicts(
+      { volume, source, plan: { ...advised.plan, conflicts: plan.conflicts } },
+      options,
     );
   }
-  const hasChanges = sent.length + removed.length > 0;
+  if (plan.retained.size > 0) {
+    await io.err(formatLines([
+      `note: ${source} lacks files that were sent earlier (at ${
+        pathsText([...plan.retained.keys()])
+      }), and the volume ${volume} keeps them; ` +
+      `if you have deleted them on purpose, --overwrite ${source} deletes them there too, with all that services wrote to them`,
+    ]));
+  }
+  if (paths.length === 0) return;
+  const edits = editsOf(comparison, isOverwritten ? lostFiles(plan) : []);
   if (!isDryRun) {
-    const summary = await summarize(local, { folder, depth: depthFor(local), known: now, signal });
-    const edits = hasChanges ? { paths, stamp: digestOfFiles(remote, "stamp"), sent, removed } : undefined;
+    const summary = summaryAfter(now, plan) ??
+      await summarize(local, { folder, depth: depthFor(local), known: now, signal });
     await updateVolume({ ...seed, summary, edits }, options);
   }
-  if (!hasChanges) return;
-  await io.err(formatLines([
-    `${
-      isDryRun ? "would update" : "updated"
-    } volume ${volume} from ${source}: ${sent.length} new or edited, ${removed.length} deleted; no service is restarted for this`,
+  if (edits === undefined) return;
+  const counts = `${plan.sent.length + plan.newModes.length} new or edited, ${plan.removed.length} deleted`;
+  const restart = plan.conflicts.length === 0 ? "; no service is restarted for this" : "";
+  await io.err(
+    formatLines([
+      `${isDryRun ? "would update" : "updated"} volume ${volume} from ${source}: ${counts}${restart}`,
+    ]),
+  );
+}
+
+/** Says why the edits of a folder or file are not sent, and what `--overwrite` would destroy. */
+export function warnOfConflicts(
+  { volume, source, plan }: {
+    volume: string;
+    source: string;
+    plan: Pick<EditPlan, "conflicts" | "replaced" | "removed">;
+  },
+  { io }: Pick<FolderOptions, "io">,
+): Promise<void> {
+  return io.err(formatLines([
+    `warning: the edits of ${source} are not sent: the volume ${volume} has its own version of ${
+      pathsText(plan.conflicts)
+    }; ` +
+    `--overwrite ${source} sends them, which ${
+      lossText(plan)
+    } there, and removes what services wrote to them`,
   ]));
 }
 
-/** See the message `UpdateFolderStart`. */
+/** Returns what a volume has at and below some paths, with the digests of the contents. */
+export async function listVolume(
+  request: { volume: string; paths: string[] },
+  { api, interrupt }: Pick<FolderOptions, "api" | "interrupt">,
+): Promise<FolderFile[]> {
+  const messages = await Array.fromAsync(api.client(FolderService).listFiles(request, interrupt.callOptions))
+    .catch(api.failure(`Cannot read volume "${request.volume}"`, interrupt));
+  return messages.flatMap(({ files }) => files);
+}
+
+/** Returns undefined if nothing changes. Covers only the paths that change, because services may be writing to the others. */
+function editsOf({ paths: listed, remote, plan }: Comparison, kept: FolderFile[]): Edits | undefined {
+  const { sent, removed, newModes } = plan, changed = [...sent, ...removed, ...newModes];
+  if (changed.length === 0) return undefined;
+  const around = (
+    { path }: FolderFile,
+  ) => [".", ...path.split("/").map((_, at, all) => all.slice(0, at + 1).join("/"))];
+  const paths = new Set(listed).intersection(new Set(changed.flatMap(around)));
+  const stamp = digestOfFiles(remote.filter((file) => around(file).some((path) => paths.has(path))), "stamp");
+  return { paths: [...paths], stamp, sent, removed, newModes, kept };
+}
+
+/** See the message `UpdateFolderRequest`. */
 interface Edits {
   paths: string[];
   stamp: string;
   sent: readonly FolderFile[];
   removed: readonly FolderFile[];
+  newModes: readonly FolderFile[];
+  kept: readonly FolderFile[];
 }
 
 /** Stores the summary of a folder, after its edits if there are any. `node` names the node of a volume that was just created. */
 export async function updateVolume(
-  { volume, folder, node, summary: { depth, parts }, edits }: VolumeSeed & {
+  { volume, folder, node, summary: { depth, parts }, edits }: Pick<VolumeSeed, "volume" | "folder"> & {
     node?: string;
     summary: Summary;
     edits?: Edits;
   },
-  { api, interrupt }: FolderOptions,
+  { api, interrupt, io }: FolderOptions,
 ): Promise<void> {
   async function* messages() {
     const summary = { depth, parts: Object.fromEntries(parts) };
@@ -103,6 +176,10 @@ export async function updateVolume(
     };
     if (edits === undefined) return;
     for (const { path } of edits.removed) yield { request: { case: "removed" as const, value: path } };
+    for (const { path } of edits.kept) yield { request: { case: "kept" as const, value: path } };
+    for (const { path, mode } of edits.newModes) {
+      yield { request: { case: "newMode" as const, value: { path, mode } } };
+    }
     for await (
       const value of packPaths(folder, {
         paths: edits.sent.map(({ path }) => path).sort(),
@@ -113,9 +190,23 @@ export async function updateVolume(
     }
     yield { request: { case: "end" as const, value: true } };
   }
-  await api.client(FolderService).update(messages(), interrupt.callOptions).catch(
+  const { keptVolume } = await api.client(FolderService).update(messages(), interrupt.callOptions).catch(
     api.failure(`Cannot update volume "${volume}"`, interrupt),
   );
+  if (keptVolume === "") return;
+  await io.err(formatLines([
+    `the old files of ${volume} are kept for a week; "hypercore volume export ${keptVolume} > old.tar" fetches them`,
+  ]));
+}
+
+/** Describes what a plan destroys, such as `replaces 1 file ("a") and deletes 2 files ("b", "c")`. */
+export function lossText({ replaced, removed }: Pick<EditPlan, "replaced" | "removed">): string {
+  return Object.entries({ replaces: replaced, deletes: removed }).flatMap(([verb, files]) => {
+    const paths = files.filter(({ type }) => type !== "d").map(({ path }) => path);
+    return paths.length === 0
+      ? []
+      : `${verb} ${paths.length} ${paths.length === 1 ? "file" : "files"} (${pathsText(paths)})`;
+  }).join(" and ") || "deletes no file";
 }
 
 function pathsText(paths: readonly string[]): string {

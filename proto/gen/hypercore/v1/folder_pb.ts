@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/folder.proto.
  */
 export const file_hypercore_v1_folder: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvZm9sZGVyLnByb3RvEgxoeXBlcmNvcmUudjEiKQoXR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJIqwBCg1Gb2xkZXJTdW1tYXJ5EhIKBWRlcHRoGAEgASgNSACIAQESNQoFcGFydHMYAiADKAsyJi5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeS5QYXJ0c0VudHJ5GkYKClBhcnRzRW50cnkSCwoDa2V5GAEgASgJEicKBXZhbHVlGAIgASgLMhguaHlwZXJjb3JlLnYxLkZvbGRlclBhcnQ6AjgBQggKBl9kZXB0aCI7CgpGb2xkZXJQYXJ0Eg0KBXN0YW1wGAEgASgJEg8KB2NvbnRlbnQYAiABKAkSDQoFbW9kZXMYAyABKAkiNwoWTGlzdEZvbGRlckZpbGVzUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFcGF0aHMYAiADKAkiNgoLRm9sZGVyRmlsZXMSJwoFZmlsZXMYASADKAsyGC5oeXBlcmNvcmUudjEuRm9sZGVyRmlsZSJWCgpGb2xkZXJGaWxlEgwKBHBhdGgYASABKAkSDAoEdHlwZRgCIAEoCRIMCgRtb2RlGAMgASgNEg0KBXN0YW1wGAQgASgJEg8KB2NvbnRlbnQYBSABKAkihAEKE1VwZGF0ZUZvbGRlclJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuVXBkYXRlRm9sZGVyU3RhcnRIABIRCgdyZW1vdmVkGAIgASgJSAASDgoEZGF0YRgDIAEoDEgAEg0KA2VuZBgEIAEoCEgAQgkKB3JlcXVlc3QifQoRVXBkYXRlRm9sZGVyU3RhcnQSDgoGdm9sdW1lGAEgASgJEg0KBXBhdGhzGAIgAygJEg0KBXN0YW1wGAMgASgJEiwKB3N1bW1hcnkYBCABKAsyGy5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeRIMCgRub2RlGAUgASgJIhYKFFVwZGF0ZUZvbGRlclJlc3BvbnNlMoQCCg1Gb2xkZXJTZXJ2aWNlElAKCkdldFN1bW1hcnkSJS5oeXBlcmNvcmUudjEuR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeRJOCglMaXN0RmlsZXMSJC5oeXBlcmNvcmUudjEuTGlzdEZvbGRlckZpbGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5Gb2xkZXJGaWxlczABElEKBlVwZGF0ZRIhLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlVwZGF0ZUZvbGRlclJlc3BvbnNlKAFiBnByb3RvMw");
+  fileDesc("ChloeXBlcmNvcmUvdjEvZm9sZGVyLnByb3RvEgxoeXBlcmNvcmUudjEiKQoXR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJIqwBCg1Gb2xkZXJTdW1tYXJ5EhIKBWRlcHRoGAEgASgNSACIAQESNQoFcGFydHMYAiADKAsyJi5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeS5QYXJ0c0VudHJ5GkYKClBhcnRzRW50cnkSCwoDa2V5GAEgASgJEicKBXZhbHVlGAIgASgLMhguaHlwZXJjb3JlLnYxLkZvbGRlclBhcnQ6AjgBQggKBl9kZXB0aCJdCgpGb2xkZXJQYXJ0Eg0KBXN0YW1wGAEgASgJEg8KB2NvbnRlbnQYAiABKAkSDQoFbW9kZXMYAyABKAkSFAoHd3JpdHRlbhgEIAEoCEgAiAEBQgoKCF93cml0dGVuIjcKFkxpc3RGb2xkZXJGaWxlc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg0KBXBhdGhzGAIgAygJIjYKC0ZvbGRlckZpbGVzEicKBWZpbGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLkZvbGRlckZpbGUigAEKCkZvbGRlckZpbGUSDAoEcGF0aBgBIAEoCRIMCgR0eXBlGAIgASgJEgwKBG1vZGUYAyABKA0SDQoFc3RhbXAYBCABKAkSDwoHY29udGVudBgFIAEoCRIYCgttb2RpZmllZF9tcxgGIAEoAUgAiAEBQg4KDF9tb2RpZmllZF9tcyLAAQoTVXBkYXRlRm9sZGVyUmVxdWVzdBIwCgVzdGFydBgBIAEoCzIfLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJTdGFydEgAEhEKB3JlbW92ZWQYAiABKAlIABIOCgRkYXRhGAMgASgMSAASDQoDZW5kGAQgASgISAASDgoEa2VwdBgFIAEoCUgAEioKCG5ld19tb2RlGAYgASgLMhYuaHlwZXJjb3JlLnYxLkZpbGVNb2RlSABCCQoHcmVxdWVzdCImCghGaWxlTW9kZRIMCgRwYXRoGAEgASgJEgwKBG1vZGUYAiABKA0ifQoRVXBkYXRlRm9sZGVyU3RhcnQSDgoGdm9sdW1lGAEgASgJEg0KBXBhdGhzGAIgAygJEg0KBXN0YW1wGAMgASgJEiwKB3N1bW1hcnkYBCABKAsyGy5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeRIMCgRub2RlGAUgASgJIisKFFVwZGF0ZUZvbGRlclJlc3BvbnNlEhMKC2tlcHRfdm9sdW1lGAEgASgJMoQCCg1Gb2xkZXJTZXJ2aWNlElAKCkdldFN1bW1hcnkSJS5oeXBlcmNvcmUudjEuR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeRJOCglMaXN0RmlsZXMSJC5oeXBlcmNvcmUudjEuTGlzdEZvbGRlckZpbGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5Gb2xkZXJGaWxlczABElEKBlVwZGF0ZRIhLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlVwZGF0ZUZvbGRlclJlc3BvbnNlKAFiBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.GetFolderSummaryRequest
@@ -77,6 +77,13 @@ export type FolderPart = Message<"hypercore.v1.FolderPart"> & {
    * @generated from field: string modes = 3;
    */
   modes: string;
+
+  /**
+   * A service has written this content, and the user has copied it into the folder.
+   *
+   * @generated from field: optional bool written = 4;
+   */
+  written?: boolean | undefined;
 };
 
 /**
@@ -161,6 +168,13 @@ export type FolderFile = Message<"hypercore.v1.FolderFile"> & {
    * @generated from field: string content = 5;
    */
   content: string;
+
+  /**
+   * Time of the last write to a file of a volume, milliseconds since the epoch.
+   *
+   * @generated from field: optional double modified_ms = 6;
+   */
+  modifiedMs?: number | undefined;
 };
 
 /**
@@ -207,6 +221,20 @@ export type UpdateFolderRequest = Message<"hypercore.v1.UpdateFolderRequest"> & 
      */
     value: boolean;
     case: "end";
+  } | {
+    /**
+     * A file or link that is copied to a new volume before anything changes.
+     *
+     * @generated from field: string kept = 5;
+     */
+    value: string;
+    case: "kept";
+  } | {
+    /**
+     * @generated from field: hypercore.v1.FileMode new_mode = 6;
+     */
+    value: FileMode;
+    case: "newMode";
   } | { case: undefined; value?: undefined };
 };
 
@@ -216,6 +244,30 @@ export type UpdateFolderRequest = Message<"hypercore.v1.UpdateFolderRequest"> & 
  */
 export const UpdateFolderRequestSchema: GenMessage<UpdateFolderRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_folder, 6);
+
+/**
+ * New permissions of a file. It is not replaced, because a service may have it open.
+ *
+ * @generated from message hypercore.v1.FileMode
+ */
+export type FileMode = Message<"hypercore.v1.FileMode"> & {
+  /**
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * @generated from field: uint32 mode = 2;
+   */
+  mode: number;
+};
+
+/**
+ * Describes the message hypercore.v1.FileMode.
+ * Use `create(FileModeSchema)` to create a new message.
+ */
+export const FileModeSchema: GenMessage<FileMode> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 7);
 
 /**
  * @generated from message hypercore.v1.UpdateFolderStart
@@ -257,12 +309,18 @@ export type UpdateFolderStart = Message<"hypercore.v1.UpdateFolderStart"> & {
  * Use `create(UpdateFolderStartSchema)` to create a new message.
  */
 export const UpdateFolderStartSchema: GenMessage<UpdateFolderStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_folder, 7);
+  messageDesc(file_hypercore_v1_folder, 8);
 
 /**
  * @generated from message hypercore.v1.UpdateFolderResponse
  */
 export type UpdateFolderResponse = Message<"hypercore.v1.UpdateFolderResponse"> & {
+  /**
+   * Name of the volume with the kept files; empty if there are none. Its node deletes it after a week, unless a workload has mounted it.
+   *
+   * @generated from field: string kept_volume = 1;
+   */
+  keptVolume: string;
 };
 
 /**
@@ -270,7 +328,7 @@ export type UpdateFolderResponse = Message<"hypercore.v1.UpdateFolderResponse"> 
  * Use `create(UpdateFolderResponseSchema)` to create a new message.
  */
 export const UpdateFolderResponseSchema: GenMessage<UpdateFolderResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_folder, 8);
+  messageDesc(file_hypercore_v1_folder, 9);
 
 /**
  * Brings the edits of a project's folder to its volume; see docs/explanations/compose.md.
