@@ -236,6 +236,23 @@ Deno.test("no file contains marks of unfinished work or machine-specific text", 
   assert.deepEqual(found, []);
 });
 
+Deno.test("messages that advise a destructive command say what it destroys", () => {
+  const advice =
+    /["`](hypercore )?(volume remove|node lost|down [^"`]*--volumes)|--overwrite \$|empty ("\$|its data dir)/;
+  const consequence = /delet|gives up|replace|lossText|ends the backups/;
+  // volume_outcomes.ts builds the command apart from its sentence.
+  const silent = code.filter(({ path }) => !path.endsWith("/volume_outcomes.ts")).flatMap(
+    ({ path, text }) => {
+      const lines = text.split("\n").filter((line) => !/^\s*(\/?\*|\/\/)/.test(line));
+      return lines.filter((line, at) =>
+        advice.test(line) && !consequence.test(lines.slice(at - 1, at + 4).join())
+      )
+        .map((line) => `${path}: ${line.trim()}`);
+    },
+  );
+  assert.deepEqual(silent, []);
+});
+
 Deno.test("paths and links in the documentation lead to existing files", () => {
   const wrong = files.flatMap(({ path, text }) =>
     (path.endsWith(".md") ? documentedPaths(path, text) : text.match(DOCUMENT) ?? [])

@@ -150,7 +150,7 @@ function followGossip(
     const node = view.nodeName(nodeId);
     log.warn("refused a clone of a node", { node, from: host });
     const text = `refused the machine at ${host}: it has the identity of node "${node}", which still runs; ` +
-      "switch it off, or empty its data directory and join it as a new node";
+      "switch it off, or empty its data directory, which deletes its volumes and backups, and join it as a new node";
     events.emit(membership.self.name, { case: "note", value: text });
   };
   using stack = new DisposableStack();

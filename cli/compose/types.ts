@@ -1,5 +1,5 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { SeededFile } from "../../runtime/volumes/seed_mark.ts";
+import type { SeededFile } from "../../agent/storage/volumes/core/folder_files.ts";
 import type { Note } from "../output/notes.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */

@@ -20,6 +20,9 @@ export interface CliWorld {
   onListen?: (signal: Deno.Signal, raise: () => void) => void;
   onRaw?: (raw: boolean) => void;
   onOut?: (text: string) => void;
+  onErr?: (text: string) => void;
+  /** Called before each call of a local agent, if the token comes from `files`. */
+  onCall?: () => void;
 }
 
 /** Runs a command line in this process with a fake {@linkcode Io}, whose `sleep` does not wait. */
@@ -36,6 +39,7 @@ export async function runCli(args: readonly string[], world: CliWorld = {}): Pro
     },
     err(data) {
       result.err += text(data);
+      world.onErr?.(text(data));
       return Promise.resolve();
     },
     stdin: () => world.stdin ?? new ReadableStream({ start: (controller) => controller.close() }),
@@ -57,7 +61,10 @@ export async function runCli(args: readonly string[], world: CliWorld = {}): Pro
       if (file === undefined) throw new Deno.errors.NotFound(`no such file: ${path}`);
       return file;
     },
-    isLocked: () => true,
+    isLocked() {
+      world.onCall?.();
+      return true;
+    },
     writePrivateFile(path, text) {
       world.files = { ...world.files, [path]: text };
       return Promise.resolve();

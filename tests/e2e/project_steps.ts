@@ -8,11 +8,12 @@ export async function projectSteps(
   { agent, image }: { agent: LiveAgent; image: string },
 ): Promise<void> {
   const folder = `${agent.dir}/diary`;
-  await Deno.mkdir(folder);
+  await Deno.mkdir(`${folder}/uploads`, { recursive: true });
+  await Deno.writeTextFile(`${folder}/app.db`, "");
   const db = {
     image,
     command: ["sh", "-c", "trap 'echo reloaded' HUP; httpd -p 80 -h /data; while :; do sleep 0.2; done"],
-    volumes: ["data:/data", "./note:/note:ro"],
+    volumes: ["data:/data", "./note:/note:ro", "./app.db:/app.db", "./uploads:/uploads"],
     stop_grace_period: "0s",
     restart: "always",
   };
@@ -53,6 +54,19 @@ export async function projectSteps(
     assert.match(started.err, /your edit of file \/note is not applied/);
     assert.equal(await ok("exec", "db", "cat", "/kept"), "a c second\n");
   });
+  // The cells of tests/cluster/habits that need real containers.
+  const written = ["/data/rows", "/uploads/rows", "/app.db"];
+  await t.step("cp writes into each kind of mount, or is refused", async () => {
+    for (const path of written) {
+      const { code, err } = await agent.cli([...file, "cp", `${folder}/note`, `db:${path}`]);
+      assert.equal(code, path === "/app.db" ? 1 : 0, err);
+      if (code === 0) continue;
+      const script = /exec -i \S+ sh -c '(.*)' </.exec(err)![1].replace("PATH", path);
+      await agent.cli([...file, "exec", "-i", "db", "sh", "-c", script], { stdin: "second" });
+    }
+    await ok("exec", "db", "sh", "-c", `echo + | tee -a ${written.join(" ")}`);
+    await Deno.chown(`${folder}/app.db`, 1000, 1000);
+  });
   await t.step("the log of a service has the lines from before an update", async () => {
     await ok("up", "-d");
     assert.equal(await ok("exec", "db", "sh", "-c", "test -e /kept || echo replaced"), "replaced\n");
@@ -62,8 +76,18 @@ export async function projectSteps(
       async () => await ok("logs", "--since", "12h", "db") === "reloaded\nreloaded\n",
     );
   });
+  await t.step("writes after cp outlast another user's update, until --overwrite", async () => {
+    assert.equal(await ok("exec", "db", "cat", ...written), "second+\n".repeat(3));
+    await Deno.writeTextFile(`${folder}/uploads/rows`, "edited");
+    await ok("up", "--yes", "--overwrite", `${folder}/uploads`);
+    assert.equal(await ok("exec", "db", "cat", "/uploads/rows"), "edited");
+  });
   await t.step("down -v leaves no replica, job, volume or log, and down can be repeated", async () => {
     await ok("down", "-v", "-t", "0", "--remove-orphans");
+    // Those of the project's own paths stay, as the paths would with Docker.
+    for (const name of (await agent.ok("volume", "ls")).match(/^diary\.(app|uploads)\S*/gm)!) {
+      await agent.ok("volume", "rm", name);
+    }
     assert.doesNotMatch(await agent.ok("ps") + await agent.ok("volume", "ls"), /diary/);
     await until(
       "no log is kept",

@@ -17,6 +17,6 @@ export function refuseClone(dataDir: string): void {
 /** Returns what has happened to a clone, and what its operator can do. */
 export function describeClone(dataDir: string): string {
   return "another machine was running with this node's identity, so one of them is a clone; " +
-    `to make this one a new node, empty "${dataDir}" and join with a token; ` +
-    `to let it replace the other, switch that off for good and delete "${dataDir}/${CLONE_FILE}"`;
+    `to make this one a new node, empty "${dataDir}", which deletes its volumes and backups, and join with a token; ` +
+    `to let it replace the other, switch that off for good, which gives up its newer data, and delete "${dataDir}/${CLONE_FILE}"`;
 }

@@ -211,7 +211,7 @@ export class Members implements AsyncDisposable {
       await options.endWorkloads();
       throw new FormerMemberError(
         "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
-          "except volumes/, whose data is then kept under other names",
+          "except volumes/, whose data is then kept under other names; that deletes its keys and the backups that it stores",
       );
     }
     if (cloneReports > 0) {

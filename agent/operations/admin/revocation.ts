@@ -175,7 +175,10 @@ export class Revocation {
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
       // The records of their applications and schedules are listed already.
       if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
-      remedies.set(`workload/${request.name || id}`, `hypercore stop ${id}, and spawn it with new variables`);
+      remedies.set(
+        `workload/${request.name || id}`,
+        `hypercore stop ${id}, which deletes its files outside of volumes, and spawn it with new variables`,
+      );
     }
     return Array.from(remedies, ([subject, remedy]) => ({ subject, remedy })).sort((a, b) =>
       a.subject < b.subject ? -1 : 1

@@ -208,7 +208,7 @@ export class Offsite {
     const inUse = () =>
       refuse(
         'it has the backups of another cluster; "hypercore recover" brings that back, and --key-file with --take-over ' +
-          "lets this one write there instead",
+          "lets this one write there instead, which ends the backups of the other and deletes them as they expire",
       );
     if (parseTargetAddress(url).kind === "folder") await requireFolder(url, dataDir);
     await using repository = await TargetRepository.open(target, { dir, signal });

@@ -148,7 +148,7 @@ export class Recovery {
     ) {
       if (snapshot !== "") outcome.volumesAtMs[name] = volume.atMs;
       else {outcome.problems.push(
-          `volume "${name}" was never backed up; "volume remove --lost" allows an empty one`,
+          `volume "${name}" was never backed up; "volume remove --lost" gives up its data, and allows an empty one`,
         );}
       if (present.has(id)) continue;
       const fill = (dir: string) => {

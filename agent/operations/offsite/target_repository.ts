@@ -396,7 +396,7 @@ export async function claimTarget(
   if (!mayWrite(ownership, found)) {
     const reason =
       'it was taken over by "recover" or "node lost" elsewhere, so this cluster writes there no more; ' +
-      'set another target, or take it back with "offsite set --take-over"';
+      'set another target, or take it back with "offsite set --take-over", which ends the backups of the other cluster';
     throw targetError("precondition", { url: repository.target.url, reason });
   }
   if (found?.owner === ownership.owner) return found;

@@ -7,6 +7,7 @@ import { explainOld, refusal, type RemovalContext } from "./context.ts";
 import { ifUnreachable } from "./core/removal_plan.ts";
 import { NodeRemoval } from "./node_removal.ts";
 import type { Successor } from "./successor.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 
 type Removals = ServiceImpl<typeof RemovalService>;
 
@@ -75,5 +76,5 @@ function find(
   if (node.life === "live") return node;
   if (node.life !== "revoked") throw refusal(name, `it is unreachable; ${ifUnreachable(name)}`);
   if (!volumes.some(({ register }) => register.holder === id)) return node;
-  throw refusal(name, `it was revoked with its volumes; run "hypercore node lost ${name}"`);
+  throw refusal(name, `it was revoked with its volumes; ${adviseNodeLost(name)}`);
 }

@@ -13,8 +13,9 @@ import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
 import { notFound, refusal } from "./check_application.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 
-const WAY_OUT = `bring it back, or run "hypercore node lost" if it does not return`;
+const WAY_OUT = `bring it back, or if it does not return, ${adviseNodeLost()}`;
 
 export interface AppBackupsOptions {
   nodeId: string;
@@ -174,7 +175,7 @@ export class AppBackups {
         throw refusal(
           action,
           "precondition",
-          `two nodes have a volume "${name}"; remove one with volume remove --node`,
+          `two nodes have a volume "${name}"; "hypercore volume remove --node" deletes one with its data`,
         );
       }
       if (this.#options.core.unreachable([nodeId]).length > 0) {

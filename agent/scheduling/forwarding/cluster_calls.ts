@@ -94,7 +94,7 @@ export class ClusterCalls {
       throw new RuntimeError(
         "precondition",
         `Cannot stop workload "${id}": it belongs to application "${application}"; ` +
-          `use "hypercore stop ${application}/${sourceRequest.replica.service}" or "hypercore remove ${application}"`,
+          `use "hypercore stop ${application}/${sourceRequest.replica.service}", or "hypercore remove ${application}", which deletes all its containers and logs`,
       );
     }
     if (isSelf) return await localCalls.stop(id, options);

@@ -319,7 +319,7 @@ interface NextStep {
 const STOPPED = "it was stopped meanwhile";
 const UNUSED =
   "this volume stays, because no workload runs with it; uncordon the node, start its workload and drain again, " +
-  'or use "hypercore volume export" and "volume remove"';
+  'or save its data with "hypercore volume export" and then delete it with "volume remove"';
 
 function checkUptime({ minUptimeMs = 0 }: MoveOptions): void {
   if (minUptimeMs <= LONGEST_UPTIME_MS) return;

@@ -66,7 +66,7 @@ export class LostVolumes {
     const unleased = lost.find(({ leaseMs, copyId }) => leaseMs === 0 && copyId !== "");
     if (unleased !== undefined) {
       const reason =
-        "its node may still be writing to it, because automatic failover needs three members; if that node is gone, use `node lost`";
+        "its node may still be writing to it, because automatic failover needs three members; if that node is gone, use `node lost`, which gives up the writes since the last backup";
       throw new RuntimeError("precondition", `Cannot restore volume "${unleased.name}": ${reason}`);
     }
     const atMs = await restorer.newestRestorePoint(lost, signal);

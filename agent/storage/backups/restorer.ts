@@ -80,7 +80,7 @@ export class Restorer {
       if (own.length > 0) return own;
       const reason = all.length === 0
         ? "no backup of it can be reached"
-        : "all reachable backups contain data that a restore has replaced; `node lost` uses them anyway";
+        : "all reachable backups contain data that a restore has replaced; `node lost` uses them anyway, and gives up the present data";
       throw new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
     }));
     const atMs = commonTimes(times).at(-1);

@@ -94,7 +94,7 @@ export class ScopedImages {
       : `the cluster has ${MAX_LOADED_IMAGES} loaded images already`;
     throw new RuntimeError(
       "exhausted",
-      `Cannot load image "${name}": ${reason}; run "hypercore image remove" with a token without a scope`,
+      `Cannot load image "${name}": ${reason}; delete it with "hypercore image remove" and a token without a scope`,
     );
   }
 

@@ -45,7 +45,8 @@ export function clusterMirrors(
     if (other !== undefined) {
       throw refusal(name, {
         action,
-        reason: `${holder.nodeName} and ${other.nodeName} each have a volume with this name; remove one`,
+        reason:
+          `${holder.nodeName} and ${other.nodeName} each have a volume with this name; delete the one whose data you do not need`,
       });
     }
     if (!nodes.isLive(holder.nodeId)) {

@@ -450,7 +450,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await cluster.catchUp();
     const holders = cluster.registers.records.holders(name);
     if (holders.some((holder) => holder.nodeId === nodeId)) {
-      throw refusal(name, "its data is missing on this node; `volume remove --lost` allows a new, empty one");
+      throw refusal(
+        name,
+        "its data is missing on this node; `volume remove --lost` gives up that data, and allows an empty volume",
+      );
     }
     if (holders.length > 0) throw refusal(name, dataIsOn(holders));
     const reason = cluster.uncertainty();

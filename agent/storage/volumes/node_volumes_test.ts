@@ -115,7 +115,8 @@ Deno.test("copies of failed moves are deleted after a week, while the agent runs
 Deno.test("files that a deploy has replaced expire after a week, unless they were mounted", async () => {
   await using at = await scene();
   let nowMs = Date.now();
-  const { volumes, store } = await at.open("n1", { nowMs: () => nowMs });
+  const { volumes, store, cluster } = await at.open("n1", { nowMs: () => nowMs });
+  await volumes.join(cluster);
   const names = [replacedName("expired", nowMs), replacedName("mounted", nowMs), "other"];
   for (const name of names) {
     await volumes.create(name, {

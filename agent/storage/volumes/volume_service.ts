@@ -32,6 +32,7 @@ import {
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;
 
@@ -82,7 +83,11 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       if (volume === undefined) throw notFound(name);
       const isMissing = volume.path === undefined && !volume.isMirrored;
       if (isMissing && !lost) {
-        throw refusal("remove", name, "its data is missing on its node; use --lost to remove it anyway");
+        throw refusal(
+          "remove",
+          name,
+          "its data is missing on its node; --lost gives up that data, and frees the name",
+        );
       }
       if (isMissing && volume.usedBy === undefined) {
         await options.volumes.giveUp(volume);
@@ -216,8 +221,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       if (live !== undefined) {
         return await network.client(VolumeService, live.id).remove(request, forwarded(context));
       }
-      const reason =
-        `node "${node}" is unreachable; if it does not return, run "hypercore node lost ${node}"`;
+      const reason = `node "${node}" is unreachable; if it does not return, ${adviseNodeLost(node)}`;
       throw refusal("remove", request.name, reason);
     },
   };

@@ -159,7 +159,7 @@ function adviceOf(
   const names = formatNames(down.map(({ name }) => name));
   const giveUp = `If ${down.length === 1 ? "it" : "they"} will not return, run "hypercore node lost ${
     down.length === 1 ? names : "NODE…"
-  }".`;
+  }", which gives up all data that no other node or backup has.`;
   if (down[0].isStopped) {
     return `Containers may still run on ${names}, but nothing restarts them until you start the agent. ${giveUp}`;
   }

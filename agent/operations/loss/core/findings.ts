@@ -25,6 +25,7 @@ import {
   someOf,
   type WorkloadInfo,
 } from "./snapshot.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
 
 const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
 const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
@@ -121,7 +122,7 @@ function downOf(
     }`,
     remedy: home === undefined
       ? `see "hypercore events"`
-      : `bring ${home} back; if it does not return, run "hypercore node lost ${home}"`,
+      : `bring ${home} back; if it does not return, ${adviseNodeLost(home)}`,
   };
 }
 
@@ -205,7 +206,7 @@ function majority({ headcount }: Snapshot): Finding[] {
     topic: "majority",
     subject: "cluster",
     text: `only ${headcount.alive} of ${headcount.known} members can be reached from this node`,
-    remedy: `bring the others back; for those that do not return, run "hypercore node lost"`,
+    remedy: `bring the others back; for those that do not return, ${adviseNodeLost()}`,
   }];
 }
 
@@ -225,9 +226,7 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
       topic: "unreachable",
       subject: name,
       text: state[life] + (names.length > 0 ? `, and has the volumes ${someOf(names)}` : ""),
-      remedy: `${
-        life === "revoked" ? "" : "bring it back; if it does not return, "
-      }run "hypercore node lost ${name}"`,
+      remedy: `${life === "revoked" ? "" : "bring it back; if it does not return, "}${adviseNodeLost(name)}`,
     }];
   });
 }
@@ -399,7 +398,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         topic: "volume",
         subject,
         text: `no workload uses it, and it is lost if ${nodeName(snapshot, holder)} dies`,
-        remedy: `run "hypercore volume backup ${subject}", or remove it`,
+        remedy: `run "hypercore volume backup ${subject}", or delete it with its data`,
       });
     }
     return found;

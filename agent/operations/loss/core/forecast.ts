@@ -28,6 +28,7 @@ import {
   type VolumeInfo,
   type WorkloadInfo,
 } from "./snapshot.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
 
 /**
  * What becomes of a workload when a node dies, from the best to the worst:
@@ -158,7 +159,8 @@ export class Forecast {
       const maxLossMs = Math.max(offsite!.everyMs, ...unsaved.map(({ offsiteAtMs }) => nowMs - offsiteAtMs!));
       const command = this.#live.length === 1 ? "recover" : "node lost";
       const reason = `volume ${unsaved[0].register.name} has only an offsite backup`;
-      const remedy = `if the node does not return, run "hypercore ${command}" on another machine`;
+      const remedy =
+        `if the node does not return, run "hypercore ${command}" on another machine, which gives up the writes since that backup`;
       return { workload, nodeId, outcome: "waits", maxLossMs, reason, remedy };
     }
     if (volumes.length === 0) {
@@ -247,7 +249,7 @@ export class Forecast {
   /** Returns why the other nodes would not try to start a workload. */
   #clusterObstacle(workload: WorkloadInfo, nodeId: string): Obstacle | undefined {
     const { alive, known } = this.#snapshot.headcount;
-    const lost = `if the node does not return, run "hypercore node lost"`;
+    const lost = `if the node does not return, ${adviseNodeLost()}`;
     if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
     const isRescheduler = ({ id, tags }: NodeInfo) =>
       id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
@@ -379,7 +381,7 @@ function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obs
       const setting = request.replica === undefined
         ? "restore-after in --backup"
         : "restore-after in deploy --backup, or restore_after in its x-hypercore backup";
-      const remedy = `set ${setting}; if the node does not return, run "hypercore node lost"`;
+      const remedy = `set ${setting}; if the node does not return, ${adviseNodeLost()}`;
       return { reason: "its volumes are not restored automatically", remedy };
     }
     case "respawn-off":

@@ -18,6 +18,7 @@ import {
   someOf,
   type WorkloadInfo,
 } from "../../loss/core/snapshot.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
 
 /** Smallest cluster that has a majority after a failure. */
 const FAILOVER_NODES = 3;
@@ -92,7 +93,7 @@ export function remainingNodes({ nodes }: Snapshot, nodeId: string): NodeInfo[] 
 
 /** Returns the way out for a node that does not answer. */
 export function ifUnreachable(name: string): string {
-  return `bring it back, or run "hypercore node lost ${name}" if it does not return`;
+  return `bring it back, or if it does not return, ${adviseNodeLost(name)}`;
 }
 
 interface Scene {
@@ -111,7 +112,7 @@ function memberObstacles(snapshot: Snapshot, self: NodeInfo): string[] {
       }
       if (life !== "revoked") return `node ${name} is unreachable; ${ifUnreachable(name)}`;
       const holds = snapshot.volumes.some(({ register }) => register.holder === id);
-      return holds ? `the revoked node ${name} still has volumes; run "hypercore node lost ${name}"` : [];
+      return holds ? `the revoked node ${name} still has volumes; ${adviseNodeLost(name)}` : [];
     },
   );
   if (obstacles.length > 0 || remainingNodes(snapshot, self.id).length > 0) return obstacles;
@@ -217,7 +218,9 @@ function tieOf(
 
 function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, others }: Scene): void {
   for (const { name } of own.volumes.filter(({ isMissing }) => isMissing)) {
-    obstacles.push(`the data of volume ${name} is missing; run "hypercore volume remove --lost ${name}"`);
+    obstacles.push(
+      `the data of volume ${name} is missing; "hypercore volume remove --lost ${name}" gives up that data`,
+    );
   }
   for (const { register, register: { name } } of snapshot.volumes) {
     const hasCopy = (id: string) => copiesOf(register).some(({ nodeId }) => nodeId === id);
@@ -230,7 +233,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
     else {
       obstacles.push(
         `volume ${name} needs ${wanted} copies, but only ${able} of the other nodes can store one${why}; ` +
-          `add a node, or lower the number with "hypercore volume set ${name} --copies N"`,
+          `add a node, or delete a copy with "hypercore volume set ${name} --copies N"`,
       );
     }
   }
@@ -247,7 +250,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   for (const name of new Set(own.images.map(({ imageRef }) => imageRef))) {
     if (isRunnable) changes.push(`image ${name} is kept on another node`);
     else {obstacles.push(
-        `no other node has the architecture of image ${name}; add one, or run "hypercore image remove ${name}" on ${self.name}`,
+        `no other node has the architecture of image ${name}; add one, or delete the image with "hypercore image remove ${name}" on ${self.name}`,
       );}
   }
 }
@@ -263,7 +266,7 @@ function planTwoNodes({ changes, obstacles }: RemovalPlan, { volumes, workloads 
   else {
     obstacles.push(
       `volume ${someOf(names)} could no longer fail over, which needs three nodes; add a node first, ` +
-        `or do without: "hypercore volume set NAME --copies 1", and backups without restore-after`,
+        `or do without: "hypercore volume set NAME --copies 1", which deletes the mirrors, and backups without restore-after`,
     );
   }
 }

@@ -37,6 +37,7 @@ import {
   type Primary,
   removeCopy,
 } from "./steps.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
 
 /** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
 export type Effect =
@@ -160,12 +161,12 @@ function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Proced
     const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
     if (awaited !== undefined) {
       return `its copy on node "${value.holderName}" was rolled back to older data, and node "${awaited}" does not answer; ` +
-        `start that node, or run "hypercore node lost ${awaited}"`;
+        `start that node, or ${adviseNodeLost(awaited)}`;
     }
   }
   if (newest === undefined) {
     return `its copy on node "${value.holderName}" is incomplete, and no other is in sync; ` +
-      `to continue with a backup, stop that node and run "hypercore node lost ${value.holderName}"`;
+      `to continue with a backup, stop that node and ${adviseNodeLost(value.holderName)}`;
   }
   const lacksWrites = ({ stamp }: CopyAge) => isOutdated(stamp, value) || isFarBehind(stamp, newest.stamp);
   if (newest.mirror !== undefined) {

@@ -1,6 +1,15 @@
 import { createHash } from "node:crypto";
 import type { FolderFile as FileMessage } from "../../../../proto/gen/hypercore/v1/folder_pb.ts";
 
+export {
+  contentDigest,
+  isEdited,
+  isWritten,
+  markName,
+  markOf,
+  type SeededFile,
+} from "../../../../runtime/volumes/seed_mark.ts";
+
 /** A file, directory or symbolic link of a project's folder or of its volume. */
 export type FolderFile = Omit<FileMessage, "$typeName">;
 

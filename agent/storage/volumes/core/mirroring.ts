@@ -172,6 +172,6 @@ export function divergence(name: string): { text: string; remedy: string } | und
     text:
       `it is a diverged copy of volume "${origin}": a machine was rolled back to a snapshot, and some writes may exist only here`,
     remedy:
-      `take what you need from its ${KEPT_FILE} (docs/guides/mirrors.md shows how), then run "hypercore volume remove ${name}"`,
+      `take what you need from its ${KEPT_FILE} (docs/guides/mirrors.md shows how), then delete it with "hypercore volume remove ${name}"`,
   };
 }

@@ -148,7 +148,9 @@ export class DockerMove {
     for (const signal of ["SIGINT", "SIGTERM"] as const) this.#listeners.defer(io.onSignal(signal, () => {}));
     const warn = (error: Error) => this.#say(`warning: ${error.message}`);
     const isRemoved = !this.#isFilled || await this.#removeApplication().catch(async (error) => {
-      await this.#say(`warning: ${error.message}; run "hypercore down ${name} --volumes" as soon as you can`);
+      await this.#say(
+        `warning: ${error.message}; run "hypercore down ${name} --volumes" as soon as you can, which deletes the copies of Docker's volumes here`,
+      );
     });
     if (isRemoved === false) {
       await this.#say(`warning: "${name}" serves already and may have new data, so it stays here`);

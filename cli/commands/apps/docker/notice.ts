@@ -123,7 +123,9 @@ function comparedWith(volumes: readonly Volume[], found: Finding): Finding | und
   if (volumes.every(({ createdAtMs }) => createdAtMs >= startedAtMs)) return undefined;
   return {
     text: "Docker has started this project again, and its data may be newer than the volumes here",
-    command: `after "hypercore volume remove" for ${volumes.map(({ name }) => name).join(", ")}, ${command}`,
+    command: `after "hypercore volume remove" for ${
+      volumes.map(({ name }) => name).join(", ")
+    }, which deletes the data here, ${command}`,
   };
 }
 

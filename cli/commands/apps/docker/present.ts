@@ -40,7 +40,7 @@ export async function refuseIfPresent(
   if (await findApplication(api, name) !== undefined) {
     throw new CommandError(
       `${action}: it is here already, and its data may be newer than Docker's; deploy without --from-docker, ` +
-        `or first delete it with "hypercore down ${name} --volumes"`,
+        `or first delete it and that data with "hypercore down ${name} --volumes"`,
     );
   }
   const present = (await presentVolumes(application, api).catch(api.failure(action))).map(({ name }) => name);

@@ -1,14 +1,14 @@
 /** Small files that a service can write. They travel with the application, and a node applies an edit only to an unwritten one. */
 
 import { basename, join } from "node:path";
-import { digestOfFiles } from "../../../../agent/storage/volumes/core/folder_files.ts";
 import {
   contentDigest,
+  digestOfFiles,
   isEdited,
   isWritten,
   markName,
   markOf,
-} from "../../../../runtime/volumes/seed_mark.ts";
+} from "../../../../agent/storage/volumes/core/folder_files.ts";
 import type { KeptFile } from "../../../compose/types.ts";
 import type { EditPlan } from "./edit_plan.ts";
 import { listFolder } from "./local_folder.ts";

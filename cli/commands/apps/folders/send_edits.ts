@@ -86,7 +86,7 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
       `note: ${source} lacks files that were sent earlier (at ${
         pathsText([...plan.retained.keys()])
       }), and the volume ${volume} keeps them; ` +
-      `if you have deleted them on purpose, --overwrite ${source} deletes them there too, with all that services wrote to them`,
+      `if you have deleted them on purpose, a deploy with --overwrite ${source} deletes them there too, with all that services wrote to them`,
     ]));
   }
   if (paths.length === 0) return;
@@ -119,7 +119,7 @@ export function warnOfConflicts(
     `warning: the edits of ${source} are not sent: the volume ${volume} has its own version of ${
       pathsText(plan.conflicts)
     }; ` +
-    `--overwrite ${source} sends them, which ${
+    `a deploy with --overwrite ${source} sends them, which ${
       lossText(plan)
     } there, and removes what services wrote to them`,
   ]));

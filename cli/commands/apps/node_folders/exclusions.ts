@@ -47,8 +47,8 @@ export function exclusionsOf(
     throw refuse(
       added.includes(path) ? "--exclude-folder" : "x-hypercore.excluded_folders",
       path,
-      `is in the volume ${volume}, which has newer data; to go back, run "hypercore down", "hypercore volume export ${volume}" ` +
-        `and "hypercore volume remove ${volume}"`,
+      `is in the volume ${volume}, which has newer data; to go back, run "hypercore down", unpack "hypercore volume export ${volume}" into the folder, ` +
+        `and only then delete the volume and its data with "hypercore volume remove ${volume}"`,
     );
   }
   const remembered = [...new Set([...before, ...added])].filter((path) => !removed.includes(path));
