@@ -20,6 +20,7 @@ import type { NodeContext } from "../wing.ts";
 import type { WorkloadsWing } from "../workloads/mod.ts";
 import { AppStore } from "./apps/app_store.ts";
 import { type Apps, openApps } from "./apps/mod.ts";
+import { PathGuard } from "./apps/origins/path_guard.ts";
 import type { RunVotes } from "./cron/electors.ts";
 import { openRunVotes, openSchedules } from "./cron/mod.ts";
 import { ScheduleRecords } from "./cron/schedule_records.ts";
@@ -87,7 +88,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   const { manager, workloadSecrets } = options.workloads;
   const { attestations, clusterProofs } = options.trust;
   const { volumes, registers, backups, imageRecords } = options.storage;
-  const { transfers, placement, placement: { placer }, moves } = openPlacementAndMoves(node, options);
+  const { transfers, placement, placement: { placer }, moves, paths } = openPlacementAndMoves(node, options);
   const forwarding = stack.add(openForwarding({
     nodeName,
     cluster,
@@ -128,6 +129,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     network,
     spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
     pinIfPrivileged: (request, signal) => pinIfPrivileged(request, { images, imageRecords, signal }),
+    checkMounts: (request, signal) => paths.check(request, signal),
     stop: (id) => calls.stop(id),
     lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
     workloadSecrets,
@@ -138,6 +140,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     config,
     identity,
     store: appStore,
+    paths,
     cluster,
     network,
     enrolled,
@@ -178,6 +181,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     signedCalls,
     log,
   }));
+  const paths = new PathGuard({ store: apps, volumeRecords, core, schedules, network });
   const placement = stack.add(openPlacement({
     config,
     identity,
@@ -200,6 +204,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     receiver: transfers.receiver,
     discovery: options.discovery,
     entry: options.entry,
+    checkMounts: (request, signal) => paths.check(request, signal),
     logTag: () =>
       logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),
@@ -220,5 +225,5 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     log,
     takeovers,
   }));
-  return { transfers, placement, moves };
+  return { transfers, placement, moves, paths };
 }

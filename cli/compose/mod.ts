@@ -71,7 +71,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     contents,
     seeds: new Map(),
     keptFiles: new Map(),
-    folderVolumes: [],
+    localMounts: [],
     excludedFolders: [],
   };
   const services: ReadService[] = [];
@@ -112,7 +112,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       contents: contents.all,
     }),
     notes: notes.all,
-    folderVolumes: project.folderVolumes,
+    localMounts: project.localMounts,
     excludedFolders: project.excludedFolders,
     seeds: [...project.seeds.values()],
     keptFiles: [...project.keptFiles.values()],

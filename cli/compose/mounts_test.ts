@@ -57,7 +57,7 @@ Deno.test("folders that a service writes become volumes with their files", async
   ]);
   assert.match(
     notes[0],
-    /it becomes the volume shop\.data\.db, which is filled from the folder and receives your edits on each deploy; the folder here is no longer written/,
+    /it becomes the volume shop\.data\.db, which is filled from the folder and receives your edits on each deploy/,
   );
 });
 

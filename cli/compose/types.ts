@@ -31,7 +31,7 @@ export interface ComposeApplication {
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
   keptFiles: readonly KeptFile[];
-  folderVolumes: readonly FolderVolume[];
+  localMounts: readonly LocalMount[];
   /** Paths of the nodes that `x-hypercore.excluded_folders` keeps from becoming volumes. */
   excludedFolders: readonly string[];
   /** Images to build and push before the deployment. */
@@ -88,12 +88,12 @@ export interface VolumeSeed {
   services: string[];
 }
 
-/** A local folder to which services can write, and the volume from which it is mounted. */
-export interface FolderVolume {
-  folder: string;
-  volume: string;
-  /** Volumes in which earlier deployments may have left its data: its own, then those of the folders around it. */
-  candidates: readonly string[];
+/** A mount of a file or folder of the project. */
+export interface LocalMount {
+  service: string;
+  target: string;
+  /** Absolute. */
+  path: string;
 }
 
 /** An image to build from local files. */

@@ -6,7 +6,7 @@ import {
   VOLUME_SIZE_RULE,
 } from "../../agent/spec/mounts.ts";
 import { printable } from "../output/mod.ts";
-import { parseBytes, parseInteger, parsePair } from "./values.ts";
+import { parseBytes, parseInteger, parsePair, serviceNameOf } from "./values.ts";
 import { storedVolumeName } from "../../agent/spec/volume_alias.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
@@ -156,4 +156,20 @@ function parseSwitch(key: string, value: string): boolean {
 function checked(mount: MountFields): MountFields {
   parseMounts([mount]);
   return mount;
+}
+
+/** A choice between the present source of a mount and another one. */
+export interface MountData {
+  service: string;
+  target: string;
+  keeps: boolean;
+}
+
+/** Parses `SERVICE:PATH=keep` or `SERVICE:PATH=switch`, with a path in the container. */
+export function parseMountData(text: string): MountData {
+  const [, service, target, choice] = /^([^:]+):(\/.+?)\/?=(keep|switch)$/.exec(text) ?? [];
+  if (choice === undefined) {
+    throw new Error(`"${printable(text)}" is not SERVICE:PATH=keep or SERVICE:PATH=switch`);
+  }
+  return { service: serviceNameOf(service), target, keeps: choice === "keep" };
 }

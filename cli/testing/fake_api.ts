@@ -84,6 +84,9 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
         getProtection: () => ({}),
         getFolders: () => ({}),
         awaitCopies: () => ({}),
+        async *beginCopy() {
+          yield await Promise.resolve({});
+        },
         ...fake.apps,
       });
       router.service(FolderService, {

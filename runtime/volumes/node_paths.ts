@@ -168,6 +168,13 @@ export function mountRefusal(source: string, reason: string, cause?: unknown): R
   return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, { cause });
 }
 
+/** Returns paths without their symbolic links, to compare them. One that cannot be resolved stays as it is. */
+export async function realPaths(paths: readonly string[]): Promise<string[]> {
+  const found = [];
+  for (const path of paths) found.push((await follow(path, []).catch(() => ({ path }))).path);
+  return found;
+}
+
 /** Resolves the symbolic links in a path, whose end may be missing. Throws `precondition` for a link in an allowed folder. */
 export async function follow(
   source: string,

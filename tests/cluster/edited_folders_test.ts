@@ -116,6 +116,6 @@ Deno.test("edits of a folder reach its volume, and destroy nothing unasked", asy
   });
   await t.step("a subfolder gets no new volume while another one has its data", async () => {
     mount("./site/conf");
-    await assert.rejects(deploy(), /its data is in the volume shop\.site;/);
+    await assert.rejects(deploy(), /has its data in the volume shop\.site /);
   });
 });

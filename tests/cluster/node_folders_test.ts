@@ -153,8 +153,11 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     write(`${dataOf("uploads")}/images/a`, "newest");
     assert.match(
       (await up(n3, ["--yes"])).out,
-      /^= keeps .*uploads in the volume(.*\n)*= web +keep\n= thumbs +keep/m,
+      /^= web +keep\n= thumbs +keep/m,
     );
+    Deno.symlinkSync(`${srv}/uploads`, `${srv}/link`);
+    const other = await cli(n3, ["spawn", "-v", `${srv}/link/images:/in`, "web:1"]);
+    assert.match(other.err, /its current data is in the volume .* of the application "site"/);
     await cli(n3, ["rollback", "site", "1"]);
     assert.deepEqual(mountsOf("thumbs"), ["/in volume images"]);
     const refused = await up(n3, ["--yes", "--exclude-folder", `${srv}/uploads`], { code: 2 });

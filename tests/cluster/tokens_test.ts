@@ -58,6 +58,7 @@ const OPERATE = words(`
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
+  AppService/BeginCopy AppService/CancelCopy
   NodeFolderService/Fill NodeFolderService/Survey
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew

@@ -16,6 +16,11 @@ import {
   type ServiceRelease,
   type TakeOver,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type MountChoice,
+  type MountSources,
+  MountSourcesSchema,
+} from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
@@ -24,12 +29,14 @@ import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
+import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { choiceProblem } from "../../spec/mount_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
 import { AppFolders, sourceNodes } from "./app_folders.ts";
@@ -68,6 +75,7 @@ import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
+import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
 
 /** Length of the key for the names of contents, bytes. */
@@ -82,6 +90,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers">;
+  dataGuard: Pick<DataGuard, "check">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep">;
@@ -98,6 +107,7 @@ export interface ChangeOptions extends OnBehalf {
   isDryRun?: boolean;
   /** Absent if the cluster acts by itself. */
   client?: Principal;
+  scope?: Scope;
   /** Only for a deployment. */
   takeOver?: TakeOver;
 }
@@ -126,6 +136,10 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "ke
   services: readonly Service[];
   contents?: readonly Content[];
   folders?: Application["folders"];
+  /** Set for a deployment and a rollback, which can give mounts other sources. */
+  sources?: MountSources;
+  /** Reports whether they change a service; all by default. */
+  isChosen?: (service: string) => boolean;
   cause: string;
   /** New backup settings of the services that declare none; a zero interval removes them. */
   backup?: BackupPolicy;
@@ -202,6 +216,8 @@ export class AppChanges {
         services: all,
         contents,
         folders: application.folders,
+        sources: application.sources ?? create(MountSourcesSchema),
+        isChosen,
         backup,
         copies: copies || remembered,
         cause: ["deploy", ...only].join(" "),
@@ -225,7 +241,11 @@ export class AppChanges {
    * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0, rolls back to the
    * previous revision that received requests. Throws `precondition` if that would have no effect.
    */
-  async rollback(name: string, number: number, options: ChangeOptions & Restoring = {}): Promise<Change> {
+  async rollback(
+    name: string,
+    number: number,
+    options: ChangeOptions & Restoring & { choices?: MountChoice[] } = {},
+  ): Promise<Change> {
     const action = `roll back "${name}"`;
     let before: Current | undefined;
     const change = await this.#change(name, { action, ...options }, (current) => {
@@ -233,7 +253,14 @@ export class AppChanges {
       const earlier = this.#earlier(before, { name, number, action });
       const services = earlier.services.map(({ service }) => service!);
       options.check?.(services, servicesOf(current!));
-      return { services, cause: `rollback to ${earlier.number}` };
+      const { choices = [] } = options;
+      const problem = choiceProblem(choices, services);
+      if (problem !== undefined) throw refusal(action, "invalid", problem);
+      return {
+        services,
+        sources: create(MountSourcesSchema, { choices }),
+        cause: `rollback to ${earlier.number}`,
+      };
     });
     if (!isNoChange(change.plan.changes)) return change;
     const { key, rollout } = before!;
@@ -428,15 +455,8 @@ export class AppChanges {
         );
       }
       const asked = next(current), before = current === undefined ? [] : servicesOf(current);
-      // Neither a rollback nor an older client may lead back to a folder that has become a volume.
-      const moved = new AppFolders(this.#options).after(name, {
-        given: asked.folders,
-        action: options.action,
-      });
-      const wanted = {
-        ...asked,
-        services: asked.services.map((each) => withFolderVolumes(each, moved.volumes)),
-      };
+      const { services, folders: moved, warnings: dataWarnings } = await this.#guard(name, asked, options);
+      const wanted = { ...asked, services };
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
       const inherited = { ...this.#inheritedNames(name), ...options.takeOver?.hostnames };
       const { revision, key, contents, isNew } = this.#revise(name, {
@@ -457,7 +477,7 @@ export class AppChanges {
         given: wanted.copies,
       });
       plan.details.push(...copies.details);
-      plan.warnings.push(...images.warnings, ...copies.warnings);
+      plan.warnings.push(...dataWarnings, ...images.warnings, ...copies.warnings);
       if (options.isDryRun) {
         plan.warnings.push(
           ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
@@ -465,7 +485,7 @@ export class AppChanges {
       }
       if (!isNew) {
         if (!options.isDryRun) await store.putFolders(name, moved);
-        isChanged = !options.isDryRun && (await images.commit() || asked.folders !== undefined);
+        isChanged = !options.isDryRun && (await images.commit() || asked.sources !== undefined);
         return { plan, revision: key };
       }
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
@@ -514,6 +534,25 @@ export class AppChanges {
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
+  }
+
+  /** Returns the services of a change with their current data. Refuses only a deployment or a rollback. */
+  async #guard(
+    application: string,
+    { services, folders: given, sources, isChosen = () => true }: Next,
+    { action, scope, isDryRun, signal }: ChangeOptions & { action: string },
+  ): Promise<Guarded> {
+    const known = new AppFolders(this.#options);
+    const folders = sources ? known.after(application, { given, action }) : known.ofNodes(application);
+    // No change may lead back to a folder that has become a volume.
+    const all = services.map((each) => withFolderVolumes(each, folders.volumes));
+    if (sources === undefined) return { services: all, folders, warnings: [] };
+    const chosen = all.filter(({ name }) => isChosen(name));
+    const guarded = await this.#options.dataGuard.check(
+      { application, services: chosen, sources, folders, action, scope, isDryRun },
+      signal,
+    );
+    return { ...guarded, services: all.map((each) => guarded.services[chosen.indexOf(each)] ?? each) };
   }
 
   /**

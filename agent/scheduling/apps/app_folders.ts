@@ -7,19 +7,21 @@ import {
   type Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
-import { MAX_FOLDERS, nearest } from "../../spec/folder_volumes.ts";
+import { MAX_FOLDERS, nearest, withFolderVolumes } from "../../spec/folder_volumes.ts";
+import { isFolderVolume } from "../../spec/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
+import { guardsWith, withImpliedOrigins } from "./origins/present_data.ts";
 
 export interface AppFoldersOptions {
-  store: Pick<AppStore, "releases" | "folders" | "rollout">;
+  store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision" | "revisions">;
   volumeRecords: Pick<VolumeRecords, "holders">;
 }
 
 /**
- * Tells which folders of nodes an application keeps in volumes, and which it leaves out. The record outlives the application, as
+ * Tells which folders an application keeps in volumes, and which it leaves out. The record outlives the application, as
  * the volumes do. Callers hold the application's lock. See docs/explanations/compose.md.
  */
 export class AppFolders {
@@ -29,11 +31,50 @@ export class AppFolders {
     this.#options = options;
   }
 
-  /**
-   * Returns the folders that count now. Omits one whose volume was removed, and one to which the services go back because the
-   * rollout of its volume has failed before any of them worked with it.
-   */
+  /** Returns the record as it counts now: with the mounts of the present services, and without what concerns removed volumes. */
   of(application: string): Folders {
+    const { store, volumeRecords } = this.#options, stored = this.ofNodes(application), { volumes } = stored;
+    const services = store.releases(application).map(({ service }) => withFolderVolumes(service!, volumes))
+      .reverse();
+    const used = volumesOf(services.map((service) => ({ service })));
+    if (used.length + volumes.length + stored.origins.length === 0 && !stored.knowsMounts) return stored;
+    // Those of a global service end with the id of their node.
+    const existing = new Set(
+      volumeRecords.holders().flatMap(({ name }) => [name, name.replace(/\.[0-9a-f]{8}$/, "")]),
+    );
+    const kept = stored.origins.map((each) =>
+      used.includes(each.volume) ? { ...each, isIncomplete: false } : each
+    )
+      .filter(({ volume, kind, isIncomplete }) =>
+        isIncomplete ||
+        (kind === "node"
+          ? volumes.some((each) => each.volume === volume)
+          : existing.has(volume) || used.includes(volume))
+      );
+    // Of a move by version 0.2.0, only its revision tells.
+    const moves = kept.some(({ kind }) => kind === "docker")
+      ? []
+      : store.revisions(application).filter(({ value }) => value.isWithheld);
+    const fromDocker = moves.flatMap(({ value }) => volumesOf(value.services));
+    const implied = withImpliedOrigins({ origins: kept, volumes }, { application, services, fromDocker });
+    // The record of a new volume may still be on its way.
+    const served = volumesOf(
+      store.revision(application, store.rollout(application)?.value.serving ?? "")?.services ?? [],
+    );
+    const mounts = guardsWith(services, { mounts: stored.mounts, origins: implied }).filter(({ volume }) =>
+      (existing.has(volume) || served.includes(volume)) &&
+      implied.some((each) => each.volume === volume && !each.isIncomplete)
+    );
+    const knowsMounts = (stored.knowsMounts || services.length > 0) &&
+      [...existing, ...used].some((name) => isFolderVolume(name, application));
+    return { ...stored, origins: implied, mounts, knowsMounts };
+  }
+
+  /**
+   * Returns the stored record with the folders of nodes that count now. Omits one whose volume was removed, and one to which the services
+   * go back because the rollout of its volume has failed before any of them worked with it.
+   */
+  ofNodes(application: string): Folders {
     const { store, volumeRecords } = this.#options;
     const stored = store.folders(application);
     if (stored.volumes.length === 0) return stored;
@@ -66,8 +107,12 @@ export class AppFolders {
     if (volumes.length + given.excluded.length + given.sent.length > MAX_FOLDERS) {
       throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders of nodes`);
     }
-    return create(AppFoldersSchema, { ...given, volumes });
+    return create(AppFoldersSchema, { ...before, excluded: given.excluded, sent: given.sent, volumes });
   }
+}
+
+function volumesOf(releases: readonly { service?: Service }[]): string[] {
+  return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }
 
 /** Returns the names of the nodes from which the volumes of services are filled, by service name. */

@@ -22,9 +22,11 @@ function foldersOf(
     store: {
       folders: () => stored,
       releases: () => releases,
+      revision: () => undefined,
+      revisions: () => [],
       rollout: () => ({ value: { writtenVolumes } }),
     },
-    volumeRecords: { holders: () => exists ? [{}] : [] },
+    volumeRecords: { holders: () => exists ? [{ name: "shop.a" }] : [] },
   }));
 }
 

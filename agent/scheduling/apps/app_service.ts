@@ -16,6 +16,7 @@ import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import type { ImageUpdates } from "./image_updates.ts";
+import type { OriginCopies } from "./origins/origin_copies.ts";
 import type { Restarts } from "./restarts.ts";
 import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 import type { ServiceJobs } from "./service_jobs.ts";
@@ -34,6 +35,7 @@ export interface AppServiceOptions {
   suspensions: Suspensions;
   restarts: Restarts;
   jobs: ServiceJobs;
+  originCopies: OriginCopies;
   copies: FirstCopiesOptions;
 }
 
@@ -74,13 +76,19 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       return changes.folders(application, optionsOf(context));
     },
+    beginCopy: (request, context) => options.originCopies.begin(request, optionsOf(context)),
+    async cancelCopy(request, context) {
+      await options.originCopies.cancel(request, optionsOf(context));
+      return {};
+    },
     awaitCopies: async ({ application }, { signal }) => ({
       problems: await awaitFirstCopies(application, { ...options.copies, signal }),
     }),
-    async *rollback({ application, revision }, context) {
+    async *rollback({ application, revision, choices }, context) {
       const scope = scopeOf(context);
       const change = await changes.rollback(application, Number(revision), {
         ...optionsOf(context),
+        choices,
         check: (restored, present) => scope && limitRollback(restored, { present, scope }),
       });
       yield* follow(application, change, context);
@@ -159,7 +167,12 @@ function servicesToStart({ changes }: Plan, named: readonly string[] | undefined
 }
 
 function optionsOf(context: HandlerContext) {
-  return { by: clientName(context), client: context.values.get(CLIENT)?.principal, signal: context.signal };
+  return {
+    by: clientName(context),
+    client: context.values.get(CLIENT)?.principal,
+    scope: scopeOf(context),
+    signal: context.signal,
+  };
 }
 
 /**

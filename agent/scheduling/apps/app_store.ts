@@ -390,6 +390,11 @@ export class AppStore
     return fromBinary(AppFoldersSchema, this.#records.get(`${FOLDERS}${name}`)?.value ?? new Uint8Array());
   }
 
+  /** Returns the stored folders of all applications, by their names. */
+  allFolders(): Map<string, AppFolders> {
+    return new Map(this.#records.list(FOLDERS).map(({ key }) => [ownerOf(key), this.folders(ownerOf(key))]));
+  }
+
   /** Stores them if they have changed. */
   async putFolders(name: string, folders: AppFolders): Promise<void> {
     const key = `${FOLDERS}${name}`, value = toBinary(AppFoldersSchema, folders);

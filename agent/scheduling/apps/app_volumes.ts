@@ -3,6 +3,7 @@ import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts"
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
 import { type BackupPlan, parseBackup } from "../../spec/backup_plan.ts";
+import { isFolderVolume } from "../../spec/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
@@ -126,7 +127,7 @@ export class AppVolumes {
  */
 function reasonByName(application: string, volume: string): string | undefined {
   if (!hasPrefix(application, volume)) return `its name does not begin with ${application}_`;
-  if (volume.startsWith(`${application}.`) && !volume.includes("..")) return "it takes the place of a folder";
+  if (isFolderVolume(volume, application)) return "it takes the place of a folder";
 }
 
 function hasPrefix(application: string, volume: string): boolean {

@@ -169,6 +169,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
       holders: () => [],
       registers: (name) => registers.filter((each) => name === undefined || each.name === name),
     },
+    dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
     defaultCopies: () => 2,
     appVolumes: { of: () => () => [] },
     uniqueness: { lockAll: async function* () {} },

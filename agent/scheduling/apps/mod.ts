@@ -70,6 +70,10 @@ import { AppWatcher } from "./app_watcher.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
+import { DataGuard } from "./origins/mod.ts";
+import { OriginCopies } from "./origins/origin_copies.ts";
+import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
+import type { PathGuard } from "./origins/path_guard.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
@@ -87,6 +91,7 @@ export interface AppsOptions {
   config: AgentConfig;
   identity: NodeIdentity;
   store: AppStore;
+  paths: PathGuard;
   cluster: Cluster;
   network: PeerNetwork;
   enrolled: EnrolledNodes;
@@ -165,7 +170,9 @@ export function openApps(options: AppsOptions): Apps {
     recordSync,
   });
   const garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
+  const dataGuard = new DataGuard({ nodeName, store, volumeRecords, folders, paths: options.paths });
   const changes = new AppChanges({
+    dataGuard,
     garbage,
     view: appsView,
     store,
@@ -238,7 +245,21 @@ export function openApps(options: AppsOptions): Apps {
     }),
     suspensions,
     restarts: new Restarts({ ...rollouts, changes, suspensions, locks, appLocks, volumeRecords }),
+    originCopies: new OriginCopies({
+      nodeId,
+      nodeName,
+      store,
+      volumeRecords,
+      locks,
+      appLocks,
+      recordSync,
+      calls: workloadCalls,
+      newId,
+    }),
     jobs: new ServiceJobs({
+      dataGuard,
+      volumeRecords,
+      locks: appLocks,
       nodeId,
       calls: workloadCalls,
       store,
@@ -276,6 +297,8 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       deploy: { ...CHANGE, stores: "deploy" },
       getProtection: { role: "read", scope: "request" },
       getFolders: { role: "operate", scope: "request" },
+      beginCopy: { ...CHANGE, stores: "deploy" },
+      cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
@@ -301,6 +324,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
     },
     fields: [
       ...SPAWN_FIELDS,
+      ...ORIGIN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
         ...all("free", "dryRun services recreated copies"),
@@ -309,7 +333,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       }),
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
-        ...all("nested", "services contents"),
+        ...all("nested", "services contents sources"),
         folders: "refused",
       }),
       rules(ServiceSchema, {
@@ -323,7 +347,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(GetFoldersRequestSchema, { application: ownApplication }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
-      rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
+      rules(RollbackRequestSchema, { application: ownApplication, revision: "free", choices: "nested" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
       rules(RestartAppRequestSchema, {
         application: ownApplication,

@@ -10,15 +10,20 @@ import {
   type ServiceRelease,
   ServiceReleaseSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { MountSourcesSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
+import { mountName } from "../../spec/mount_sources.ts";
 import { withoutTtl, withTtlConstraint } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
+import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
+import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import {
   checkApplication,
@@ -31,10 +36,14 @@ import {
 import { withCopies } from "./core/copies.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
+import type { DataGuard, Guarded } from "./origins/mod.ts";
+import { nameOf } from "./origins/present_data.ts";
 
-export interface ServiceJobsOptions {
+export interface ServiceJobsOptions extends AppFoldersOptions {
   nodeId: string;
   store: AppStore;
+  locks: Pick<AppLocks, "take">;
+  dataGuard: Pick<DataGuard, "check">;
   core: Pick<ClusterCore, "replicas" | "list">;
   calls: Pick<WorkloadCalls, "stopReplica">;
   states: Pick<Cluster["states"], "catchUp">;
@@ -76,7 +85,11 @@ export class ServiceJobs {
     }, action);
     checkImages(application, action);
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
-    const keyed = withKeyedNames(application, { application: name, key: contentKeyAfter(revision) });
+    const guarded = await this.#guard(application, { ...options, action });
+    const keyed = withKeyedNames({ ...application, services: guarded.services }, {
+      application: name,
+      key: contentKeyAfter(revision),
+    });
     const { services: [service], warnings } = await imageChoice.choose(name, {
       ...options,
       action,
@@ -99,7 +112,31 @@ export class ServiceJobs {
     });
     const { nodeId, response } = await placer.place(request, { ...options, id });
     if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
-    return { ...response, warnings: [...warnings, ...response.warnings] };
+    return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };
+  }
+
+  /** Checks the job's mounts, and records the volumes that it is the first to write. Its choices hold only for itself. */
+  async #guard(
+    { name: application, services: given, sources = create(MountSourcesSchema) }: Application,
+    options: ChangeOptions & { action: string },
+  ): Promise<Guarded> {
+    const { store, locks, dataGuard, nodeId } = this.#options, { action, scope, signal } = options;
+    const lock = await locks.take(application, options);
+    try {
+      const folders = new AppFolders(this.#options).of(application);
+      const services = given.map((each) => withFolderVolumes(each, folders.volumes));
+      const guarded = await dataGuard.check(
+        { application, services, sources, folders, action, scope },
+        signal,
+      );
+      // Mounts that only flags add do not belong to the service.
+      const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
+      const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
+      if (sources.choices.length === 0) await store.putFolders(application, { ...guarded.folders, mounts });
+      return guarded;
+    } finally {
+      await lock.release(nodeId);
+    }
   }
 
   /** Removes the jobs of an application, also those that still run. */

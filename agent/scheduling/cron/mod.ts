@@ -29,10 +29,12 @@ export function openRunVotes(dir: string): Promise<RunVotes> {
   return RunVotes.open(`${dir}/${VOTE_FILE}`);
 }
 
-export interface SchedulesOptions
-  extends
-    Pick<SchedulerOptions, "spawn" | "stop">,
-    Pick<ScheduleServiceOptions, "lockName" | "pinIfPrivileged" | "workloadSecrets" | "scheduleClock"> {
+export interface SchedulesOptions extends
+  Pick<SchedulerOptions, "spawn" | "stop">,
+  Pick<
+    ScheduleServiceOptions,
+    "lockName" | "checkMounts" | "pinIfPrivileged" | "workloadSecrets" | "scheduleClock"
+  > {
   config: AgentConfig;
   nodeId: string;
   schedules: ScheduleRecords;
@@ -90,6 +92,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
       methods: scheduleService({
         schedules,
         lockName,
+        checkMounts: options.checkMounts,
         pinIfPrivileged,
         scheduleClock,
         workloadSecrets,

@@ -24,6 +24,8 @@ export interface ScheduleServiceOptions {
   lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
   /** Gives a request with host privileges the present digest of its image. */
   pinIfPrivileged: (request: VmSpawnRequest, signal: AbortSignal) => Promise<VmSpawnRequest>;
+  /** Throws if a request mounts a path whose data is in a volume now. Returns warnings. */
+  checkMounts: (request: VmSpawnRequest, signal: AbortSignal) => Promise<string[]>;
   /** Returns the current time, milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
@@ -35,10 +37,11 @@ export function scheduleService(options: ScheduleServiceOptions): ServiceImpl<ty
 }
 
 async function createSchedule(
-  { schedules, lockName, pinIfPrivileged, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
+  { schedules, lockName, checkMounts, pinIfPrivileged, scheduleClock, workloadSecrets, newId }:
+    ScheduleServiceOptions,
   { cron, timeZone, request: given = create(VmSpawnRequestSchema) }: CreateScheduleRequest,
   context: HandlerContext,
-): Promise<{ id: string; nextRunMs: bigint }> {
+): Promise<{ id: string; nextRunMs: bigint; warnings: string[] }> {
   const times = new CronTimes(cron, timeZone || "UTC");
   const createdAtMs = scheduleClock();
   const nextMs = times.next(createdAtMs);
@@ -55,6 +58,7 @@ async function createSchedule(
     reservedPorts: new Set(),
   });
   await workloadSecrets.check(spec.secrets, context.signal);
+  const warnings = await checkMounts(request, context.signal);
   schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError(
@@ -68,7 +72,7 @@ async function createSchedule(
   } finally {
     await lock?.release();
   }
-  return { id: schedule.id, nextRunMs: BigInt(nextMs) };
+  return { id: schedule.id, nextRunMs: BigInt(nextMs), warnings };
 }
 
 /** Throws `invalid` if a request has settings that a scheduled job cannot have, such as the restart policy `always`. */

@@ -36,7 +36,7 @@ import { FolderRecords } from "./folder_records.ts";
 import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
 import { peerService } from "./peer_service.ts";
-import { Placer } from "./placer.ts";
+import { Placer, type PlacerOptions } from "./placer.ts";
 import { RequestFinder } from "./request_finder.ts";
 import { Spreading, type SpreadingOptions } from "./spreading.ts";
 import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
@@ -63,6 +63,7 @@ export interface PlacementOptions {
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
   entry: Entry;
+  checkMounts: PlacerOptions["checkMounts"];
   /** Returns the tag that says whose logs this node has. */
   logTag: () => Record<string, string>;
   volumeFailover: VolumeFailover;
@@ -137,6 +138,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     apps,
     folders,
     beacon,
+    checkMounts: options.checkMounts,
     random: systemRandom(),
     newId,
   });

@@ -76,6 +76,8 @@ export interface PlacerOptions {
   volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "withCopies">;
   apps: ServiceGroups;
   folders: Pick<FolderRecords, "uses" | "lock" | "add">;
+  /** Throws if a new workload mounts a path whose data is in a volume now. Returns warnings. */
+  checkMounts(request: VmSpawnRequest, signal?: AbortSignal): Promise<string[]>;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
   beacon: Pick<NodeBeacon, "note">;
   random: Random;
@@ -147,9 +149,14 @@ export class Placer {
     else checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = withNetworkOwner(this.#withLoadedImage(withTtlConstraint(given)), this.#options.core);
+    const warnings = await this.#options.checkMounts(request, options.signal);
+    const warned = (response: VmSpawnResponse) => ({
+      ...response,
+      warnings: [...warnings, ...response.warnings],
+    });
     if (dryRun) {
       await uniqueness.check(spec);
-      return (await this.choose(request, options)).response;
+      return warned((await this.choose(request, options)).response);
     }
     const id = requestId === "" ? newId() : idOf(requestId);
     const locks: Lock[] = [];
@@ -165,7 +172,7 @@ export class Placer {
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
       for (const lock of locks) void lock.release(nodeId);
-      return response;
+      return warned(response);
     } catch (error) {
       await Promise.all(locks.map((lock) => lock.release()));
       throw error;

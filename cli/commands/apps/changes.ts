@@ -4,6 +4,7 @@ import { connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
+import type { MountData } from "../../parse/mounts.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { NotePrinter } from "./notes.ts";
 import { followRollout, type Rollout } from "./rollout.ts";
@@ -15,7 +16,7 @@ type Options = ClientOptions & { verbose?: true; json?: true };
 export async function rollback(
   given: string | undefined,
   number: number | undefined,
-  options: Options,
+  options: Options & { mountData?: MountData[] },
   io: Io,
 ): Promise<number> {
   const isRevision = number === undefined && /^[1-9][0-9]{0,8}$/.test(given ?? "") &&
@@ -23,7 +24,7 @@ export async function rollback(
   const revision = isRevision ? Number(given) : number;
   const application = await resolveApplication(isRevision ? undefined : given, { options, io });
   const api = connectApi(options, io);
-  const request = { application, revision: BigInt(revision ?? 0) };
+  const request = { application, revision: BigInt(revision ?? 0), choices: options.mountData };
   return await follow({
     api,
     application,

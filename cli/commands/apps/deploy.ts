@@ -15,8 +15,11 @@ import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
 import { awaitCopies } from "./await_copies.ts";
 import { Consent, statePath } from "./consent.ts";
+import { planCopyRecord } from "./copy_record.ts";
 import type { DeployFields, Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { DockerEngine } from "./docker/engine.ts";
+import { checkChoices } from "./mount_sources.ts";
+import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
 import { NotePrinter } from "./notes.ts";
 import { ask } from "./question.ts";
@@ -30,6 +33,7 @@ import { sourceOf } from "./folders/local_folder.ts";
  */
 export async function deploy(given: readonly string[], options: DeployOptions, io: Io): Promise<number> {
   const project = await readProject({ ...options, services: given }, io);
+  checkChoices(project.application.services, options);
   const named = selectServices(project.application, given).map(({ name }) => name);
   const needed = options.deps === false ? named : withDependencies(project.application.services, named);
   const services = given.length === 0 ? [] : needed;
@@ -50,7 +54,12 @@ export async function deployProject(
   const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
   const action = `Cannot deploy "${name}"`;
-  const code = await carryOut({ project, services, options, isDryRun, action, notes, api, io }, recreated);
+  if (options.fromDocker) (await import("./docker/mod.ts")).checkMove({ project, services, options, api });
+  const known = await knownFolders(project, { api, action });
+  const code = await carryOut(
+    { project, known, services, options, isDryRun, action, notes, api, io },
+    recreated,
+  );
   await notes.summarize();
   return code;
 }
@@ -97,7 +106,6 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
       sentence: (names) => `${names} ignore --backup, because they set x-hypercore.backup`,
     },
   }));
-  if (options.fromDocker) (await import("./docker/mod.ts")).checkMove(deployment);
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment);
@@ -108,6 +116,7 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
       json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
       accept: () => consent.remember(io),
     },
+    ...await planCopyRecord(neededBy(deployment.services, project).seeds, deployment),
     ...folders,
     ...move,
     ...overwritten.length > 0
@@ -137,15 +146,16 @@ async function confirm(tasks: readonly DeployTask[], deployment: Deployment): Pr
 /** Has the agent validate the application, builds the images, stops what writes the data, and fills the volumes. */
 async function prepareData(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
   const { project, services, options, isDryRun, notes, io } = deployment;
-  const { seeds, keptFiles, folderVolumes, builds } = neededBy(services, project);
+  const { seeds, keptFiles, builds } = neededBy(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
-  const changesData = seeds.length + builds.length > 0 || tasks.some(({ stop, fill }) => stop ?? fill);
+  const changesData = seeds.length + builds.length + (options.overwrite?.length ?? 0) > 0 ||
+    tasks.some(({ stop, fill }) => stop ?? fill);
   const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
-  if (!isValidated && !changesData && keptFiles.length + folderVolumes.length === 0) return;
+  if (!isValidated && !changesData && keptFiles.length === 0) return;
   using interrupt = untilInterrupted(io);
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
@@ -164,9 +174,9 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);
   for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });
-  if (seeds.length + keptFiles.length + folderVolumes.length > 0) {
+  if (seeds.length + keptFiles.length > 0) {
     const { sendFolders } = await import("./folders/mod.ts");
-    await sendFolders({ seeds, keptFiles, folderVolumes }, { ...preparation, volumeNodes });
+    await sendFolders({ seeds, keptFiles }, { ...preparation, volumeNodes });
   }
 }
 
@@ -241,14 +251,13 @@ export function selectServices({ name, services }: Application, given: readonly 
 export function neededBy(
   names: readonly string[],
   project: ComposeApplication,
-): Pick<ComposeApplication, "seeds" | "keptFiles" | "folderVolumes" | "builds"> {
+): Pick<ComposeApplication, "seeds" | "keptFiles" | "builds"> {
   const templates = selectServices(project.application, names).map(({ template }) => template!);
   const isMounted = ({ volume }: { volume: string }) =>
     templates.some((each) => requestedVolumes(each).includes(volume));
   return {
     seeds: project.seeds.filter(isMounted),
     keptFiles: project.keptFiles.filter(isMounted),
-    folderVolumes: project.folderVolumes,
     builds: project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image)),
   };
 }

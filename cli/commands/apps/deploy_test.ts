@@ -48,7 +48,7 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
       env: { HYPERCORE_PROFILE: "lan" },
     });
 
-  const planned = await deploy("--dry-run");
+  const planned = await deploy("--dry-run", "--verbose");
   assert.deepEqual([planned.code, planned.out], [0, "+ web  create\n"]);
   assert.match(
     planned.err,

@@ -1,10 +1,11 @@
-import type { DeployRequest } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { DeployRequest, GetFoldersResponse } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
+import type { MountData } from "../../parse/mounts.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
 import type { Room } from "./room.ts";
@@ -18,6 +19,7 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   overwrite?: string[];
   /** False to start without Docker's data on purpose. */
   fromDocker?: boolean;
+  mountData?: MountData[];
   excludeFolder?: string[];
   includeFolder?: string[];
   pull?: string;
@@ -34,6 +36,8 @@ export interface Deployment {
   /** Names of the services that are deployed; none for all. */
   services: string[];
   options: DeployOptions;
+  /** What the cluster remembers of the application's folders. */
+  known: GetFoldersResponse;
   isDryRun: boolean;
   /** Prefix of error messages, such as `Cannot deploy "shop"`. */
   action: string;

@@ -21,6 +21,7 @@ import {
 } from "../../options/mod.ts";
 import { parseAppBackup, parseTime } from "../../parse/backup.ts";
 import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
+import { mountDataOption } from "../../options/mount_data.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseCopies } from "../../parse/mounts.ts";
 
@@ -86,6 +87,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(onlyFlag(collected("--include-folder <path>", "undo an earlier --exclude-folder", String)))
+    .addOption(mountDataOption())
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(verboseOption())
     .addOption(jsonOption())
@@ -116,6 +118,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
       ),
     )
+    .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (app, revision, options) => {

@@ -92,15 +92,13 @@ Deno.test("warnings about data and exposure are merged, and never left for --ver
   const names = Array.from({ length: 12 }, (_, index) => `s${index}`);
   const services = Object.fromEntries(names.map((name) => [name, {
     image: name,
-    volumes: [`./${name}:/data`],
     labels: { [`traefik.http.routers.${name}.rule`]: `Host(\`${name}.test\`)` },
   }]));
-  const [folders, routes, agent] = await project.deploy(services);
-  assert(folders.startsWith(`warning: ./${names.join(", ./")} are kept in volumes;`), folders);
+  const [routes, agent] = await project.deploy(services);
   assert(routes.endsWith(names.map((name) => `${name} at ${name}.test (public)`).join(", ")), routes);
   assert.equal(agent, "warning: what db wrote on n1 is not copied");
-  assert.deepEqual(await project.deploy(services), [folders, agent]);
-  assert.equal(JSON.parse((await project.run(services, "--json")).out).warnings.length, 2 * names.length + 1);
+  assert.deepEqual(await project.deploy(services), [agent]);
+  assert.equal(JSON.parse((await project.run(services, "--json")).out).warnings.length, names.length + 1);
 });
 
 Deno.test("the first deploy warns in one line of the ports whose clients can appear with a private address", async () => {

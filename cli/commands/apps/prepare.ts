@@ -25,9 +25,9 @@ export interface Preparation extends FolderOptions, DeployFields {
 
 /** Validates the application with a dry run on the agent, then builds images and sends folders. */
 export async function prepare(
-  { seeds, keptFiles, folderVolumes, builds }: Pick<
+  { seeds, keptFiles, builds }: Pick<
     ComposeApplication,
-    "seeds" | "keptFiles" | "folderVolumes" | "builds"
+    "seeds" | "keptFiles" | "builds"
   >,
   preparation: Preparation,
 ): Promise<void> {
@@ -35,8 +35,8 @@ export async function prepare(
     ? {}
     : await validate(preparation);
   if (builds.length > 0 && !preparation.isDryRun) await build(builds, preparation);
-  if (seeds.length + keptFiles.length + folderVolumes.length > 0) {
-    await sendFolders({ seeds, keptFiles, folderVolumes }, { ...preparation, volumeNodes });
+  if (seeds.length + keptFiles.length > 0) {
+    await sendFolders({ seeds, keptFiles }, { ...preparation, volumeNodes });
   }
 }
 

@@ -21,7 +21,12 @@ export async function pull(names: readonly string[], options: DeployOptions, io:
   const application = project.application.name;
   const wanted = selectServices(project.application, names);
   const api = connectApi(options, io);
-  await useDeployedFolders(project, { api, action: `Cannot pull the images of "${application}"` });
+  await useDeployedFolders(project, {
+    api,
+    options,
+    io,
+    action: `Cannot pull the images of "${application}"`,
+  });
   // The name of an image can carry a variable to a registry.
   const consent = await Consent.of(project, { api, io });
   if (consent.isNeeded && !options.yes) await consent.ask(`Cannot pull the images of "${application}"`, io);

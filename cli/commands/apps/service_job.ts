@@ -18,6 +18,7 @@ import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { Consent } from "./consent.ts";
 import { deployProject, neededBy, readProject, selectServices } from "./deploy.ts";
 import type { DeployOptions } from "./deployment.ts";
+import { checkChoices } from "./mount_sources.ts";
 import { useDeployedFolders } from "./node_folders/known_folders.ts";
 import { NotePrinter } from "./notes.ts";
 import { prepare } from "./prepare.ts";
@@ -44,7 +45,13 @@ export async function startServiceJob(
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
   const project = await readProject({ ...options, services: [name] }, io);
   const { application } = project, action = `Cannot run "${application.name}/${name}"`;
-  await useDeployedFolders(project, { api, action });
+  checkChoices(
+    application.services.map((each) =>
+      each.name === name ? { ...each, template: withFlags(each.template!, flags) } : each
+    ),
+    options,
+  );
+  await useDeployedFolders(project, { api, action, options, io });
   const consent = await Consent.of(project, { api, io });
   if (consent.isNeeded && !options.yes) await consent.ask(action, io);
   await consent.remember(io);
@@ -74,6 +81,10 @@ export async function startServiceJob(
     await notes.summarize();
   }
   const services = [{ ...service, template: withFlags(service.template!, flags) }];
+  const sources = application.sources!;
+  sources.localMounts = sources.localMounts.filter(({ target }) =>
+    !flags.mounts?.some((each) => each.target === target)
+  );
   const job = await api.client(AppService)
     .run({ application: { ...application, services }, temporary: options.rm }, interrupt.callOptions)
     .catch(api.failure(action, interrupt));

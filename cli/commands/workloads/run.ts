@@ -35,6 +35,9 @@ export async function run(
     tty,
     job: create(JobSchema, { attached: true, temporary: options.rm === true }),
   };
+  if (service === undefined && options.mountData?.length) {
+    throw new UsageError("--mount-data: can only be used with a service");
+  }
   const api = connectApi(options, io);
   let end: SessionEnd;
   let id = "";

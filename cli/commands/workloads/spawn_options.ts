@@ -18,10 +18,11 @@ import {
   parsed,
   verboseOption,
 } from "../../options/mod.ts";
+import { mountDataOption } from "../../options/mount_data.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
-import { parseMount, parseTmpfs, parseVolume } from "../../parse/mounts.ts";
+import { type MountData, parseMount, parseTmpfs, parseVolume } from "../../parse/mounts.ts";
 import { parseSecret, secretFields } from "../../parse/secrets.ts";
 import {
   parseBytes,
@@ -69,7 +70,7 @@ export type RunOptions =
     & OptionsOf<typeof addPlacementOptions>
     & OptionsOf<typeof addResourceOptions>
   >
-  & { rm?: true; deps: boolean; yes?: true; verbose?: true; detachKeys: string };
+  & { mountData?: MountData[]; rm?: true; deps: boolean; yes?: true; verbose?: true; detachKeys: string };
 
 /** Request to start a workload. */
 export type SpawnMessage = MessageInitShape<typeof VmSpawnRequestSchema> & { imageRef: string };
@@ -192,6 +193,7 @@ export function addRunOptions(command: Command): () => RunOptions {
   );
   const whole = command.option("--rm", "remove the container when it exits")
     .option("--no-deps", "do not start the services that a service depends on")
+    .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(onlyFlag(new Option("-y, --yes", "allow access outside the project without asking")))
     .addOption(impliedOption("--build"))

@@ -4,7 +4,7 @@ import type { Contents } from "../contents.ts";
 import type { Notes } from "../notes.ts";
 import { invalid, type Mapping, type Value } from "../value.ts";
 import type { Reaches } from "../reaches.ts";
-import type { FolderVolume, KeptFile, VolumeSeed } from "../types.ts";
+import type { KeptFile, LocalMount, VolumeSeed } from "../types.ts";
 import type { Variables } from "../model/variables.ts";
 
 /** State that the readers share while they convert the services of an application. */
@@ -18,7 +18,7 @@ export interface Project {
   reaches: Reaches;
   notes: Notes;
   contents: Contents;
-  folderVolumes: FolderVolume[];
+  localMounts: LocalMount[];
   excludedFolders: string[];
   seeds: Map<string, VolumeSeed>;
   keptFiles: Map<string, KeptFile>;

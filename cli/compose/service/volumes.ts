@@ -194,6 +194,9 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   }
   const stat = statOf(path);
   if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.file(path, item.path);
+  if (!TIME_ZONE_FILES.includes(path)) {
+    draft.project.localMounts.push({ service: draft.service.name, target: entry.target, path });
+  }
   const root = sharedRoot(path, draft.project);
   if (stat?.isFile && root !== undefined) return keepFolder(path, { entry, draft, root });
   if (stat?.isFile && stat.size > MAX_CONTENT_BYTES) return keepLargeFile(path, { entry, draft });
@@ -325,7 +328,7 @@ function sendFile(
     addMount(draft, entry, { type: "volume", source: volume, subpath: basename(path) });
     const text =
       `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime`;
-    warnOfVolume(text + staleWarning("file"), { path, entry, project });
+    project.notes.detail(entry.item, text);
   } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
     project.notes.action(entry.item, "the file is sent to each replica; the service cannot change it");
   }
@@ -341,8 +344,7 @@ function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; dra
   const isReadOnly = seed.isReadOnly && entry.isReadOnly;
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name], isReadOnly });
   const text = `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart`;
-  if (entry.isReadOnly) project.notes.detail(entry.item, text);
-  else warnOfVolume(text + staleWarning("file"), { path, entry, project });
+  project.notes.detail(entry.item, text);
 }
 
 /** Reports whether a service has one replica, so that a volume for a file does not keep others from their nodes. */
@@ -383,13 +385,10 @@ function keepFolder(
   const { project, service } = draft, folder = root ?? path;
   const volume = volumeOf(folder, project), subpath = relative(folder, path);
   addMount(draft, entry, { type: "volume", source: volume, subpath, noCopy: true });
-  const around = (each: string): string[] =>
-    each === "/" ? [] : [volumeOf(each, project), ...around(dirname(each))];
-  if (root !== undefined) project.folderVolumes.push({ folder: path, volume, candidates: around(path) });
   const part = subpath === "" ? "" : `${printable(subpath)} in `;
   if (statOf(folder) === undefined) {
     const text = `it becomes ${part}the new volume ${volume}; nothing is written to the folder here`;
-    return warnOfVolume(text, { path, entry, project });
+    return project.notes.detail(entry.item, text);
   }
   const mode = entryOf(entryOf(draft.section, "deploy"), "mode");
   if (mode !== undefined && textOf(mode).startsWith("global")) {
@@ -402,25 +401,7 @@ function keepFolder(
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
   const text =
     `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy`;
-  if (root === undefined) project.notes.detail(entry.item, text);
-  else warnOfVolume(text + staleWarning("folder"), { path, entry, project });
-}
-
-/** Warns that what services write to a local path goes to a volume instead. */
-function warnOfVolume(
-  text: string,
-  { path, entry, project }: { path: string; entry: VolumeEntry; project: Project },
-): void {
-  project.notes.warning(entry.item, {
-    text,
-    subject: relative(project.model.source.folder, path).replace(/^(?!\.\.(\/|$))/, "./"),
-    sentence: (paths) =>
-      `${paths} are kept in volumes; nothing is written to these paths here, so a backup job that reads them would save stale data`,
-  });
-}
-
-function staleWarning(original: "file" | "folder"): string {
-  return `; the ${original} here is no longer written, so a backup job that reads it would save stale data`;
+  project.notes.detail(entry.item, text);
 }
 
 /** The name is relative to the project directory, because included files in different folders can have folders of the same name. */

@@ -108,6 +108,7 @@ export class StoreMember {
       view: { liveNodes: () => [] },
       folders: { uses: () => [] },
       volumeRecords: { declaredBy: () => [], holders: () => [], registers: () => [] },
+      dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
       defaultCopies: () => 1,
       appVolumes: { of: () => () => [] },
       uniqueness: { lockAll: async function* () {} },

@@ -29,6 +29,8 @@ export interface VolumeCopy {
   service: Service;
   /** Set if only the image declares the volume. */
   slotId?: string;
+  /** Path of such a volume in the container. */
+  target?: string;
 }
 
 /** Returns the copies to make. A volume is listed several times if it would have several sources. */
@@ -81,6 +83,7 @@ function declaredCopies(
       source,
       service,
       slotId: slot,
+      target,
     }));
   });
 }

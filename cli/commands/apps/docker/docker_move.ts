@@ -29,7 +29,7 @@ export class DockerMove {
   readonly #plan: MovePlan;
   readonly #deployment: Deployment & { engine: DockerEngine };
   readonly #containers: ProjectContainers;
-  readonly #created = { images: [] as string[], volumes: [] as string[] };
+  readonly #newImages: string[] = [];
   /** Whether all volumes are copied. No other move can have got that far, so the application is ours from then on. */
   #isFilled = false;
   readonly #listeners = new DisposableStack();
@@ -68,7 +68,7 @@ export class DockerMove {
       .catch(api.failure(action, interrupt));
     for (const image of this.#plan.images) {
       const name = await takeImage(image, { digests, api, interrupt, io });
-      if (!images.some((each) => each.name === name)) this.#created.images.push(name);
+      if (!images.some((each) => each.name === name)) this.#newImages.push(name);
     }
   }
 
@@ -109,15 +109,10 @@ export class DockerMove {
       const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[slotId ?? volume];
       await this.#say(`copying Docker's volume ${shortName(source.Name)} (${formatBytes(copy.sizeBytes)})`);
       const archive = packVolume(source, { idMaps: this.#idMapsOf(copy), signal });
-      try {
-        nodes.set(
-          volume,
-          volumeNodes[volume] = await importVolume({ name: volume, node, archive }, { api, interrupt }),
-        );
-      } finally {
-        // An interrupt can come just after the agent has created it.
-        if (nodes.has(volume) || signal.aborted) this.#created.volumes.push(volume);
-      }
+      nodes.set(
+        volume,
+        volumeNodes[volume] = await importVolume({ name: volume, node, archive }, { api, interrupt }),
+      );
     }
     this.#isFilled = true;
   }
@@ -167,7 +162,7 @@ export class DockerMove {
       await api.client(VolumeService).remove({ name }, { timeoutMs: 0 })
         .catch(api.failure(`Cannot remove volume "${name}"`)).catch(warn);
     }
-    for (const imageRef of this.#created.images) {
+    for (const imageRef of this.#newImages) {
       await api.client(ImageService).removeImage({ imageRef })
         .catch(api.failure(`Cannot remove image "${imageRef}"`)).catch(warn);
     }
@@ -240,11 +235,12 @@ export class DockerMove {
   /** Returns the volumes that were copied, and those that the project's folders and the rollout have added. */
   async #newVolumes(): Promise<string[]> {
     const { api } = this.#deployment, { application } = this.#plan;
-    if (!this.#isFilled && this.#created.volumes.length === 0) return [];
+    // The agent deletes incomplete copies.
+    if (!this.#isFilled) return [];
     const present = await presentVolumes(application, api).catch(api.failure("Cannot list the volumes"));
     const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
     return present.map(({ name }) => name)
-      .filter((name) => this.#created.volumes.includes(name) || (this.#isFilled && !external.includes(name)));
+      .filter((name) => this.#plan.copies.some(({ volume }) => volume === name) || !external.includes(name));
   }
 
   /** Prints a line. The move goes on without its terminal. */

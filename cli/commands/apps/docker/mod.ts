@@ -5,13 +5,19 @@
 
 import { create } from "@bufbuild/protobuf";
 import { TakeOverSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  GuardedMountSchema,
+  type MountSources,
+  VolumeOriginSchema,
+} from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
+import { locationOf } from "../mount_sources.ts";
 import { bindsOf, dataBinds } from "../node_folders/binds.ts";
-import { hostnamesOf, portsOf } from "./choices.ts";
+import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { DockerMove } from "./docker_move.ts";
 import { DockerEngine } from "./engine.ts";
 import { pulledDigests } from "./images.ts";
@@ -20,7 +26,7 @@ import { refuseIfPresent } from "./present.ts";
 import { survey } from "./survey.ts";
 
 /** Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are replaced by volumes. */
-export function checkMove(deployment: Deployment): void {
+export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
   const { project: { application }, services, api } = deployment, action = actionOf(deployment);
   if (services.length > 0) {
     throw new UsageError(`${action}: --from-docker moves a whole project; name no services`);
@@ -48,6 +54,7 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
   project.builds = project.builds.filter(({ image }) =>
     !plan.images.some(({ imageRef }) => imageRef === image)
   );
+  reportCopies(project.application.sources!, plan.copies);
   await io.err(planWarnings(plan));
   const takeOver = create(TakeOverSchema, {
     hostnames: hostnamesOf(plan),
@@ -76,11 +83,28 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
   };
 }
 
-function actionOf({ project: { application } }: Deployment): string {
+/** Tells the agent which of Docker's volumes are copied. */
+function reportCopies(sources: MountSources, copies: readonly VolumeCopy[]): void {
+  for (const { volume, source: { Name, Mountpoint }, service, target } of copies) {
+    sources.copies.push(
+      create(VolumeOriginSchema, {
+        volume,
+        kind: "docker",
+        dockerVolume: Name,
+        locations: [locationOf(Mountpoint)],
+      }),
+    );
+    if (target === undefined) continue;
+    const mount = { type: "volume", source: volume, target };
+    sources.declared.push(create(GuardedMountSchema, { service: service.name, volume, mount }));
+  }
+}
+
+function actionOf({ project: { application } }: Pick<Deployment, "project">): string {
   return `Cannot move "${application.name}" from Docker`;
 }
 
-function isLocalApi({ options }: Deployment): boolean {
+function isLocalApi({ options }: Pick<Deployment, "options">): boolean {
   if (sshDestination(options) !== undefined) return false;
   const host = bareHost(apiUrl(options));
   return isLoopback(host) || Deno.networkInterfaces().some(({ address }) => address === host);

@@ -1,12 +1,11 @@
 /** Keeps the first deployment of a project from starting empty while Docker has its data. */
 
-import { Code, ConnectError } from "@connectrpc/connect";
-import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
+import { incompleteCopies, isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 import type { DockerEngine } from "./engine.ts";
 import { belongsToNode } from "../node_folders/system_paths.ts";
@@ -24,6 +23,8 @@ interface Finding {
   command: string;
   /** When Docker has last started a container of the project, milliseconds since the epoch; absent if that is unknown. */
   startedAtMs?: number;
+  /** Names that Docker's volumes would have in the cluster. */
+  copies: string[];
 }
 
 /**
@@ -33,11 +34,13 @@ interface Finding {
 export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
   const { project: { application }, options, isDryRun, action, api, io } = deployment;
   if (await findApplication(api, application.name) !== undefined) return;
+  // The agent refuses it then.
+  if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;
     return searchDisk(deployment, error.message);
   });
-  const finding = found && comparedWith(await ownVolumes(deployment), found);
+  const finding = found && await comparedWithCluster(found, deployment);
   if (finding === undefined) return;
   const text = printable(finding.text, Infinity),
     ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
@@ -73,6 +76,7 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   return project && {
     text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
     command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
+    copies: volumeCopies({ application, project, docker }).map(({ volume }) => volume),
     startedAtMs: Math.max(0, ...project.containers.map(({ State }) => Date.parse(State.StartedAt))),
   };
 }
@@ -98,6 +102,9 @@ async function searchDisk(
       text: `Docker does not answer, and has data of this project, in ${
         found.sort().map((name) => `the volume ${name}`).join(" and ")
       }`,
+      copies: keys.filter((key) => found.some((name) => name.endsWith(key))).map((key) =>
+        application.name + key
+      ),
       command: 'once Docker runs, "hypercore up --from-docker"',
     };
   } catch (error) {
@@ -116,26 +123,23 @@ function dataRoot(io: Deployment["io"]): string {
   }
 }
 
-/** Returns a finding unless the cluster has volumes of the project that are newer than Docker's last start of it. */
-function comparedWith(volumes: readonly Volume[], found: Finding): Finding | undefined {
+/** Returns a finding unless the cluster has all volumes of the project, and they are newer than Docker's last start of it. */
+async function comparedWithCluster(found: Finding, deployment: Deployment): Promise<Finding | undefined> {
+  const { project: { application }, api } = deployment, { command, copies, startedAtMs = 0 } = found;
+  const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
+  const present = await presentVolumes(application, api).catch(api.failure("Cannot list the volumes"));
+  const volumes = present.filter(({ name }) => !external.includes(name) && !isIncomplete(name, deployment));
   if (volumes.length === 0) return found;
-  const { command, startedAtMs = 0 } = found;
-  if (volumes.every(({ createdAtMs }) => createdAtMs >= startedAtMs)) return undefined;
+  const isNewer = volumes.every(({ createdAtMs }) => createdAtMs >= startedAtMs);
+  const missing = copies.filter((copy) => !present.some(({ name }) => name === copy));
+  if (isNewer && missing.length === 0) return undefined;
   return {
-    text: "Docker has started this project again, and its data may be newer than the volumes here",
+    ...found,
+    text: isNewer
+      ? `${found.text}, and the cluster lacks ${missing.join(", ")}`
+      : "Docker has started this project again, and its data may be newer than the volumes here",
     command: `after "hypercore volume remove" for ${
       volumes.map(({ name }) => name).join(", ")
     }, which deletes the data here, ${command}`,
   };
-}
-
-/** Returns the volumes that the application has left when it was removed. */
-async function ownVolumes({ project: { application }, api }: Deployment): Promise<Volume[]> {
-  const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
-  const present = await presentVolumes(application, api).catch((error) =>
-    ConnectError.from(error).code === Code.PermissionDenied
-      ? []
-      : api.failure("Cannot list the volumes")(error)
-  );
-  return present.filter(({ name }) => !external.includes(name));
 }

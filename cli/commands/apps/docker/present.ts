@@ -8,6 +8,7 @@ import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/v
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
+import { isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 
 /** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
@@ -34,7 +35,7 @@ export async function presentVolumes(
  * Returns the names of its external volumes that exist, which other applications may share.
  */
 export async function refuseIfPresent(
-  { project: { application }, api, action }: Deployment,
+  { project: { application }, api, action, known }: Deployment,
 ): Promise<string[]> {
   const { name, services } = application;
   if (await findApplication(api, name) !== undefined) {
@@ -43,7 +44,8 @@ export async function refuseIfPresent(
         `or first delete it and that data with "hypercore down ${name} --volumes"`,
     );
   }
-  const present = (await presentVolumes(application, api).catch(api.failure(action))).map(({ name }) => name);
+  const present = (await presentVolumes(application, api).catch(api.failure(action))).map(({ name }) => name)
+    .filter((name) => !isIncomplete(name, { known }));
   const own = present.filter((volume) =>
     !services.some(({ externalVolumes }) => externalVolumes.includes(volume))
   );

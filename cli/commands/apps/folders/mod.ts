@@ -20,10 +20,10 @@ import { type FolderOptions, sendEdits, updateVolume } from "./send_edits.ts";
 
 /**
  * Creates or updates the volumes of folders. A new one is created on the node with another volume of its group. If there is none, it is
- * created on the node that the dry run has planned for it. Throws CommandError if a folder's data is in another volume.
+ * created on the node that the dry run has planned for it.
  */
 export async function sendFolders(
-  { seeds, keptFiles, folderVolumes }: Pick<ComposeApplication, "seeds" | "keptFiles" | "folderVolumes">,
+  { seeds, keptFiles }: Pick<ComposeApplication, "seeds" | "keptFiles">,
   options: FolderOptions & Pick<Plan, "volumeNodes"> & { application: Application },
 ): Promise<void> {
   const { api, application, interrupt, io, volumeNodes } = options;
@@ -33,16 +33,6 @@ export async function sendFolders(
   // A deleted volume whose backups remain is listed without a node.
   const nodes = new Map(volumes.filter(({ node }) => node !== "").map(({ name, node }) => [name, node]));
   const templates = application.services.map(({ template }) => template!);
-  for (const { folder, volume, candidates } of folderVolumes) {
-    const existing = candidates.find((name) => nodes.has(name)) ?? volume;
-    if (existing === volume) continue;
-    throw new CommandError(
-      `Cannot mount "${
-        printable(folder)
-      }" from the volume ${volume}: its data is in the volume ${existing}; mount its parent folders as before, ` +
-        `or bring the data into the project with "hypercore volume export ${existing}" and remove that volume`,
-    );
-  }
   for (const kept of keptFiles.filter(({ volume }) => nodes.has(volume))) {
     await resolveConflict(kept, options).catch((error) => {
       if (

@@ -191,7 +191,7 @@ function checkUsers(conversion: Conversion, situation: Situation): void {
 }
 
 /** Returns the name by which commands know a workload. */
-export function nameOf({ application, service, workload }: NodeView["users"][number]): string {
+function nameOf({ application, service, workload }: NodeView["users"][number]): string {
   return application === "" ? workload : `${application}/${service}`;
 }
 
@@ -203,7 +203,7 @@ function leaveOut(path: string): string {
   return `leave the folder on its node with --exclude-folder ${path}`;
 }
 
-/** Never returns the name of an existing volume, which an interrupted deployment may have left with outdated files. */
+/** Never returns the name of an existing volume, which a failed rollout may have left with outdated files. */
 function volumeName(path: string, { application, taken }: Situation): string {
   const hash = createHash("sha256").update(path).digest("hex").slice(0, 8);
   const stem = `${application}.${

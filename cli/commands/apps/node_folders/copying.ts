@@ -9,11 +9,13 @@ import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
+import { isIncomplete } from "../copy_record.ts";
 import type { DeployTask, Filling } from "../deployment.ts";
 import { followRollout } from "../rollout.ts";
 import type { Room } from "../room.ts";
 import { copiesOf, type Wanted } from "./binds.ts";
 import { type Conversion, hasSource, usersOf } from "./conversions.ts";
+import { knownFolders } from "./known_folders.ts";
 import { entriesToRead, type Surveyor } from "./survey.ts";
 
 /** Stops the services that use folders, and copies these into their volumes. After a failure, it starts them again. */
@@ -22,8 +24,6 @@ export class Copying implements DeployTask {
   readonly #conversions: readonly Conversion[];
   #stopped: string[] = [];
   readonly #filled: string[] = [];
-  /** Whether all folders are copied, so that services may have started on the volumes. */
-  #isComplete = false;
 
   constructor(conversions: readonly Conversion[], deployment: Surveyor & { wanted: Wanted }) {
     this.#conversions = conversions.filter(hasSource);
@@ -80,14 +80,14 @@ export class Copying implements DeployTask {
         .catch(api.failure(action, interrupt));
       for (const name of volumes) volumeNodes[name] ??= volumeNode;
     }
-    this.#isComplete = true;
   }
 
   async undo(): Promise<void> {
     const { project: { application: { name } }, api, io } = this.#deployment;
     try {
       if (this.#filled.length + this.#stopped.length === 0) return;
-      const state = await findApplication(api, name), used = state ? await this.#usedVolumes() : [];
+      const state = await findApplication(api, name), known = await this.#knownFolders();
+      const used = state ? known.folders?.volumes.map(({ volume }) => volume) ?? [] : [];
       const kept = this.#conversions.filter(({ volume }) => used.includes(volume));
       await io.err(formatLines(
         kept.map(({ path, volume }) =>
@@ -96,9 +96,10 @@ export class Copying implements DeployTask {
       ));
       const isRolling = kept.length > 0 && state!.status === "rolling out";
       if (this.#stopped.length > 0 && !isRolling) await this.#switch("start", this.#stopped);
-      const mayBeWritten = this.#isComplete && state !== undefined;
+      // The agent deletes the incomplete ones.
       for (const volume of this.#filled) {
-        if (!used.includes(volume)) await this.#discard(volume, { mayBeWritten });
+        if (used.includes(volume) || isIncomplete(volume, { known })) continue;
+        await this.#discard(volume, { mayBeWritten: state !== undefined });
       }
     } catch (error) {
       await io.err(formatLines([`warning: ${reasonOf(error)}`]));
@@ -106,11 +107,12 @@ export class Copying implements DeployTask {
   }
 
   /** Returns the volumes that take the place of folders now. The agent decides which of them outlast a failed rollout. */
-  async #usedVolumes(): Promise<string[]> {
-    const { project: { application: { name } }, api } = this.#deployment;
-    const { folders } = await api.client(AppService).getFolders({ application: name })
-      .catch(api.failure(`Cannot find out whether "${name}" uses its new volumes`));
-    return folders?.volumes.map(({ volume }) => volume) ?? [];
+  #knownFolders() {
+    const { project, api } = this.#deployment;
+    return knownFolders(project, {
+      api,
+      action: `Cannot find out whether "${project.application.name}" uses its new volumes`,
+    });
   }
 
   /** Removes a volume that no deployment will use, unless a replica may have confirmed writes to it before it failed. */

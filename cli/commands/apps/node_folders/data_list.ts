@@ -7,7 +7,7 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { formatBytes } from "../../../output/mod.ts";
 import { listFolder, sourceOf } from "../folders/local_folder.ts";
 import { type Bind, copiesOf, type Wanted } from "./binds.ts";
-import { type Conversion, hasSource, nameOf, usersOf } from "./conversions.ts";
+import { type Conversion, hasSource, usersOf } from "./conversions.ts";
 import type { Sent } from "./sent_paths.ts";
 
 /** An entry of `data` in the result of `deploy --json`. */
@@ -52,7 +52,11 @@ export function dataOf(
     const ofNode = conversion?.path ?? converted.find((each) => each.volume === volume)?.path;
     const ofProject = seed
       ? sourceOf(seed)
-      : project.folderVolumes.find((each) => each.volume === volume)?.folder;
+      : project.localMounts.find(({ service, target }) =>
+        services.find(({ name }) => name === service)!.template!.mounts.some((each) =>
+          each.target === target && each.source === volume
+        )
+      )?.path;
     return {
       kind: ofNode ? "node folder" : ofProject ? "project folder" : "volume",
       path: ofNode ?? ofProject,
@@ -103,18 +107,12 @@ export function conversionLines(conversion: Conversion, application: string): st
   const own = usersOf(conversion).filter((user) => user.application === application).map(({ service }) =>
     service
   );
-  const readers = usersOf(conversion).filter((user) => user.application !== application && user.readOnly).map(
-    nameOf,
-  );
   const mounts = Object.entries(facts.networkMounts)
     .filter(([point]) => !excluded.some((each) => `${point}/`.startsWith(`${facts.realPath}/${each}/`)));
   return [
     `! copies ${path} of ${node} (${users}; ${formatBytes(facts.sizeBytes)}) to the volume ${volume}`,
     `    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`,
     ...own.length > 0 ? [`    stops ${[...new Set(own)].join(", ")} until it is copied`] : [],
-    ...readers.length > 0
-      ? [`    ${[...new Set(readers)].join(", ")} will go on reading the stale ${what}`]
-      : [],
     ...mounts.map(([point, type]) =>
       `    it has files of the network mount ${point} (${type}); --exclude-folder leaves a path out`
     ),

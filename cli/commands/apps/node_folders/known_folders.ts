@@ -1,37 +1,40 @@
 import { posix } from "node:path";
-import { create } from "@bufbuild/protobuf";
 import { type Placed, withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
-import {
-  AppService,
-  type GetFoldersResponse,
-  GetFoldersResponseSchema,
-} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { nodeMountNote } from "../../../compose/service/volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
+import type { Deployment } from "../deployment.ts";
+import { describeSources } from "../mount_sources.ts";
 import { bindsOf } from "./binds.ts";
 import { keepSentPaths } from "./sent_paths.ts";
 
-/** Returns what the cluster remembers of a project's folders, and makes its services mount those that have become volumes. */
-export async function useKnownFolders(
-  project: ComposeApplication,
+/** Returns what the cluster remembers of a project's folders. */
+export function knownFolders(
+  { application }: ComposeApplication,
   { api, action }: { api: Api; action: string },
 ): Promise<GetFoldersResponse> {
-  const { name, services } = project.application;
-  if (bindsOf(services).length === 0) return create(GetFoldersResponseSchema);
-  const known = await api.client(AppService).getFolders({ application: name }).catch(api.failure(action));
-  useVolumes(project, known.folders?.volumes ?? []);
-  return known;
+  return api.client(AppService).getFolders({ application: application.name }).catch(api.failure(action));
+}
+
+/** Makes the services of a project mount the volumes that have taken the place of their sources. */
+export function useKnownFolders(
+  project: ComposeApplication,
+  { known: { folders }, options, io }: Pick<Deployment, "known" | "options" | "io">,
+): void {
+  useVolumes(project, folders?.volumes ?? []);
+  describeSources(project, { folders, options, io });
 }
 
 /** Gives a project's services the volumes and contents that earlier deployments have put in place of their folders. */
 export async function useDeployedFolders(
   project: ComposeApplication,
-  options: { api: Api; action: string },
+  options: Pick<Deployment, "api" | "action" | "options" | "io">,
 ): Promise<void> {
-  const known = await useKnownFolders(project, options);
+  const known = await knownFolders(project, options);
+  useKnownFolders(project, { ...options, known });
   keepSentPaths(bindsOf(project.application.services), known);
   forgetUnmounted(project);
 }

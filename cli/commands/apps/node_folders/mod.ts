@@ -10,11 +10,18 @@ import { create } from "@bufbuild/protobuf";
 import { nearest, type Placed } from "../../../../agent/spec/folder_volumes.ts";
 import { isPinned } from "../../../../agent/spec/folders.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { AppFoldersSchema, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppFoldersSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  LocalMountSchema,
+  type MountSources,
+  VolumeOriginSchema,
+} from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
+import { locationOf } from "../mount_sources.ts";
 import { protectionOf } from "../protection.ts";
 import { planAllowances } from "./allowances.ts";
 import {
@@ -38,7 +45,8 @@ import { belongsToNode } from "./system_paths.ts";
 /** Replaces the folders in the project's application by their volumes or contents, and returns the tasks that lead there. */
 export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> {
   const { project, project: { application } } = given, mounted = bindsOf(application.services);
-  const known = await useKnownFolders(project, given), before = known.folders ?? create(AppFoldersSchema);
+  useKnownFolders(project, given);
+  const { known } = given, before = known.folders ?? create(AppFoldersSchema);
   const { all: excluded, remembered } = exclusionsOf(given, {
     binds: mounted,
     before: before.excluded,
@@ -49,7 +57,6 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
   const deployment = {
     ...given,
     root: mounted.length > 0 ? rootAccess(given) : undefined,
-    known,
     wanted,
     excluded,
   };
@@ -60,6 +67,7 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
   ]);
   const sent = await sendSmallPaths(deployment);
   forgetUnmounted(project);
+  reportSources(application.sources!, { conversions, sent });
   const fresh = sent.filter(({ state }) => state === "new").map(({ path, node }) => ({ path, node }));
   if (added.length + fresh.length > 0 || !isDeepStrictEqual(remembered, before.excluded)) {
     application.folders = create(AppFoldersSchema, {
@@ -84,6 +92,23 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     ...conversions.length > 0 ? [new Copying(conversions, deployment)] : [],
     ...planFirstBackup([...converted, ...added], deployment),
   ];
+}
+
+/** Tells the agent which paths of nodes are copied or sent. */
+function reportSources(
+  { copies, localMounts }: MountSources,
+  { conversions, sent }: Pick<FolderPlan, "conversions" | "sent">,
+): void {
+  for (const { volume, facts: { realPath: path }, source: { node } } of conversions) {
+    copies.push(create(VolumeOriginSchema, { volume, kind: "node", locations: [{ path, node }] }));
+  }
+  for (
+    const { service, mount: { target }, path } of sent.filter(({ state }) => state !== "kept").flatMap((
+      { binds },
+    ) => binds)
+  ) {
+    localMounts.push(create(LocalMountSchema, { service: service.name, target, location: locationOf(path) }));
+  }
 }
 
 /** Returns the task that backs up the copied folders that get no mirrors; none if there are none. */
@@ -112,7 +137,7 @@ function placesOf(
 
 /** Returns the folders that become volumes now, with their sizes. Throws {@linkcode CommandError} if one cannot. */
 async function convert(
-  deployment: Surveyor & { known: GetFoldersResponse; wanted: Wanted; excluded: string[] },
+  deployment: Surveyor & { wanted: Wanted; excluded: string[] },
 ): Promise<Conversion[]> {
   const { project: { application: { name, services } }, known, wanted, excluded, api, action } = deployment;
   // Copies and backups apply to all services that run, whichever are named.
@@ -134,7 +159,7 @@ async function convert(
     homes: known.homes,
     isLocal: deployment.options.fromDocker === true,
     elsewhere: [...excluded, ...converted.map(({ path }) => path)],
-    taken: new Set(volumes.map(({ name }) => name)),
+    taken: new Set(volumes.map(({ name }) => name).filter((name) => !isIncomplete(name, deployment))),
   });
   await measure(conversions, deployment);
   return conversions;
@@ -142,16 +167,13 @@ async function convert(
 
 /** Returns the task that tells the user where the data is, and asks before a folder becomes a volume. */
 function reportOf({ project, isDryRun }: Deployment, plan: FolderPlan): DeployTask {
-  const { wanted, conversions, converted, sent, staying } = plan, { name, services } = project.application;
+  const { wanted, conversions, sent, staying } = plan, { name, services } = project.application;
   const isWanted = services.some((service) => isProtected(service, wanted));
   const data = isWanted && isDryRun ? dataOf(project, plan) : [];
   const left = staying.filter(({ mount, service }) =>
     isProtected(service, wanted) && !mount.readOnly && isPinned(mount)
   );
   const lines = [
-    ...converted.map(({ path, volume }) =>
-      `= keeps ${path} in the volume ${volume}; nothing is written to that path of a node`
-    ),
     ...Array.from(Map.groupBy(left, ({ path }) => path).values(), leftLine),
     ...conversions.flatMap((each) => conversionLines(each, name)),
     ...sent.map(sentLine),

@@ -1,0 +1,66 @@
+/** Tells whether a mounted path has the outdated original of a volume. Without I/O. */
+
+import { posix } from "node:path";
+import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Location } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { isWithin } from "../../../spec/mounts.ts";
+
+/** A location. One with neither node nor host can be on any machine. */
+export type Place = Pick<Location, "path"> & Partial<Omit<Location, "$typeName">>;
+
+/** A place whose current data is in a volume. */
+export interface Claim extends Place {
+  application: string;
+  volume: string;
+  /** Relative paths in it that the volume does not have. */
+  excluded: string[];
+}
+
+/** Returns the places that an application's complete volumes have replaced. */
+export function claimsOf(application: string, { origins, volumes }: AppFolders): Claim[] {
+  const excludedFrom = (outer: string, volume: string) =>
+    volumes.filter((each) => each.volume !== volume && isWithin(each.path, outer))
+      .map(({ path }) => posix.relative(outer, path));
+  const mounted = volumes.filter(({ volume }) => volume !== "").map(({ path, node, volume }) => ({
+    application,
+    volume,
+    path,
+    node: node || origins.find((each) => each.volume === volume)?.locations[0]?.node,
+    excluded: excludedFrom(path, volume),
+  }));
+  const real = origins.filter(({ isIncomplete }) => !isIncomplete).flatMap(({ volume, kind, locations }) => {
+    const excluded = mounted.find((each) => each.volume === volume)?.excluded ?? [];
+    // Version 0.2.0 has stored no locations, but has named most volumes after their paths.
+    const places = kind === "project" && locations.length === 0
+      ? [{ path: "", projectPath: volume.slice(application.length + 1).replaceAll(".", "/") }]
+      : locations;
+    return places.map((place) => ({ ...place, application, volume, excluded }));
+  });
+  return [...mounted, ...real];
+}
+
+/**
+ * Returns how many levels a place lies below a claim: zero for the same path, and -1 for one around it. Undefined if they have no files
+ * in common. `application` is the one that mounts it; its checkouts all stand for one project.
+ */
+export function depthIn(claim: Claim, place: Place & { application?: string }): number | undefined {
+  const isSameProject = claim.application === place.application && claim.projectPath && place.projectPath;
+  if (!isSameProject && (claim.path === "" || !isSameMachine(claim, place))) return undefined;
+  const [outer, path] = [claim, place].map((each) =>
+    isSameProject ? inProject(each.projectPath!) : each.path
+  );
+  if (!isWithin(path, outer)) return isWithin(outer, path) ? -1 : undefined;
+  if (claim.excluded.some((each) => isWithin(path, posix.join(outer, each)))) return undefined;
+  return path.split("/").length - outer.split("/").length;
+}
+
+function isSameMachine(a: Place, b: Place): boolean {
+  if (a.host && b.host) return a.host === b.host;
+  if (a.node && b.node) return a.node === b.node;
+  return [a, b].some(({ node, host }) => !node && !host);
+}
+
+/** Returns an absolute path in a made-up folder, which is deep enough for paths that begin with `..`. */
+function inProject(path: string): string {
+  return posix.resolve("/\0".repeat(32), path);
+}

@@ -1,0 +1,128 @@
+import { once } from "node:events";
+import { create } from "@bufbuild/protobuf";
+import type { AppFolders as Folders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type CopyRequest,
+  type MountSources,
+  MountSourcesSchema,
+} from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import type { RecordSync } from "../../../cluster/records/record_sync.ts";
+import { type Locks, takeWithin } from "../../../cluster/state/locks.ts";
+import type { OnBehalf } from "../../../rpc/principal.ts";
+import type { Scope } from "../../../rpc/scope.ts";
+import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
+import type { WorkloadCalls } from "../app_controller.ts";
+import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
+import type { AppLocks } from "../app_locks.ts";
+import type { AppStore } from "../app_store.ts";
+import { checkAppName, refusal } from "../check_application.ts";
+import { isReplaced } from "./mount_rules.ts";
+import { acceptedSources } from "./next_record.ts";
+
+/** Maximum wait for the end of another deployment that copies data of the same application, milliseconds. */
+const WAIT_MS = 5_000;
+
+export interface OriginCopiesOptions extends AppFoldersOptions {
+  nodeId: string;
+  nodeName: string;
+  store: AppFoldersOptions["store"] & Pick<AppStore, "putFolders">;
+  locks: Pick<Locks, "take">;
+  appLocks: Pick<AppLocks, "take">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  calls: Pick<WorkloadCalls, "removeVolume">;
+  newId: () => string;
+}
+
+type Call = OnBehalf & { signal: AbortSignal; scope?: Scope };
+
+/**
+ * Records which volumes a client is about to fill. Each import is atomic, but a client can die between two, and an original can change
+ * after its copy. So a copy counts only once its deployment is stored. Until then no workload has mounted it, and it can be deleted.
+ */
+export class OriginCopies {
+  readonly #options: OriginCopiesOptions;
+
+  constructor(options: OriginCopiesOptions) {
+    this.#options = options;
+  }
+
+  /** See `AppService.BeginCopy`. Throws `unavailable` while another client copies. */
+  async *begin(request: CopyRequest, call: Call): AsyncGenerator<{ copyId: string }> {
+    const { locks, volumeRecords, newId } = this.#options, { application } = request, { signal } = call;
+    const { action, sources } = this.#accept(request, call), copyId = newId();
+    const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
+    const lock = await takeWithin(take, { timeoutMs: WAIT_MS, signal });
+    if (lock.kind === "held") {
+      throw refusal(action, "unavailable", "another deployment is copying its data; wait for its end");
+    }
+    // The stream of a client that has died is not read to its end.
+    const released = (signal.aborted ? Promise.resolve() : once(signal, "abort")).then(() => lock.release());
+    await this.#update(application, { ...call, action }, async (before) => {
+      const isNew = (volume: string) =>
+        before.origins.find((each) => each.volume === volume)?.isIncomplete ??
+          volumeRecords.holders(volume).length === 0;
+      const added = sources.copies.filter(({ volume }) => isNew(volume)).map((each) => ({
+        ...each,
+        isIncomplete: true,
+      }));
+      const origins = [...await this.#discard(before, { ...call, sources, action }), ...added];
+      if (origins.length > MAX_FOLDERS) {
+        throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders`);
+      }
+      return { ...before, origins, copyId };
+    });
+    yield { copyId };
+    await released;
+  }
+
+  /** See `AppService.CancelCopy`. */
+  async cancel(request: CopyRequest, call: Call): Promise<void> {
+    const { action, sources } = this.#accept(request, call);
+    await this.#update(request.application, { ...call, action }, async (before) => {
+      if (sources.copyId === "" || before.copyId !== sources.copyId) return undefined;
+      return { ...before, origins: await this.#discard(before, { ...call, sources, action }), copyId: "" };
+    });
+  }
+
+  #accept({ application, sources = create(MountSourcesSchema) }: CopyRequest, { scope }: Call) {
+    const action = `deploy "${application.slice(0, 64)}"`, { nodeName } = this.#options;
+    checkAppName(application, action);
+    return { action, sources: acceptedSources(sources, { application, action, scope, nodeName }) };
+  }
+
+  async #update(
+    application: string,
+    call: Call & { action: string },
+    next: (before: Folders) => Promise<Folders | undefined>,
+  ): Promise<void> {
+    const { store, appLocks, nodeId } = this.#options, lock = await appLocks.take(application, call);
+    try {
+      const folders = await next(new AppFolders(this.#options).of(application));
+      if (folders !== undefined) await store.putFolders(application, folders);
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+
+  /** Deletes the incomplete copies that `sources` replace. Returns the other origins. */
+  async #discard(
+    { origins }: Folders,
+    { sources, action, by }: Call & { sources: MountSources; action: string },
+  ) {
+    const { volumeRecords, calls, recordSync, nodeId } = this.#options;
+    const replaced = origins.filter((each) => each.isIncomplete && isReplaced(each, sources));
+    for (const holder of replaced.flatMap(({ volume }) => volumeRecords.holders(volume))) {
+      await calls.removeVolume(holder, { by }).catch((error) => {
+        if (error instanceof RuntimeError && error.code === "not-found") return;
+        throw refusal(
+          action,
+          "precondition",
+          `the unfinished copy ${holder.name} on ${holder.nodeName} cannot be deleted: ${reasonOf(error)}`,
+        );
+      });
+      if (holder.nodeId !== nodeId) await recordSync.catchUpAll(holder.nodeId);
+    }
+    return origins.filter((each) => !replaced.includes(each));
+  }
+}

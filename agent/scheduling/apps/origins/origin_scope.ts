@@ -1,0 +1,28 @@
+import * as origin from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { all, denied, type FieldRules, ownApplication, rules } from "../../../rpc/scope.ts";
+
+/** Rules for tokens with a scope. They copy only folders of their projects, and their locations keep nobody else from a path. */
+export const ORIGIN_FIELDS: FieldRules = [
+  rules(origin.CopyRequestSchema, { application: ownApplication, sources: "nested" }),
+  rules(origin.MountSourcesSchema, {
+    ...all("nested", "localMounts copies choices"),
+    ...all("free", "copyId isOnNode"),
+    ...all("refused", "declared abandonsMove"),
+  }),
+  rules(origin.VolumeOriginSchema, {
+    volume: ({ volume }, scope) => scope.requireResource("volume", volume),
+    kind({ kind, volume }) {
+      if (kind !== "project") {
+        throw denied("fill volume", volume, "only folders of the project can be copied");
+      }
+    },
+    locations: "nested",
+    ...all("refused", "dockerVolume isIncomplete"),
+  }),
+  rules(origin.LocalMountSchema, { ...all("free", "service target"), location: "nested" }),
+  rules(origin.LocationSchema, {
+    ...all("free", "path host projectPath"),
+    ...all("refused", "node isScoped"),
+  }),
+  rules(origin.MountChoiceSchema, all("free", "service target keeps replaced")),
+];

@@ -1,0 +1,97 @@
+/** The sources of a service's mounts, as the guard of converted mounts compares them. See docs/explanations/compose.md. */
+
+import { posix } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import { type Mount, MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { GuardedMount, MountChoice } from "../../proto/gen/hypercore/v1/origin_pb.ts";
+import { isOfSlot, isWithin } from "../../runtime/volumes/names.ts";
+
+/** Identifies a mount within an application. */
+export interface MountPlace {
+  service: string;
+  target: string;
+}
+
+/** A mount that would get another source than its guard has. */
+export interface SourceChange extends MountPlace {
+  guard: GuardedMount;
+  given: Mount;
+  /** What the user has chosen, now or earlier; undefined if nothing. */
+  choice: "keep" | "switch" | undefined;
+}
+
+/** Returns `SERVICE:TARGET`, as in `--mount-data` and in messages. */
+export function mountName({ service, target }: MountPlace): string {
+  return `${service}:${target}`;
+}
+
+/** Returns the entry for a mount; undefined if there is none. */
+export function entryFor<T extends MountPlace>(place: MountPlace, entries: readonly T[]): T | undefined {
+  return entries.findLast((each) => mountName(each) === mountName(place));
+}
+
+/** Returns a service's mounts. Files that are sent with the application count as mounts of the type `content`. */
+export function mountsOf({ template }: Service): Mount[] {
+  const { mounts, files } = template!;
+  const sent = files.filter(({ target }) => !mounts.some((each) => each.target === target));
+  return [
+    ...mounts,
+    ...sent.map(({ target }) => create(MountSchema, { type: "content", target, readOnly: true })),
+  ];
+}
+
+/** Returns a text that is equal for mounts of the same data: `TYPE:SOURCE`, with the subpath. */
+export function sourceKey({ type, source, subpath }: Mount): string {
+  return `${type}:${type === "bind" ? posix.resolve("/", source) : posix.join(source, subpath)}`;
+}
+
+/** Reports whether a volume takes the place of a folder or file. Those of anonymous mounts have two dots in their names. */
+export function isFolderVolume(volume: string, application: string): boolean {
+  return volume.startsWith(`${application}.`) && !volume.includes("..");
+}
+
+/** Returns an error message if a choice names no mount of these services, nor a path in a folder of a node that they mount. */
+export function choiceProblem(
+  choices: readonly MountPlace[],
+  services: readonly Service[],
+): string | undefined {
+  const unknown = choices.find(({ service, target }) =>
+    !services.filter(({ name }) => name === service).flatMap(mountsOf)
+      .some((mount) => mount.type === "bind" ? isWithin(target, mount.target) : mount.target === target)
+  );
+  return unknown &&
+    `--mount-data: there is no mount "${
+      mountName(unknown).slice(0, 256)
+    }"; name a service and a path in its container`;
+}
+
+/** Returns the guarded mounts of a service whose sources differ from the present ones. */
+export function sourceChanges(
+  service: Service,
+  { guards, choices }: { guards: readonly GuardedMount[]; choices: readonly MountChoice[] },
+): SourceChange[] {
+  return mountsOf(service).flatMap((given) => {
+    const place = { service: service.name, target: given.target }, key = sourceKey(given);
+    const guard = guards.find((each) => each.service === service.name && each.mount!.target === given.target);
+    if (guard === undefined || sourceKey(guard.mount!) === key) return [];
+    const keeps = entryFor(place, choices)?.keeps ?? (guard.aliases.includes(key) || undefined);
+    return { ...place, guard, given, choice: keeps === undefined ? undefined : keeps ? "keep" : "switch" };
+  });
+}
+
+/** Returns a service whose mounts have their present sources instead of these changes. */
+export function withKeptSources(service: Service, changes: readonly SourceChange[]): Service {
+  if (changes.length === 0) return service;
+  const template = service.template!;
+  const changeAt = (target: string) => changes.find((each) => each.target === target);
+  const mounts = mountsOf(service).flatMap((mount) => {
+    const kept = changeAt(mount.target)?.guard.mount;
+    if (kept === undefined) return mount.type === "content" ? [] : mount;
+    // Without a mount, the replica gets the volume that its image declares.
+    if (isOfSlot(kept.source)) return [];
+    return { ...kept, readOnly: mount.readOnly, noCopy: kept.noCopy || kept.subpath !== "" };
+  });
+  const files = template.files.filter(({ target }) => changeAt(target) === undefined);
+  return { ...service, template: { ...template, mounts, files } };
+}

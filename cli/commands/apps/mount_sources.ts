@@ -1,0 +1,103 @@
+/** Tells the agent where the mounts of a project come from. The agent guards them; see agent/scheduling/apps/origins/. */
+
+import { existsSync } from "node:fs";
+import { basename, dirname, join, relative } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import {
+  choiceProblem,
+  entryFor,
+  mountName,
+  type SourceChange,
+  sourceChanges,
+  sourceKey,
+  withKeptSources,
+} from "../../../agent/spec/mount_sources.ts";
+import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type Location,
+  LocationSchema,
+  MountSourcesSchema,
+} from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { apiEndpoint, sshDestination } from "../../client/mod.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
+import { shareCopies } from "../../compose/volume_copies.ts";
+import { UsageError } from "../../exit.ts";
+import { printable } from "../../output/mod.ts";
+import type { Deployment, DeployOptions } from "./deployment.ts";
+
+/** Sets `Application.sources`, and gives the mounts whose data the user keeps their present sources, so that no other is copied. */
+export function describeSources(
+  project: ComposeApplication,
+  { folders, options, io }: Pick<Deployment, "options" | "io"> & { folders: AppFolders | undefined },
+): void {
+  const { application } = project;
+  const { choices } = application.sources ??= create(MountSourcesSchema, {
+    localMounts: project.localMounts.map(({ path, ...place }) => ({
+      ...place,
+      location: locationOf(path, project),
+    })),
+    choices: options.mountData,
+    isOnNode: sshDestination(options) === undefined && apiEndpoint(options, io).isLocal,
+  });
+  if (folders === undefined) return;
+  for (const service of application.services) {
+    const kept = sourceChanges(service, { guards: folders.mounts, choices }).filter(({ choice }) =>
+      choice === "keep"
+    );
+    if (kept.length === 0) continue;
+    service.template = withKeptSources(service, kept).template;
+    shareCopies(application.services.map(({ template }) => template!));
+    for (const change of kept) {
+      const choice = entryFor(change, choices);
+      if (choice !== undefined) choice.replaced = sourceKey(change.given);
+      redirectEdits(change, { project, folders });
+    }
+  }
+}
+
+/** Throws {@linkcode UsageError} if `--mount-data` names no mount of these services. */
+export function checkChoices(
+  services: readonly Service[],
+  { mountData = [] }: Pick<DeployOptions, "mountData">,
+): void {
+  const problem = choiceProblem(mountData, services);
+  if (problem !== undefined) throw new UsageError(printable(problem, Infinity));
+}
+
+/** Returns the location of an absolute path of this machine. With `project`, it also has the path within that. */
+export function locationOf(path: string, project?: Pick<ComposeApplication, "folder">): Location {
+  const real = realPath(path);
+  const projectPath = project && (relative(project.folder, real) || ".");
+  return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath });
+}
+
+/** Sends the edits of a renamed folder to the volume that it keeps. Other paths have no common ancestor with their volumes. */
+function redirectEdits(
+  change: SourceChange,
+  { project, folders }: { project: ComposeApplication; folders: AppFolders },
+): void {
+  const local = entryFor(change, project.localMounts), { source: volume, subpath } = change.guard.mount!;
+  if (local === undefined) return;
+  const [seed, other] = [change.given.source, volume].map((name) =>
+    project.seeds.find((each) => each.volume === name)
+  );
+  const isRenamed = seed !== undefined && subpath === change.given.subpath &&
+    (other ?? seed).folder === seed.folder &&
+    folders.origins.some((each) => each.volume === volume && each.kind === "project");
+  if (isRenamed && other === undefined) project.seeds = [...project.seeds, { ...seed, volume }];
+  if (isRenamed || !existsSync(local.path)) return;
+  const text = printable(
+    `${mountName(change)} keeps its data in ${volume}, and gets no edits of ${local.path}`,
+    Infinity,
+  );
+  project.notes = [...project.notes, { kind: "action", text }];
+}
+
+/** Resolves the symbolic links of a path, as far as it exists and can be read. */
+function realPath(path: string): string {
+  try {
+    return Deno.realPathSync(path);
+  } catch {
+    return join(realPath(dirname(path)), basename(path));
+  }
+}

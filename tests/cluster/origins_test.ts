@@ -1,0 +1,252 @@
+import assert from "node:assert/strict";
+import { dirname } from "node:path";
+import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { clientOf, startNodes } from "./nodes.ts";
+
+const TOKEN = "the-token-in-the-data-dir";
+
+async function* stream<T>(messages: T[]): AsyncGenerator<T> {
+  yield* messages;
+}
+
+function write(path: string, text: string): void {
+  Deno.mkdirSync(dirname(path), { recursive: true });
+  Deno.writeTextFileSync(path, text);
+}
+
+Deno.test("the agent guards converted mounts and their originals", async ({ step }) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  const { nodes: [node] } = stack.use(await startNodes(["n1"], () => ({ parts: { token: TOKEN } })));
+  node.engine.onExec = withoutShell();
+  const env = {
+    HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+    HYPERCORE_DATA_DIR: node.dataDir,
+  };
+  const root = { env, files: { [`${node.dataDir}/${TOKEN_FILE}`]: TOKEN } };
+  /** Runs a command in a project's folder, and returns all its output. */
+  const cli = async (line: string, { code = 0, project = "shop", token = "" } = {}) => {
+    const world = token === "" ? root : { env: { ...env, HYPERCORE_TOKEN: token } };
+    const result = await runCli(line.split(" "), { ...world, cwd: `${dir}/${project}` });
+    assert.equal(result.code, code, result.out + result.err);
+    return result.out + result.err;
+  };
+  const define = (project: string, ...volumes: string[]) => {
+    const db = { image: "db:1", healthcheck: { test: ["CMD", "true"] }, volumes };
+    write(`${dir}/${project}/compose.yaml`, JSON.stringify({ services: { db }, volumes: { a: {}, b: {} } }));
+  };
+  const sourcesOf = (application: string) =>
+    node.running.cluster.core.replicas(application).filter(({ workload }) => workload.status === "running")
+      .flatMap(({ workload }) => workload.sourceRequest!.mounts).map(({ source }) => source).join();
+  const read = (volume: string, path: string) =>
+    Deno.readTextFileSync(`${node.dataDir}/volumes/${volume}/data/${path}`);
+  const refused = { code: 1 },
+    headers = { authorization: `Bearer ${TOKEN}` },
+    apps = clientOf(node, AppService);
+  /** Acts as a client that has copied the first of these volumes, until `die` is called. */
+  const beginCopy = async (application: string, { kind, volumes }: { kind: string; volumes: string[] }) => {
+    const life = new AbortController();
+    const copies = volumes.map((volume) => ({
+      volume,
+      kind,
+      locations: [{ path: `/origin/${volume}`, node: "n1" }],
+    }));
+    const call = apps.beginCopy({ application, sources: { copies } }, { headers, signal: life.signal })
+      [Symbol.asyncIterator]();
+    const { copyId } = (await call.next()).value, ended = call.next().catch(() => {});
+    await clientOf(node, VolumeService).import(
+      stream([
+        { request: { case: "start" as const, value: { name: volumes[0] } } },
+        { request: { case: "data" as const, value: new Uint8Array(10_240) } },
+        { request: { case: "end" as const, value: true } },
+      ]),
+      { headers },
+    );
+    write(`${node.dataDir}/volumes/${volumes[0]}/data/1`, "outdated");
+    return { sources: { copies, copyId }, die: () => (life.abort(), ended) };
+  };
+  const deployWith = (name: string, { sources, volume }: { sources: object; volume: string }) => {
+    const template = {
+      imageRef: "db:1",
+      health: { test: ["CMD", "true"] },
+      mounts: [{ type: "volume", source: volume, target: "/a" }],
+    };
+    return Array.fromAsync(
+      apps.deploy({ application: { name, sources, services: [{ name: "db", template }] } }, { headers }),
+    );
+  };
+
+  await step("only the deployment that converts a folder warns of backup jobs", async () => {
+    write(`${dir}/shop/data/sub/1`, "row");
+    define("shop", "./data:/data");
+    assert.match(
+      await cli("up"),
+      /^warning: from now on, what services write to \.\/data is kept in volumes/m,
+    );
+    assert.doesNotMatch(await cli("up"), /stale/);
+  });
+
+  await step("any other source is refused, also with --yes, in run and after down", async () => {
+    Deno.renameSync(`${dir}/shop/data`, `${dir}/shop/rows`);
+    for (const mount of ["a:/data", `${dir}/elsewhere:/data`, "./rows:/data:ro", "./rows:/data"]) {
+      define("shop", mount);
+      assert.match(
+        await cli("up --yes", refused),
+        /db:\/data has its data in the volume shop\.data \(from \.\/data\), and would get/,
+      );
+    }
+    assert.match(await cli("run db true", { code: 125 }), /would get \.\/rows instead/);
+    await cli("down --volumes");
+    assert.match(await cli("up", refused), /--mount-data db:\/data=keep .* --mount-data db:\/data=switch/);
+    assert.match(await cli("up --mount-data db:/dat=keep", { code: 2 }), /there is no mount "db:\/dat"/);
+    assert.deepEqual(node.running.volumeRecords.holders().map(({ name }) => name), ["shop.data"]);
+  });
+
+  await step("keep is remembered, and the renamed folder's edits arrive", async () => {
+    await cli("up --mount-data db:/data=keep");
+    write(`${dir}/shop/rows/2`, "edit");
+    await cli("up");
+    assert.deepEqual([sourcesOf("shop"), read("shop.data", "2")], ["shop.data", "edit"]);
+    assert.match(
+      await cli("run -v other:/data db true", { code: 125 }),
+      /would get the volume other instead/,
+    );
+  });
+
+  await step("a switch counts only if its rollout succeeds, and a rollback needs a choice", async () => {
+    define("shop", "a:/data");
+    node.engine.images = new Set();
+    await cli("up --mount-data db:/data=switch", refused);
+    node.engine.images = new Set(["db:1"]);
+    assert.match(await cli("up", refused), /has its data in the volume shop\.data/);
+    await cli("up --mount-data db:/data=switch");
+    assert.match(
+      await cli("rollback shop 1", refused),
+      /has its data in the volume shop_a, and would get the volume shop\.data/,
+    );
+    await cli("rollback shop 1 --mount-data db:/data=switch");
+    assert.equal(sourcesOf("shop"), "shop.data");
+  });
+
+  await step("a removed mount stays guarded, and other mounts change freely", async () => {
+    for (const mount of ["a:/other", "b:/other"]) {
+      define("shop", mount);
+      await cli("up");
+    }
+    define("shop", "b:/data");
+    assert.match(await cli("up", refused), /has its data in the volume shop\.data/);
+    define("shop", "./rows/sub:/sub");
+    assert.match(
+      await cli("up", refused),
+      /mounts \.\/rows\/sub, whose current data is in the volume shop\.data/,
+    );
+  });
+
+  await step("no other workload gets the original, and one around it is told", async () => {
+    Deno.symlinkSync(`${dir}/shop/rows`, `${dir}/link`);
+    const owner = /current data is in the volume shop\.data of the application "shop"/;
+    for (const path of ["shop/rows", "shop/rows/sub", "link/sub"]) {
+      assert.match(await cli(`spawn -v ${dir}/${path}:/in db:1`, refused), owner);
+    }
+    assert.match(await cli(`spawn --schedule @daily -v ${dir}/link:/in db:1`, refused), owner);
+    assert.match(
+      await cli(`spawn --schedule @yearly -v ${dir}/shop:/in db:1`),
+      /^warning: .*shop has outdated files/m,
+    );
+    for (const mount of [`${dir}/link:/in`, "../shop/rows:/in", "../shop/rows/sub:/in:ro"]) {
+      define("blog", mount);
+      assert.match(await cli("up --yes", { ...refused, project: "blog" }), owner);
+    }
+  });
+
+  await step("a token with a scope learns no other owner, and blocks no path", async () => {
+    const [token] = (await cli("token create ci --role operate --scope blog --image db")).split("\n");
+    const ci = { project: "blog", token }, text = await cli("up --yes", { ...ci, ...refused });
+    assert.match(text, /is in a volume of another application;/);
+    assert.doesNotMatch(text, /shop\.data|"shop"/);
+    write(`${dir}/blog/own/1`, "post");
+    define("blog", "../shop/rows/sub:/in:ro", "./own:/own");
+    await cli("up --yes --mount-data db:/in=switch", ci);
+    await cli("up --yes", ci);
+    assert.match(
+      await cli(`spawn --schedule @yearly -v ${dir}/blog/own:/in db:1`),
+      /^warning: .*has outdated files/m,
+    );
+  });
+
+  await step("a folder that another workload mounts is converted only by choice", async () => {
+    write(`${dir}/films/media/1`, "film");
+    define("player", `${dir}/films/media:/media:ro`);
+    await cli("up --yes", { project: "player" });
+    define("films", "./media:/media");
+    assert.match(
+      await cli("up", { ...refused, project: "films" }),
+      /player\/db mounts .*media from its node/,
+    );
+    await cli("up --mount-data db:/media=switch", { project: "films" });
+    await cli("restart", { project: "player" });
+    await cli("scale player/db=2");
+    assert.match(await cli("up --yes", { ...refused, project: "player" }), /the application "films"/);
+  });
+
+  await step("an application without a record, as of 0.2.0, is guarded too", async () => {
+    const films = { project: "films" }, forget = () => node.running.records.remove("app-folders/films");
+    define("films", "./new:/media");
+    await forget();
+    assert.match(await cli("up", { ...films, ...refused }), /has its data in the volume films\.media/);
+    await cli("down", films);
+    await forget();
+    assert.match(await cli("up", { ...films, ...refused }), /has left data in the volume films\.media/);
+  });
+
+  await step("the guard ends with the volume", async () => {
+    await cli("volume remove shop.data");
+    define("shop", `${dir}/shop/rows:/data`);
+    await cli("up --yes");
+  });
+
+  await step("the copy of a client that has died is never mounted, and is made again", async () => {
+    const { sources, die } = await beginCopy("wiki", { kind: "project", volumes: ["wiki.pages"] });
+    await die();
+    define("wiki", "./pages:/pages");
+    assert.match(
+      await cli("up", { ...refused, project: "wiki" }),
+      /to the volume wiki\.pages was interrupted/,
+    );
+    assert.match(await cli("spawn -v wiki.pages:/in db:1", refused), /has not finished/);
+    write(`${dir}/wiki/pages/1`, "current");
+    await cli("up", { project: "wiki" });
+    await assert.rejects(
+      deployWith("wiki", { sources, volume: "wiki.pages" }),
+      /another deployment has begun/,
+    );
+    await apps.cancelCopy({ application: "wiki", sources }, { headers });
+    assert.equal(read("wiki.pages", "1"), "current");
+  });
+
+  await step("half a move from Docker is refused until it is given up", async () => {
+    await (await beginCopy("half", { kind: "docker", volumes: ["half_a", "half_b"] })).die();
+    define("half", "a:/a", "b:/b");
+    assert.match(
+      await cli("up --yes", { ...refused, project: "half" }),
+      /its move from Docker was interrupted/,
+    );
+    await cli("up --no-from-docker", { project: "half" });
+    assert.throws(() => read("half_a", "1"), Deno.errors.NotFound);
+  });
+
+  await step("a volume that has come from Docker is guarded", async () => {
+    const { sources, die } = await beginCopy("moved", { kind: "docker", volumes: ["moved_a"] });
+    await deployWith("moved", { sources, volume: "moved_a" }).finally(die);
+    define("moved", "b:/a");
+    assert.match(await cli("up", { ...refused, project: "moved" }), /in the volume moved_a \(from Docker\)/);
+    assert.match(await cli("spawn -v /origin/moved_a:/in db:1", refused), /the application "moved"/);
+  });
+});
