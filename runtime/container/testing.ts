@@ -4,7 +4,7 @@ import { STATIC_BUSYBOX } from "../../tests/support/busybox.ts";
 import { OptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { startContainerd, type TestContainerd } from "../../tests/support/containerd.ts";
 import { loopDevices } from "../../tests/support/disk.ts";
-import { TestHost } from "../../tests/support/host.ts";
+import { TestHost, withoutPacketRates } from "../../tests/support/host.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
@@ -225,7 +225,8 @@ export class EngineBench implements AsyncDisposable {
       leases: (await client.leases.list({})).leases.map((lease) => lease.id).sort().join(" "),
       netns: netns.sort().join(" "),
       links: links.stdout.split("\n").map((line) => line.split(/[\s@]/)[0]).join(" "),
-      rules: rules.stdout.replaceAll(/packets \d+ bytes \d+/g, "").split(/^(?=table )/m).sort().join(""),
+      rules: withoutPacketRates(rules.stdout).replaceAll(/packets \d+ bytes \d+/g, "").split(/^(?=table )/m)
+        .sort().join(""),
       guests: names(`${scratch}/network/records`),
       addresses: names(`${scratch}/network/ipam/hypercore`, /^(lock|last_reserved)/),
       logs: names(`${scratch}/logs`),

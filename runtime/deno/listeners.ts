@@ -24,6 +24,12 @@ const INT_BYTES = 4;
 /** Size of `struct sockaddr_storage`, bytes. */
 const ADDRESS_BYTES = 128;
 
+/** Where a socket is bound. */
+interface Bound {
+  port: number;
+  hostname?: string;
+}
+
 const SYMBOLS = {
   setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
   getsockopt: { parameters: ["i32", "i32", "i32", "buffer", "buffer"], result: "i32" },
@@ -37,24 +43,26 @@ const SYMBOLS = {
  * Deno 2.9 cannot set these options for TLS listeners or connections. This function sets them on the listener's socket, from which
  * accepted connections inherit them on Linux. Remove when `Deno.listenTls` has these options.
  *
- * With `protocol` "udp", sets the options of this process's UDP sockets on the port instead.
+ * With `protocol` "udp", sets the options of this process's UDP sockets on the port instead. A `hostname`, which must be an IPv4 address,
+ * leaves out the sockets with another one.
  */
 export function setOptionsOnListeners(
-  port: number,
+  at: number | Bound,
   options = OPTIONS,
   protocol: "tcp" | "udp" = "tcp",
 ): void {
+  const bound = typeof at === "number" ? { port: at } : at, { port } = bound;
   using opened = new DisposableStack();
   const { symbols } = opened.adopt(openCLibrary(SYMBOLS), (library) => library.close());
   let found = 0;
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
     const fd = Number(name);
-    if (!isListener(symbols, fd, port, protocol)) continue;
+    if (!isListener(symbols, fd, bound, protocol)) continue;
     found++;
     for (const [level, option, value] of options) {
       const bytes = typeof value === "number" ? bytesOf(value) : value;
       if (symbols.setsockopt(fd, level, option, bytes, bytes.length) === 0) continue;
-      if (!isListener(symbols, fd, port, protocol)) break; // another thread has just closed it
+      if (!isListener(symbols, fd, bound, protocol)) break; // another thread has just closed it
       throw new Error(`Cannot set the options of port "${port}": setsockopt ${level} ${option} failed`);
     }
   }
@@ -121,7 +129,7 @@ function trySetOptions(
 function isListener(
   { getsockname, getsockopt }: Deno.DynamicLibrary<typeof SYMBOLS>["symbols"],
   fd: number,
-  port: number,
+  { port, hostname }: Bound,
   protocol: "tcp" | "udp",
 ): boolean {
   const address = new Uint8Array(ADDRESS_BYTES);
@@ -130,6 +138,7 @@ function isListener(
   // sa_family is in host byte order (little-endian on all supported machines); the port is in network byte
   // order.
   if (![AF_INET, AF_INET6].includes(view.getUint16(0, true)) || view.getUint16(2) !== port) return false;
+  if (hostname !== undefined && address.subarray(4, 8).join(".") !== hostname) return false;
   const [option, expected] = protocol === "tcp" ? [SO_ACCEPTCONN, 1] : [SO_TYPE, SOCK_DGRAM];
   const value = bytesOf(0);
   return getsockopt(fd, SOL_SOCKET, option, value, bytesOf(INT_BYTES)) === 0 && value[0] === expected;

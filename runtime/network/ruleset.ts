@@ -13,6 +13,7 @@ import { internetOnlyChain } from "./egress/internet_only.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
+import { QUERY_LIMIT_BLOCKS } from "./egress/packet_rates.ts";
 import { METADATA_NETWORKS } from "./private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
@@ -110,7 +111,7 @@ delete table ${table}
 table ${table} {
 ${setBlocks(containers, access)}${chainBlocks(containers)}${
     connectionLimitBlocks(containers)
-  }  chain metadata {
+  }${QUERY_LIMIT_BLOCKS}  chain metadata {
     meta l4proto { tcp, udp } th dport 53 return
     drop
   }
@@ -145,6 +146,7 @@ ${
     meta nfproto ipv6 goto from_containers6
     iifname . ip saddr != @sources drop
     ct state established ${IS_ADMITTED} accept
+    ${toDns} jump name_queries
     ct state related iifname . ct original ip saddr != @sources iifname . ct reply ip saddr != @sources drop
     ct state invalid meta l4proto icmp drop
     ct state established,related ct direction reply accept

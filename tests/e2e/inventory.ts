@@ -1,5 +1,6 @@
 import { subnetsInUse } from "../../agent/cluster/subnets/own_subnet.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
+import { withoutPacketRates } from "../support/host.ts";
 import type { LiveAgent } from "./live_agent.ts";
 
 const OVERLAYFS = "overlayfs";
@@ -46,7 +47,7 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
   }
   const run = async (program: string, ...args: string[]) => (await host.run(program, ...args)).stdout;
   const links = await run("ip", "-br", "link");
-  const rules = await run("nft", "--stateless", "list", "ruleset");
+  const rules = withoutPacketRates(await run("nft", "--stateless", "list", "ruleset"));
   const network = (await subnetsInUse({ dataDir })).subnet.replace(/\d+\/\d+$/, "");
   const ofGuests = new RegExp(`hc-v[0-9a-f]{10}|${RegExp.escape(network)}\\d+(?![\\d/])`, "g");
   return {

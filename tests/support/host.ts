@@ -227,3 +227,8 @@ function kill(child: Deno.ChildProcess): void {
     if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
   }
 }
+
+/** Removes from a listing of nft the sets that count recent packets, whose elements expire within seconds. */
+export function withoutPacketRates(listing: string): string {
+  return listing.replace(/^\tset (query_rates|flooding|rates6?) \{[^]*?^\t\}/gm, "");
+}

@@ -3,6 +3,8 @@ import type { QueuedPacket, Verdict } from "./packet_queue.ts";
 
 /** Maximum number of packets that wait for one workload. A further one drops the oldest, which a TCP client sends again. */
 export const MAX_HELD_PACKETS = 256;
+/** Maximum number of ports that are probed at once. Further ones take turns. */
+export const MAX_PROBED_PORTS = 8;
 /** Longest delay between two probes, milliseconds. */
 const PROBE_DELAY_MS = 100;
 /** Delay between two probes, as a fraction of the time since the first. */
@@ -132,11 +134,12 @@ export class Gate implements SleepGate {
     if (this.#isProbing) return;
     this.#isProbing = true;
     const startedMs = performance.now();
-    while (this.state.kind === "waking" && this.#held.size > 0) {
+    for (let next = 0; this.state.kind === "waking" && this.#held.size > 0; next += MAX_PROBED_PORTS) {
       const { listening } = this.state;
-      const held = [...this.#held.keys()];
+      const held = [...this.#held.keys()], wanted = [...new Set(held.map(({ port }) => port))];
+      if (next >= wanted.length) next = 0;
       const ports = await this.options.probe(
-        [...new Set(held.map(({ port }) => port))],
+        wanted.slice(next, next + MAX_PROBED_PORTS),
         held.every(({ isIpv6 }) => isIpv6),
       );
       for (const port of ports) listening.add(port);

@@ -13,6 +13,7 @@ const AF_NETLINK = 16,
 const NLM_F_REQUEST = 1, NLMSG_ERROR = 2;
 const MSG_PACKET = 0x300, MSG_VERDICT = 0x301, MSG_CONFIG = 0x302;
 const CFG_CMD = 1, CFG_PARAMS = 2, CFG_QUEUE_MAXLEN = 3, CMD_BIND = 1, COPY_PACKET = 2;
+const CFG_MASK = 4, CFG_FLAGS = 5, CFG_F_GSO = 4;
 const PACKET_HDR = 1, VERDICT_HDR = 2, PAYLOAD = 10;
 const VERDICTS = { drop: 0, accept: 1 };
 const IPPROTO_TCP = 6, IPPROTO_UDP = 17;
@@ -71,6 +72,8 @@ export class PacketQueue implements AsyncDisposable {
       ...attribute(CFG_CMD, [CMD_BIND, 0, 0, 0]),
       ...attribute(CFG_PARAMS, [...uint32(COPIED_BYTES), COPY_PACKET]),
       ...attribute(CFG_QUEUE_MAXLEN, uint32(QUEUE_LENGTH)),
+      // A batch of datagrams stays one packet, as which the firewall has counted it.
+      ...[CFG_MASK, CFG_FLAGS].flatMap((type) => attribute(type, uint32(CFG_F_GSO))),
     ]);
     // The kernel has already reported a failure when `send` returns.
     const first = isSent ? this.#receive() : [];

@@ -3,6 +3,7 @@ import type { RunCommand } from "../../lib/command.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { ipv4Of, ipv6Of } from "../ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
+import { bucketSet, isOverRate, MAX_WAKE_PACKETS } from "../egress/packet_rates.ts";
 import { tableName } from "../ruleset.ts";
 import { cidrsOf, type Subnet } from "../subnet.ts";
 import { ADMITTED_BIT, type Chain, IS_ADMITTED, ManagedTable, type NamedSet } from "../tables.ts";
@@ -33,9 +34,10 @@ const IPV6 = {
   of: ipv6Of,
 };
 type Family = typeof IPV4;
-const USED_SETS = [IPV4, IPV6].map(({ ip, used }) =>
-  `set ${used} { typeof ${ip} daddr; flags dynamic, timeout; timeout ${USED_DAYS}d; }`
-);
+const DYNAMIC_SETS = [IPV4, IPV6].flatMap(({ ip, suffix, used }) => [
+  `set ${used} { typeof ${ip} daddr; flags dynamic, timeout; timeout ${USED_DAYS}d; }`,
+  bucketSet(`rates${suffix}`, `${ip} saddr`, MAX_WAKE_PACKETS),
+]);
 
 /**
  * The firewall's part of sleep. An nft table notes when workloads were used, and marks the packets that must wait. iptables queues
@@ -59,7 +61,7 @@ export class SleepRules {
     this.queue = createHash("sha256").update(subnet.cidr).digest().readUint16BE() | 0x8000;
     this.#run = run;
     this.#name = `${tableName(subnet)}_sleep`;
-    this.#table = new ManagedTable({ table: this.#name, run, sets: USED_SETS });
+    this.#table = new ManagedTable({ table: this.#name, run, sets: DYNAMIC_SETS });
   }
 
   /** Replaces the nft table; without gates, removes it. */
@@ -191,6 +193,7 @@ function gateSets(gates: readonly Gate[], { ip, suffix, of }: Family): NamedSet[
 
 function gateRules({ ip, suffix, used, closed }: Family): string[] {
   const mark = (bit: string) => `${IS_ADMITTED} meta mark set meta mark | ${bit}`;
+  const isTooMany = isOverRate(`rates${suffix}`, `${ip} saddr`, MAX_WAKE_PACKETS);
   return [
     // A UDP client that is told of a closed port gives up, instead of sending again.
     `${closed} port-unreachable ${ip} saddr @held${suffix} drop`,
@@ -202,6 +205,7 @@ function gateRules({ ip, suffix, used, closed }: Family): string[] {
     `${ip} daddr @asleep${suffix} ${mark(ASLEEP_MARK)}`,
     `${ip} daddr . tcp dport @listening${suffix} accept`,
     `meta l4proto tcp ${ip} daddr @waking${suffix} ${mark(WAKING_MARK)}`,
+    `meta mark & (${ASLEEP_MARK} | ${WAKING_MARK}) != 0 ${isTooMany} drop`,
   ];
 }
 

@@ -5,6 +5,7 @@ import { runCommand } from "../../lib/command.ts";
 import { silentLog } from "../../lib/log.ts";
 import type { ContainerNetwork } from "../contract.ts";
 import { ipv6Of } from "../ipv6/addresses.ts";
+import { MAX_WAKE_PACKETS } from "../egress/packet_rates.ts";
 import { tableName } from "../ruleset.ts";
 import { parseSubnet } from "../subnet.ts";
 import { assertCutOff, NODE_IPV6, OUTSIDE_IPV6, SUBNET } from "../testing.ts";
@@ -134,6 +135,19 @@ print(s.recv(99).decode())`,
     `s = socket(type=SOCK_DGRAM); s.bind(("", 83)); a = s.recvfrom(9)[1]; s.sendto(a[0].encode(), a)`,
   );
   assert.equal(await asked, client.address);
+});
+
+Deno.test("the agent gets only a part of a flood to a sleeping workload", async () => {
+  await using agent = await startAsleep();
+  const { burst, perSecond } = MAX_WAKE_PACKETS, beganMs = performance.now();
+  await python(
+    client,
+    `s = socket(type=SOCK_DGRAM)\nfor _ in range(${20 * burst}): s.sendto(b"?", ("${virtual}", 86))`,
+  );
+  await agent.requested();
+  const queued = Number((await shell("cat /proc/net/netfilter/nfnetlink_queue")).trim().split(/\s+/)[7]);
+  assert.ok(queued > 0 && queued <= burst + perSecond * (performance.now() - beganMs) / 1_000, `${queued}`);
+  assert.equal(await agent.gates.restore(), false);
 });
 
 Deno.test("a waiting client outlasts a restart of the agent, and a woken workload needs none", async () => {

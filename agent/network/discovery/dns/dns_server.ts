@@ -1,3 +1,5 @@
+import { setOptionsOnListeners, type SocketOption } from "../../../../runtime/deno/listeners.ts";
+import { nextTurn, sleep } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import { accept } from "../../../proxy/io/accepting.ts";
@@ -15,6 +17,7 @@ import {
   writeMessage,
 } from "./message.ts";
 import { withoutPrivateAddresses } from "./public_names.ts";
+import { QueryPacer } from "./query_pacer.ts";
 
 /**
  * Maximum number of concurrent DNS queries of a container; further ones are dropped. Those that wait for other name servers are counted
@@ -28,6 +31,19 @@ const IDLE_MS = 10_000;
 /** Delay before retrying to open the port, in milliseconds. */
 const RETRY_MS = 1_000;
 const MAX_QUERY_BYTES = 4_096;
+/** Cost of a query by its protocol, and what forwarding adds, in plain queries. That of TCP covers the packets of a whole connection. */
+const COSTS = { udp: 1, tcp: 8, forwarding: 3 };
+/** Length of a query or forwarded response that costs as much as a further plain query, bytes. */
+const BYTES_PER_COST = 256;
+/** Number of datagrams after which the agent's other work gets a turn. Reads of a socket that is never empty would leave it none. */
+const MAX_QUERIES_PER_TURN = 32;
+/** Shortest interval between two warnings about delayed queries, milliseconds. */
+const WARN_MS = 60_000;
+/**
+ * UDP_GRO, with which a batch of datagrams stays the one packet as which the firewall has counted it, and SO_RCVBUFFORCE, so that the
+ * burst of one container leaves room for the queries of others. The second needs root.
+ */
+const UDP_OPTIONS: readonly SocketOption[] = [[17, 104, 1], [1, 33, 8 << 20]];
 
 /**
  * Result of resolving a name for a container: its records, that it does not exist, or the name servers to which the query is forwarded, in
@@ -67,6 +83,8 @@ export class DnsServer implements AsyncDisposable {
   readonly #forwarded = new Counts(MAX_CONTAINER_QUERIES);
   readonly #forwarder: Forwarder;
   readonly #connections = new Counts(MAX_CONTAINER_DNS_CONNECTIONS);
+  readonly #pacer = new QueryPacer();
+  #warnedMs = -Infinity;
   readonly #open = new Set<Deno.Conn>();
   #udp?: Deno.DatagramConn;
   #tcp?: Deno.TcpListener;
@@ -88,6 +106,7 @@ export class DnsServer implements AsyncDisposable {
     try {
       if (this.#udp === undefined) {
         this.#udp = listenByUdp({ hostname, port });
+        this.#setUdpOptions();
         this.#loops.push(this.#receive(this.#udp));
       }
       this.#tcp = Deno.listen({ hostname, port });
@@ -118,12 +137,21 @@ export class DnsServer implements AsyncDisposable {
     await Promise.all(this.#loops);
   }
 
+  #setUdpOptions(): void {
+    try {
+      setOptionsOnListeners(this.#options, UDP_OPTIONS, "udp");
+    } catch (error) {
+      this.#options.log.debug("the name server's socket lacks an option", { reason: reasonOf(error) });
+    }
+  }
+
   async #receive(udp: Deno.DatagramConn): Promise<void> {
     const buffer = new Uint8Array(MAX_QUERY_BYTES);
-    while (!this.#closing.signal.aborted) {
+    for (let count = 1; !this.#closing.signal.aborted; count++) {
+      if (count % MAX_QUERIES_PER_TURN === 0) await nextTurn();
       try {
         const [bytes, from] = await udp.receive(buffer);
-        const response = this.#answer(bytes, (from as Deno.NetAddr).hostname, false);
+        const response = this.#answerInTurn(bytes, (from as Deno.NetAddr).hostname, false);
         const sent = response instanceof Promise
           ? response.then((late) => late && udp.send(late, from))
           : response && udp.send(response, from);
@@ -147,9 +175,10 @@ export class DnsServer implements AsyncDisposable {
         timer = setTimeout(() => closeQuietly(connection), IDLE_MS);
         const query = await readMessage(connection);
         clearTimeout(timer);
-        const response = query && await this.#answer(query, container, true);
+        const response = query && await this.#answerInTurn(query, container, true);
         if (response === undefined) break;
         await writeMessage(connection, response);
+        await nextTurn();
       }
     } catch {
       // The container closed the connection, or the idle timeout expired.
@@ -158,6 +187,25 @@ export class DnsServer implements AsyncDisposable {
       this.#connections.remove(container);
       if (this.#open.delete(connection)) closeQuietly(connection);
     }
+  }
+
+  /** Like `#answer`, after the wait that the container's rate requires. Returns undefined if that would be too long. */
+  #answerInTurn(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
+    if (bytes.length > MAX_QUERY_BYTES) return undefined;
+    const nowMs = performance.now(), cost = (isTcp ? COSTS.tcp : COSTS.udp) + lengthCost(bytes);
+    const waitMs = this.#pacer.admit(container, { cost, nowMs });
+    if (waitMs === 0) return this.#answer(bytes, container, isTcp);
+    if (nowMs - this.#warnedMs >= WARN_MS) {
+      this.#warnedMs = nowMs;
+      this.#options.log.warn("a workload sends so many name queries that they are delayed or dropped", {
+        address: container,
+      });
+    }
+    if (waitMs === undefined) return undefined;
+    const kept = bytes.slice();
+    return sleep(waitMs).then(() =>
+      this.#closing.signal.aborted ? undefined : this.#answer(kept, container, isTcp)
+    );
   }
 
   /**
@@ -189,6 +237,10 @@ export class DnsServer implements AsyncDisposable {
       if (this.#forwarded.isFull(container)) return undefined;
       const forward = () => this.#forwarder.forward(bytes, { servers, isTcp });
       const response = await this.#forwarded.during(container, forward);
+      this.#pacer.charge(container, {
+        cost: COSTS.forwarding + lengthCost(response),
+        nowMs: performance.now(),
+      });
       if (response === undefined) return failureResponse(query);
       return known.isPublicOnly ? withoutPrivateAddresses(query, response) : response;
     } catch (error) {
@@ -196,6 +248,10 @@ export class DnsServer implements AsyncDisposable {
       return failureResponse(query);
     }
   }
+}
+
+function lengthCost(message: Uint8Array | undefined): number {
+  return Math.floor((message?.length ?? 0) / BYTES_PER_COST);
 }
 
 /** Shuffles addresses, because most clients take the first. The client's own address stays first, so that it can listen there. */

@@ -10,8 +10,16 @@ import {
   MAX_CONTAINER_QUERIES,
   type Resolution,
 } from "./dns_server.ts";
-import { parseQuery, readMessage, recordsResponse, workloadNames, writeMessage } from "./message.ts";
+import {
+  MAX_QUERY_RECORDS,
+  parseQuery,
+  readMessage,
+  recordsResponse,
+  workloadNames,
+  writeMessage,
+} from "./message.ts";
 import { hostAddresses, nameServers, NodeResolvers } from "./node_resolvers.ts";
+import { MAX_QUERY_BURST, MAX_QUERY_WAIT_MS } from "./query_pacer.ts";
 
 const HOST = "127.0.0.1";
 /** A query for the address of `db` with id 0x1234 that asks for recursion. */
@@ -145,6 +153,34 @@ Deno.test("rule 8: queries and DNS connections of a container are limited", asyn
   other.close();
   socket.close();
   for (const connection of connections) connection.close();
+});
+
+Deno.test("a busy container waits for UDP and TCP answers, and its neighbor does not", async () => {
+  using time = new FakeTime();
+  using stack = new DisposableStack();
+  const [busy, neighbor] = [HOST, "127.0.0.2"].map((hostname) =>
+    stack.adopt(Deno.listenDatagram({ transport: "udp", hostname, port: 0 }), (it) => it.close())
+  );
+  let asked = 0;
+  await using server = start(() => (asked++, { type: "A", data: ["10.127.0.5"] }));
+  const send = (from: Deno.DatagramConn) =>
+    from.send(QUERY, { transport: "udp", hostname: HOST, port: server.port });
+  using connection = await Deno.connect({ hostname: HOST, port: server.port });
+  for (let sent = 0; sent < MAX_QUERY_BURST; sent++) await Promise.all([send(busy), busy.receive()]);
+  await writeMessage(connection, QUERY);
+  await send(busy);
+  await Promise.all([send(neighbor), neighbor.receive()]);
+  assert.equal(asked, MAX_QUERY_BURST + 1);
+  await time.tick(MAX_QUERY_WAIT_MS);
+  assert.deepEqual([...(await busy.receive())[0]], [...(await readMessage(connection))!]);
+});
+
+Deno.test("rule 8: a query with many records is ignored", () => {
+  const record = [0, 0, 10, 0, 1, 0, 0, 0, 0, 0, 0];
+  const query = (count: number) =>
+    Uint8Array.of(...QUERY.with(11, count), ...Array(count).fill(record).flat());
+  assert.equal(parseQuery(query(MAX_QUERY_RECORDS))?.name, "db");
+  assert.equal(parseQuery(query(MAX_QUERY_RECORDS + 1)), undefined);
 });
 
 Deno.test("the name server retries until its port is free, and logs the reason once", async () => {

@@ -9,6 +9,8 @@ export const RESPONSE_MS = 10_000;
 export const MAX_SILENT_SERVERS = 256;
 /** Maximum size of a UDP response, bytes; clients retry over TCP for longer ones. */
 const MAX_UDP_BYTES = 8_192;
+/** Number of datagrams that are not the response, after which a server has failed. A workload can choose its own servers. */
+const MAX_STRAY_DATAGRAMS = 8;
 const DNS_PORT = 53;
 
 export interface ForwardOptions {
@@ -129,7 +131,7 @@ async function askByUdp(
     const sent = query.slice();
     crypto.getRandomValues(sent.subarray(0, 2));
     await socket.send(sent, { transport: "udp", hostname, port });
-    for (;;) {
+    for (let strays = 0; strays < MAX_STRAY_DATAGRAMS; strays++) {
       const [response, from] = await socket.receive(new Uint8Array(MAX_UDP_BYTES));
       const sender = from as Deno.NetAddr;
       const isOwn = response[0] === sent[0] && response[1] === sent[1];
@@ -137,6 +139,7 @@ async function askByUdp(
         return withId(response.slice(), query);
       }
     }
+    throw new Error("too many other datagrams have arrived");
   } finally {
     signal.removeEventListener("abort", close);
     if (!signal.aborted) close();

@@ -15,6 +15,8 @@ const SERVER_FAILURE = 2;
 const NAME_ERROR = 3;
 /** Sizes of a response, bytes: in a datagram, in one with EDNS (RFC 6891) that needs no fragments, and over TCP. */
 const RESPONSE_BYTES = { udp: 512, edns: 1_232, tcp: 65_535 };
+/** Maximum number of entries in each section of a query. One with more is dropped before it is decoded. */
+export const MAX_QUERY_RECORDS = 16;
 /** A compressed name that refers to the name in the question (RFC 1035, section 4.1.4). */
 const QUESTION_POINTER = Uint8Array.of(0xc0, 12);
 /** The OPT record with which a response acknowledges EDNS. */
@@ -55,6 +57,7 @@ export interface DnsQuery {
 
 /** Decodes a DNS query. Returns undefined for malformed messages, responses, and queries without exactly one question. */
 export function parseQuery(bytes: Uint8Array): DnsQuery | undefined {
+  if ([4, 6, 8, 10].some((at) => (bytes[at] << 8 | bytes[at + 1]) > MAX_QUERY_RECORDS)) return undefined;
   let packet: dnsPacket.DecodedPacket;
   try {
     packet = dnsPacket.decode(Buffer.from(bytes));
