@@ -12,7 +12,6 @@ import { ConnectionRoom } from "../../runtime/deno/http2_streams.ts";
 import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import { callName, type ClientApi } from "../rpc/access.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
@@ -33,7 +32,7 @@ import {
   warnOfMinority,
 } from "./interceptors.ts";
 import type { OpenCall } from "./open_calls.ts";
-import { tokenScope } from "./scope.ts";
+import { type ScopeView, tokenScope } from "./scope.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
 
 /**
@@ -65,7 +64,7 @@ export interface ApiHandlerOptions {
   apis: readonly ClientApi[];
   guard: GuardPolicy;
   audit: Audit;
-  view: Pick<ClusterView, "find">;
+  view: ScopeView;
   core: Pick<ClusterCore, "hasMajority" | "headcount">;
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
   log: Log;
@@ -120,7 +119,7 @@ async function answer(
   options: {
     guard: GuardPolicy;
     table: AccessTable;
-    view: Pick<ClusterView, "find">;
+    view: ScopeView;
     audit: Audit;
     handlers: ReadonlyMap<string, UniversalHandler>;
     room: ConnectionRoom;

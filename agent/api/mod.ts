@@ -92,7 +92,8 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const { token, cluster, scheduling, audit, ballast, addresses, ready, metrics } = options;
   const apis = node.stack.features.flatMap(({ clientApis = [] }) => clientApis);
   const { tokens, key } = options.tokens;
-  const { view, core, membership } = cluster;
+  const { core, membership } = cluster;
+  const view = { find: cluster.view.find.bind(cluster.view), apps: scheduling.apps.store };
   await using stack = new AsyncDisposableStack();
   const counters = new ApiMetrics(registry);
   const logins = token === undefined ? undefined : {

@@ -3,20 +3,30 @@ import { parseReference, type Reference } from "../../runtime/image/reference.ts
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { ownerByName } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
+import type { AppStore } from "../scheduling/apps/app_store.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
 import { repositoryPattern } from "../trust/policy/pattern.ts";
 import type { Grants, Principal } from "../rpc/principal.ts";
 import { denied, type Scope } from "../rpc/scope.ts";
 import { coversDomain, parseDomain, publishedDomains, withoutWww } from "../spec/domain.ts";
 import { isWebPort } from "../spec/ports.ts";
+import { jobName, owningApplication } from "../spec/replica_name.ts";
+import { isWorkloadName } from "../spec/mod.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 
 /** Matches names that could be mistaken for the prefix of a workload id. */
 const LIKE_ID = /^[0-9a-f]+$/;
 
+/** What a scope looks up in the cluster. */
+export interface ScopeView extends Pick<ClusterView, "find"> {
+  apps: Pick<AppStore, "names" | "releases">;
+}
+
 /** Returns the scope of a client's token; undefined if the client may use all workloads. */
 export function tokenScope(
   client: Principal | undefined,
-  view: Pick<ClusterView, "find">,
+  view: ScopeView,
 ): Scope | undefined {
   if (client?.scope === undefined) return undefined;
   return new TokenScope(client.scope, {
@@ -26,10 +36,12 @@ export function tokenScope(
 }
 
 class TokenScope implements Scope {
+  readonly #patterns: readonly string[];
   readonly #grants: Grants;
-  readonly #view: Pick<ClusterView, "find">;
+  readonly #view: ScopeView;
 
-  constructor(readonly name: string, { grants, view }: { grants: Grants; view: Pick<ClusterView, "find"> }) {
+  constructor(readonly name: string, { grants, view }: { grants: Grants; view: ScopeView }) {
+    this.#patterns = name.split(",");
     this.#grants = grants;
     this.#view = view;
   }
@@ -41,7 +53,9 @@ class TokenScope implements Scope {
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
       // The log of a removed workload can still be read by the workload's name.
-      if (this.covers(idOrName) && !LIKE_ID.test(idOrName)) return idOrName;
+      if (!idOrName.includes("/") && this.coversWorkload(idOrName) && !LIKE_ID.test(idOrName)) {
+        return idOrName;
+      }
     }
     throw new RuntimeError(
       "not-found",
@@ -63,12 +77,15 @@ class TokenScope implements Scope {
   }
 
   owns(name: string): boolean {
-    return this.covers(ownerByName(name));
+    return this.covers(ownerOf(name)) && !this.#isNeighbors(name);
   }
 
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
     if (this.owns(name)) return;
-    throw denied(RESOURCE_ACTIONS[kind], name, `a ${kind} ${this.#rule}`);
+    const rule = this.covers(ownerOf(name))
+      ? `a ${kind} of an application outside the scope cannot be used; choose another name`
+      : `a ${kind} ${this.#rule}, in the part before any "_" or "."`;
+    throw denied(RESOURCE_ACTIONS[kind], name, rule);
   }
 
   requireImage(text: string): void {
@@ -100,13 +117,52 @@ class TokenScope implements Scope {
     return { ...all, states };
   }
 
-  get #rule(): string {
-    return `must be "${this.name}", or begin with "${this.name}-"`;
+  covers(name = ""): boolean {
+    return this.#patterns.some((each) =>
+      each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : name === each
+    );
   }
 
-  covers(name = ""): boolean {
-    return name === this.name || name.startsWith(`${this.name}-`);
+  coversWorkload(name: string): boolean {
+    const { apps } = this.#view, id = /-run-([0-9a-f]{6})$/.exec(name)?.[1];
+    const owners = id === undefined
+      ? []
+      : [...apps.names].filter((application) =>
+        apps.releases(application).some(({ service }) =>
+          jobName({ application, service: service!.name }, id) === name
+        )
+      );
+    return (owners.length > 0 ? owners : [name.split("/")[0]]).every((each) => this.covers(each));
   }
+
+  /**
+   * Reports whether a name such as `shop_billing_key` is that of the application `shop-billing` outside the scope, because that uses it
+   * and `shop` does not. The project `shop_billing` of Docker brings such names along.
+   */
+  #isNeighbors(name: string): boolean {
+    const { apps } = this.#view, words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
+    const users = words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
+      apps.names.has(application) && application.startsWith(ownerOf(name)!) &&
+      apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))
+    );
+    return users.length > 0 && !users.some((each) => this.covers(each));
+  }
+
+  get #rule(): string {
+    const forms = this.#patterns.map((each) =>
+      each.endsWith("*") ? `begin with "${each.slice(0, -1)}"` : `be "${each}"`
+    );
+    return `must ${forms.join(", or ")}`;
+  }
+}
+
+/** Like {@linkcode ownerByName}. What was set aside of the volume `shop`, as `shop-TIME`, still belongs to `shop`. */
+function ownerOf(name: string): string | undefined {
+  return ownerByName(name.replace(/(-diverged)?-\d{8}-\d{6}$/, ""));
+}
+
+function resourcesOf(template: VmSpawnRequest): string[] {
+  return [...requestedVolumes(template), ...template.networks, ...requestedSecrets(template)];
 }
 
 const RESOURCE_ACTIONS = { volume: "mount", network: "join network", secret: "use secret" };
@@ -123,14 +179,20 @@ function only(what: string, granted: readonly string[], flag: string): string {
  * name.
  */
 function nameOf(request: VmSpawnRequest | undefined): string | undefined {
-  return request?.replica?.application ?? (request?.job?.application || request?.name);
+  return request && (owningApplication(request) ?? request.name);
 }
 
 /**
- * Maximum number of domains of a token, of its ports or ranges, and of its image patterns. A request beyond the limit gets
+ * Maximum number of names in a token's scope, of its domains, of its ports or ranges, and of its image patterns. A request beyond the limit gets
  * `invalid_argument`.
  */
 export const MAX_GRANTS = 64;
+
+/** Reports whether a text can be a scope: up to {@linkcode MAX_GRANTS} of `NAME` and `NAME-*`, separated by commas. */
+export function isScope(text: string): boolean {
+  const patterns = text.split(",");
+  return patterns.length <= MAX_GRANTS && patterns.every((each) => isWorkloadName(each.replace(/-\*$/, "")));
+}
 
 /** Validates the grants of a new token, and returns them normalized. Throws an Error with the reason. */
 export function parseGrants({ domains = [], ports = [], images = [] }: Partial<Grants>): Grants {

@@ -10,7 +10,7 @@ const ROLES: readonly Role[] = ["read", "operate", "admin"];
 export interface Principal {
   name: string;
   role: Role;
-  /** Name or name prefix of the workloads that the client may use, see `Scope`. If absent, the client may use all workloads. */
+  /** Names of the applications and workloads that the client may use, see `Scope`. If absent, the client may use all workloads. */
   scope?: string;
   /** Domains, ports and images that the workloads of the scope may have; none if absent. */
   grants?: Grants;

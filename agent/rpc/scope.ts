@@ -10,13 +10,16 @@ import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 
 /**
- * Restricts a client to the workloads in its token's scope. The scope "web" includes the names "web" and "web-…". The methods
+ * Restricts a client to the workloads in its token's scope. The scope "web" includes only that name, and "web-*" the names "web-…". The methods
  * `require…` throw `denied`. Implemented by `TokenScope` in agent/api/scope.ts.
  */
 export interface Scope {
+  /** The scope as `token list` shows it, such as "web,web-*". */
   readonly name: string;
   /** Reports whether the scope includes the name of an application, or of a workload that belongs to no application. */
   covers(name: string): boolean;
+  /** Like {@linkcode covers}, for the listed name of any workload. Replicas and the jobs of `run SERVICE` belong to their application. */
+  coversWorkload(name: string): boolean;
   /**
    * Returns the id of a workload in the scope. The name of a removed workload is returned unchanged, because its log can still be
    * read by name. Throws `not-found` for a workload outside the scope, as if it did not exist.
@@ -110,6 +113,11 @@ export function ownWorkload(request: { id: string }, scope: Scope): void {
 /** Rule for a field `application` with the name of an application, which must be in the scope. */
 export function ownApplication(request: { application: string }, scope: Scope): void {
   scope.requireName("use application", request.application);
+}
+
+/** Returns a name in a scope for messages, such as "web" or "web-NAME". */
+export function exampleName({ name }: Pick<Scope, "name">): string {
+  return name.split(",")[0].replace("*", "NAME");
 }
 
 /** Returns the error for a request that exceeds a scope: `Cannot ACTION "OBJECT": with this token RULE`. */

@@ -41,3 +41,18 @@ export function parseServiceName(text: string): ServiceName | undefined {
 export function isPartOf(name: string, whole: string): boolean {
   return name !== "" && [name, name.split("/")[0], name.replace(/(\/.*)\.\d+$/, "$1")].includes(whole);
 }
+
+/** Returns the application of a replica or of a job of `run SERVICE`; undefined for other workloads. No client can set these fields. */
+export function owningApplication(
+  { replica, job }: { replica?: { application: string }; job?: { application?: string } },
+): string | undefined {
+  return replica?.application ?? (job?.application || undefined);
+}
+
+/** Returns the name of the job of `run SERVICE` with this id, such as `shop-web-run-0a1b2c`. */
+export function jobName({ application, service }: ServiceName, id: string): string {
+  return `${`${application}-${service}`.slice(0, 50)}-run-${id.slice(0, 6)}`.toLowerCase().replace(
+    /[._-]+/g,
+    "-",
+  );
+}

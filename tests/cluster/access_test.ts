@@ -129,7 +129,10 @@ function scopeOf(name: string): Scope {
     if (text !== "shop") throw new RuntimeError("not-found", "Cannot find it");
     return { workload: { id: "0123456789ab", sourceRequest: { name: text } } } as ListedInstance;
   };
-  return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, { find })!;
+  return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {
+    find,
+    apps: { names: new Set<string>(), releases: () => [] },
+  })!;
 }
 
 function limited<S extends DescMessage>(schema: S, fields: MessageInitShape<S>, scope = "shop") {
@@ -184,8 +187,10 @@ const CASES: [Fields, Fields[], RegExp][] = [
     /images are limited to web, ghcr.example\/shop\/\*/,
   ],
   [
-    { imageRef: "hypercore.internal/shop-eu/web" },
-    [{ imageRef: "hypercore.internal/blog/shop" }, { imageRef: "hypercore.internal/shops/web" }],
+    { imageRef: "hypercore.internal/shop/web" },
+    [{ imageRef: "hypercore.internal/shop-eu/web" }, { imageRef: "hypercore.internal/blog/shop" }, {
+      imageRef: "hypercore.internal/shops/web",
+    }],
     /Cannot use image/,
   ],
   [
@@ -199,7 +204,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
     /a volume must/,
   ],
   [{ mounts: [{ type: "tmpfs" }] }, [{ mounts: [{ type: "bind", source: "shop" }] }], /no directories/],
-  [{ networks: ["shop-eu_a"] }, [{ networks: ["shop", "bank-shop_default"] }], /a network must/],
+  [
+    { networks: ["shop_a"] },
+    [{ networks: ["shop-eu_a"] }, { networks: ["shop", "bank-shop_default"] }],
+    /a network must/,
+  ],
   [
     { secretEnv: { A: "shop_key" }, files: [{ record: "content/shop/0" }] },
     [{ secretEnv: { A: "bank-shop" } }, { files: [{ record: "content/blog/0" }] }, {
@@ -251,11 +260,19 @@ Deno.test("a scope limits the fields of a spawn and of a service in the same way
   }
 });
 
+Deno.test("a scope includes longer names only with a star", () => {
+  const own = ["shop", "shop_billing", "shop.a-b", "shop-20260101-120000", "shop-diverged-20260101-120000"];
+  const longer = ["shop-billing", "shop-billing_data", "shop-billing.data"];
+  const owned = (scope: string) =>
+    [...own, ...longer, "shops", "a-shop", ""].filter((name) => scopeOf(scope).owns(name));
+  assert.deepEqual(["shop", "shop-*", "shop,shop-*"].map(owned), [own, longer, [...own, ...longer]]);
+});
+
 Deno.test("no scope includes the volumes of all slots", () => {
-  spawn(volume("slot-data"), "slot");
+  spawn({ name: "slot-a", ...volume("slot-data") }, "slot-*");
   for (const suffix of ["", ".copy", "-20260101-120000"]) {
     const name = `slot-0123456789ab-01234567${suffix}`;
-    assert.throws(() => spawn(volume(name), "slot"), { code: "denied" });
+    assert.throws(() => spawn({ name: "slot-a", ...volume(name) }, "slot-*"), { code: "denied" });
   }
 });
 
@@ -266,8 +283,12 @@ Deno.test("a scope limits the volumes whose files can be listed and edited", () 
     () => limited(UpdateFolderRequestSchema, { request: { case: "start", value: { volume } } }),
     () => limited(ListVolumesRequestSchema, { name: volume, sizes: true }),
   ];
-  for (const send of ["shop.data", "shop_x", "shop-eu.data"].flatMap(requests)) send();
-  for (const send of ["", "shops.data", "blog.shop", "blog_shop", "bank-shop.data"].flatMap(requests)) {
+  for (const send of ["shop.data", "shop_x"].flatMap(requests)) send();
+  for (
+    const send of ["", "shop-eu.data", "shops.data", "blog.shop", "blog_shop", "bank-shop.data"].flatMap(
+      requests,
+    )
+  ) {
     assert.throws(send, { code: "denied" });
   }
   const shared = create(GetFolderSummaryRequestSchema, { volume: "shop.data" });

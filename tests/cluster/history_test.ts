@@ -15,6 +15,7 @@ import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { step } from "../e2e/live_cluster.ts";
 import { until } from "../support/until.ts";
 import { callContext, clientOf, startNodes, type TestNode } from "./nodes.ts";
+import { fake } from "../support/fake.ts";
 
 async function deploy(node: TestNode, name: string, imageRef: string): Promise<void> {
   const template = { imageRef, memory: 64, ports: { 80: 80 }, health: { test: ["CMD", "true"] } };
@@ -87,7 +88,7 @@ Deno.test("every node has the incidents and events, also a new one after their n
     other.running.cluster.events.emit(other.name, { case: "note", value }, { name: "shop" });
     const seenBy = async (name: string) => {
       const principal = { name, role: "read" as const, scope: name },
-        scope = tokenScope(principal, other.running.cluster.view);
+        scope = tokenScope(principal, fake({}));
       const context = {
         ...callContext(new AbortController().signal),
         values: createContextValues().set(CLIENT, { principal, host: "", scope }),

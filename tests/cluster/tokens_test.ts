@@ -167,7 +167,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     (await local.tokens.create({ name, role, scope, images: scope === "" ? [] : ["web"] })).token;
   const tokens = { read: await create("ann", "read"), operate: await create("bob", "operate") };
   const admin = await create("eve", "admin");
-  const shop = await create("ci", "operate", "shop");
+  const shop = await create("ci", "operate", "shop,shop-*");
   for (const token of [...Object.values(tokens), admin, shop]) {
     await until("n2 knows the token", async () => await statusOf(n2, "NodeService/Info", token) === 200);
   }
@@ -309,6 +309,38 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     await assert.rejects(ci.loss.check({ application: "blog" }), { code: 7, message: /with this token/ });
     await assert.rejects(ci.loss.check({}), { code: 7, message: /the cluster: .*"hypercore check APP"/ });
     assert.deepEqual((await ci.apps.list({})).applications, []);
+  });
+
+  await t.step("a scope has its application with its jobs, and none with a longer name", async () => {
+    using exact = clientsOf(n1, await create("exact", "operate", "mall"));
+    using longer = clientsOf(n1, await create("longer", "operate", "mall-*"));
+    const app = (name: string, networks: string[] = []) => ({
+      application: {
+        name,
+        services: [{ name: "web", isDisabled: true, template: { imageRef: "web:1", node: "n1", networks } }],
+      },
+    });
+    await messages(exact.apps.deploy(app("mall", ["mall_billing"])));
+    await messages(local.apps.deploy(app("mall-billing", ["mall_billing", "mall_billing_db"])));
+    await messages(exact.apps.deploy(app("mall", ["mall_billing"])));
+    await assert.rejects(
+      messages(exact.apps.deploy(app("mall", ["mall_billing_db"]))),
+      /an application outside the scope/,
+    );
+    for (const [name, own, other] of [["mall", exact, longer], ["mall-billing", longer, exact]] as const) {
+      assert.deepEqual((await own.apps.list({})).applications.map(({ name }) => name), [name]);
+      await assert.rejects(messages(other.apps.deploy(app(name))), { code: 7 });
+      await assert.rejects(other.apps.run(app(name)), { code: 7 });
+      const { id } = await own.apps.run(app(name));
+      const [job] = (await own.stats.read({})).workloads;
+      assert.deepEqual([job.id, (await other.stats.read({})).workloads], [id, []]);
+      await assert.rejects(other.cluster.stop({ id }), { code: 5 });
+      await own.cluster.stop({ id });
+      await messages(own.logs.read({ names: [job.name] }));
+      await assert.rejects(messages(other.logs.read({ names: [job.name] })), { code: 5 });
+    }
+    for (const application of ["mall", "mall-billing"]) await messages(local.apps.remove({ application }));
+    for (const name of ["exact", "longer"]) await local.tokens.remove({ name });
   });
 
   await t.step("a rollback with a scope brings back nothing that exceeds it", async () => {

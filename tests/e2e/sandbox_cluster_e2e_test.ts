@@ -65,7 +65,7 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
   const [n1, n2] = cluster.agents;
   await using _neighbor = await serve(cluster.lan.hosts[2].netnsPath);
   await n2.load(busyboxImage(), "busybox:1");
-  const token = await n1.ok(.../hypercore (.*)\)/.exec(CREATE_TOKEN)![1].split(" "));
+  const token = await n1.ok(.../hypercore (.*)\)/.exec(CREATE_TOKEN)![1].replaceAll("'", "").split(" "));
   const [client, beside] = [n1, n2].map((node) => new CurlClient(node, token.trim()));
   await until("n2 knows the token", async () => (await beside.request("/list")).startsWith("200"));
   const documented = (part: string) => {

@@ -19,7 +19,6 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCalls } from "../../scheduling/forwarding/cluster_calls.ts";
 import type { SingleFiles } from "../../scheduling/forwarding/single_files.ts";
 import { SPAWN_FIELDS } from "../../scheduling/forwarding/spawn_scope.ts";
@@ -31,7 +30,7 @@ import { checkHostRole } from "../../spec/host_privileges.ts";
 import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
-import { tokenScope } from "../scope.ts";
+import { type ScopeView, tokenScope } from "../scope.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
@@ -43,7 +42,7 @@ export const MAX_BODY_BYTES = 1 << 20;
 export interface HttpAppOptions {
   api: Pick<ClusterCalls, "spawn" | "stop" | "list" | "logs">;
   files: Pick<SingleFiles, "get" | "put">;
-  view: Pick<ClusterView, "find">;
+  view: ScopeView;
   guard: GuardPolicy;
   /** Browser sessions and login codes; absent if no token is required. */
   logins?: Logins;

@@ -26,7 +26,10 @@ export function testHandler(
     apis,
     guard,
     audit: NO_AUDIT,
-    view: { find: () => assert.fail("no client has a scope") },
+    view: {
+      find: () => assert.fail("no client has a scope"),
+      apps: { names: new Set<string>(), releases: () => [] },
+    },
     core: { hasMajority: true, headcount: { alive: 1, known: 1 } },
     ballast: { makeRoom: done, requireRoom: done },
     log: silentLog,

@@ -19,12 +19,13 @@ import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { changes, clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName, type Grants, isRole, type Principal } from "../../rpc/principal.ts";
-import { isWorkloadName } from "../../spec/mod.ts";
-import { parseGrants } from "../scope.ts";
+import { isScope, parseGrants } from "../scope.ts";
 import { ApiKey } from "../tls/own_certificate.ts";
 import { formatToken, parseToken } from "./token_text.ts";
 
 const PREFIX = "api-token/";
+/** Begins a stored scope that means only what it says. Version 0.2.0, which may recover a backup, then finds no name in the scope. */
+const LITERAL = "=";
 const SECRET_BYTES = 32;
 const NAME = /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/;
 /** Reserved token names. The audit log uses them for clients without a named token. */
@@ -60,7 +61,7 @@ export function openTokens(records: RecordStore): Tokens {
     recordKinds: {
       // Stored as a hash, but the clients of a node send it their tokens.
       "api-token": ({ name, value }) => {
-        const { role, scope, createdBy } = fromBinary(TokenRecordSchema, value).token!;
+        const { role, scope, createdBy } = decode(value).token!;
         const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
         return { detail, remedy: `hypercore token remove ${name}, and token create` };
       },
@@ -72,7 +73,7 @@ export function openTokens(records: RecordStore): Tokens {
 export interface NewToken extends Partial<Grants> {
   name: string;
   role: string;
-  /** Name or name prefix of the workloads that the token gives access to, see `Scope`; empty for all workloads. */
+  /** Names of the applications and workloads that the token gives access to, see `Scope`; empty for all workloads. */
   scope: string;
   /** Lifetime of the token, in milliseconds; 0 if it never expires. */
   ttlMs: number;
@@ -138,7 +139,7 @@ export class ApiTokens {
       token: create(ApiTokenSchema, {
         name,
         role,
-        scope,
+        scope: scope && LITERAL + scope,
         ...grants,
         createdBy,
         createdAtMs: BigInt(nowMs),
@@ -166,12 +167,21 @@ export class ApiTokens {
 
   #read(name: string): TokenRecord | undefined {
     const value = this.#records.get(PREFIX + name)?.value;
-    return value === undefined ? undefined : fromBinary(TokenRecordSchema, value);
+    return value === undefined ? undefined : decode(value);
   }
 
   #isExpired({ expiresAtMs }: ApiToken): boolean {
     return expiresAtMs !== 0n && Number(expiresAtMs) <= this.#nowMs();
   }
+}
+
+/** Decodes a record, and spells out its scope. One that version 0.2.0 has stored as "shop" means "shop,shop-*". */
+function decode(value: Uint8Array): TokenRecord {
+  const record = fromBinary(TokenRecordSchema, value), scope = record.token?.scope;
+  if (scope) {
+    record.token!.scope = scope.startsWith(LITERAL) ? scope.slice(LITERAL.length) : `${scope},${scope}-*`;
+  }
+  return record;
 }
 
 const HASH_BYTES = 32;
@@ -189,7 +199,13 @@ function checkNewToken({ name, role, scope, ttlMs }: NewToken): void {
   }
   if (RESERVED.includes(name)) refuse("this name is reserved");
   if (!isRole(role)) refuse(`unknown role "${role.slice(0, 40)}"; use read, operate or admin`);
-  if (scope !== "" && !isWorkloadName(scope)) refuse(`"${scope.slice(0, 64)}" is not a valid workload name`);
+  if (scope !== "" && !isScope(scope)) {
+    refuse(
+      `"${
+        scope.slice(0, 64)
+      }" is not a valid scope; use a name such as shop, a pattern such as 'shop-*', or both with a comma`,
+    );
+  }
   if (scope !== "" && role === "admin") refuse("an admin cannot be limited to workloads");
   if (ttlMs > MAX_TOKEN_TTL_MS) refuse(`it must expire within ${MAX_TOKEN_TTL_MS / 86_400_000} days`);
 }

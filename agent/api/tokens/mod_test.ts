@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { MAX_GRANTS } from "../scope.ts";
 import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./mod.ts";
@@ -62,7 +63,10 @@ Deno.test("invalid tokens are refused with the reason", async () => {
       [{ name: "a:b" }, /name has 1 to 64/],
       [{ name: "local" }, /reserved/],
       [{ role: "root" }, /unknown role "root"/],
-      [{ scope: "Shop" }, /"Shop" is not a valid workload name/],
+      [{ scope: "Shop" }, /"Shop" is not a valid scope/],
+      [{ scope: "shop*" }, /a pattern such as/],
+      [{ scope: "*" }, /not a valid scope/],
+      [{ scope: "shop," }, /not a valid scope/],
       [{ role: "admin" }, /cannot be limited/],
       [{ ttlMs: MAX_TOKEN_TTL_MS + 1 }, /within 3650 days/],
       [{ scope: "", images: ["nginx"] }, /only a token with a scope is limited/],
@@ -89,4 +93,16 @@ Deno.test("a token that is stored under another name than its own is refused", a
   assert.equal(tokens.principalOf(text)?.name, "ann");
   await records.put("api-token/bob", records.get("api-token/ann")!.value!);
   assert.equal(tokens.principalOf(formatToken({ ...parseToken(text)!, name: "bob" })), undefined);
+});
+
+Deno.test("a token of version 0.2.0 keeps the longer names, and is listed with them", async () => {
+  await using records = await memoryStore();
+  const tokens = new ApiTokens(records), secret = "A".repeat(43);
+  // The token "ci" with the role "operate" and the scope "shop".
+  const stored = "0a130a02636912076f7065726174651a0473686f701220" +
+    "0f007385b6f9d4b7eeb2748605afe1a984a0a3bfa3f014d09e2a784ce9e5cd1a";
+  await records.put("api-token/ci", new Uint8Array(Buffer.from(stored, "hex")));
+  await tokens.create(ANN);
+  assert.equal(tokens.principalOf(formatToken({ name: "ci", secret, pin: PIN }))!.scope, "shop,shop-*");
+  assert.deepEqual(tokens.list().map(({ scope }) => scope), ["shop", "shop,shop-*"]);
 });

@@ -67,8 +67,10 @@ export function withoutRules(response: CheckResponse): CheckResponse {
 export function ownOutage(outage: Outage, scope: Scope): Outage {
   return {
     ...outage,
-    workloads: outage.workloads.filter(({ application, name }) => scope.covers(application || name)),
-    volumes: outage.volumes.filter(({ owner }) => scope.covers(owner)),
+    workloads: outage.workloads.filter(({ application, name }) =>
+      application ? scope.covers(application) : scope.coversWorkload(name)
+    ),
+    volumes: outage.volumes.filter(({ owner }) => scope.coversWorkload(owner)),
   };
 }
 

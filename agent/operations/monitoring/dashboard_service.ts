@@ -69,7 +69,8 @@ class ScopedChanges {
   }
 
   limit(changes: ClusterChanges): ClusterChanges {
-    const isCovered = ({ application, name }: WorkloadView) => this.#scope.covers(application || name);
+    const isCovered = ({ application, name }: WorkloadView) =>
+      application ? this.#scope.covers(application) : this.#scope.coversWorkload(name);
     const workloads = changes.workloads.filter(isCovered);
     const goneWorkloads = changes.goneWorkloads.filter(isCovered);
     for (const { id } of workloads) this.#ids.add(id);

@@ -3,8 +3,7 @@ import { createContextValues, type HandlerContext } from "@connectrpc/connect";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { tokenScope } from "../../api/scope.ts";
-import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { type ScopeView, tokenScope } from "../../api/scope.ts";
 import { CLIENT, type Principal } from "../../rpc/principal.ts";
 import { type DashboardOptions, dashboardService } from "./dashboard_service.ts";
 
@@ -12,7 +11,7 @@ const NONE = { cpus: [0], memoryMib: [0], requests: [0], errors: [0], p95Ms: [0]
 
 Deno.test("a token's scope omits histories of other ids, but keeps those of its workloads", async () => {
   const names: Record<string, string> = { a1: "web", b2: "db" };
-  const view = fake<ClusterView>({
+  const view = fake<ScopeView>({
     find(id: string) {
       if (names[id] === undefined) throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
       return { workload: { id, sourceRequest: { name: names[id] } } };
@@ -31,7 +30,7 @@ Deno.test("a token's scope omits histories of other ids, but keeps those of its 
     return series!.map(({ id }) => id);
   };
   assert.deepEqual(await read({ name: "all", role: "read" }), ["n1", "a1", "b2", "c3"]);
-  assert.deepEqual(await read({ name: "ci", role: "read", scope: "web" }), ["a1"]);
+  assert.deepEqual(await read({ name: "ci", role: "read", scope: "web,web-*" }), ["a1"]);
 });
 
 Deno.test("a dashboard hears from its node also while nothing changes", async () => {

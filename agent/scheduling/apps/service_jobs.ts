@@ -38,6 +38,7 @@ import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import { nameOf } from "./origins/present_data.ts";
+import { jobName } from "../../spec/replica_name.ts";
 
 export interface ServiceJobsOptions extends AppFoldersOptions {
   nodeId: string;
@@ -172,10 +173,7 @@ function jobRequest(
   );
   return {
     ...withTtlConstraint(template),
-    name: `${`${application}-${service.name}`.slice(0, 50)}-run-${id.slice(0, 6)}`.toLowerCase().replace(
-      /[._-]+/g,
-      "-",
-    ),
+    name: jobName({ application, service: service.name }, id),
     job: create(JobSchema, { attached: true, temporary: isTemporary, application }),
     node: template.node || (sharer?.nodeId ?? ""),
     restart: "no",

@@ -330,7 +330,7 @@ function statsApi(methods: ServiceImpl<typeof StatsService>): ClientApi {
         ...INSPECT,
         filter: (all, scope) => ({
           ...all,
-          workloads: all.workloads.filter(({ name }) => scope.covers(name.split("/")[0])),
+          workloads: all.workloads.filter(({ name }) => scope.coversWorkload(name)),
         }),
       },
     },

@@ -131,7 +131,7 @@ export class Selection {
     const { apps, scope } = this.#options, { id, name, applicationId, isRemoved } = log;
     const application = applicationOf(log), workload = this.#workloads.get(id);
     if (workload !== undefined) {
-      const isOthers = isRemoved && name !== "" && scope?.covers(application ?? name) === false;
+      const isOthers = isRemoved && name !== "" && scope?.coversWorkload(name) === false;
       return isOthers ? undefined : workload.name;
     }
     if (application === undefined) {

@@ -8,7 +8,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { denied, type Scope } from "../../rpc/scope.ts";
+import { denied, exampleName, type Scope } from "../../rpc/scope.ts";
 import { builtImage, ownerOfImage } from "./built_images.ts";
 import { type ImageRecords, MAX_LOADED_IMAGES } from "./image_records.ts";
 import type { Images } from "./images.ts";
@@ -120,7 +120,7 @@ export function requireBuiltImage(text: string, scope: ImageScope): string {
   throw denied(
     "load image",
     text,
-    `only the builds of its applications can be loaded, as ${builtImage(scope.name, "SERVICE")}`,
+    `only the builds of its applications can be loaded, as ${builtImage(exampleName(scope), "SERVICE")}`,
   );
 }
 

@@ -7,7 +7,7 @@
 import * as folder from "../../../proto/gen/hypercore/v1/folder_pb.ts";
 import * as volume from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import { all, denied, type FieldRules, rules, type Scope } from "../../rpc/scope.ts";
+import { all, denied, exampleName, type FieldRules, rules, type Scope } from "../../rpc/scope.ts";
 
 /** Rules for the requests of `VolumeService`. */
 export const VOLUME_FIELDS: FieldRules = [
@@ -63,7 +63,7 @@ function requireOwn(name: string, scope: Scope): void {
     throw denied(
       "use volume",
       name,
-      `it must belong to an application in the scope, as ${scope.name}_data does`,
+      `it must belong to an application in the scope, as ${exampleName(scope)}_data does`,
     );
   }
 }

@@ -72,9 +72,16 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       new Option("--role <role>", "what it permits; each role includes those before it")
         .choices(["read", "operate", "admin"] as const).makeOptionMandatory(),
     )
-    .option("--scope <name>", "only for workloads with this name, or whose name begins with it and a hyphen")
+    .option(
+      "--scope <names>",
+      "only for these applications or workloads, e.g. shop, 'shop-*' or 'shop,shop-*'",
+    )
     .addOption(
-      collected("--domain <name>", "with --scope: a domain or wildcard that these workloads may use", String),
+      collected(
+        "--domain <name>",
+        "with --scope: a domain (with and without www) or wildcard that they may use",
+        String,
+      ),
     )
     .addOption(
       collected("--port <ports>", "with --scope: host ports besides 80 and 443, e.g. 9000-9099", String),

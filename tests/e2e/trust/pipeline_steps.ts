@@ -7,7 +7,7 @@ const BUILT = "hypercore.internal/site/web";
 
 export const steps: Steps = async (test, trust) => {
   const { agents: [n1] } = trust, dir = `${n1.dir}/pipeline`;
-  const client = await trust.client("pipeline", "--role", "operate", "--scope", "site");
+  const client = await trust.client("pipeline", "--role", "operate", "--scope", "site,site-job");
   const env = { HYPERCORE_TOKEN: client.token, PATH: `${dir}/bin:${Deno.env.get("PATH")}` };
   const ci = async (...args: string[]) => {
     const { code, out, err } = await n1.cli(

@@ -13,6 +13,7 @@ export const steps: Steps = async (test, trust) => {
       [["logs", id], /Cannot find workload/],
       [["exec", id, "true"], /Cannot find workload/],
       [["image", "list"], /"ci" can only use the workloads of "shop"/],
+      [[...spawn, "shop-billing", "--dry-run"], /the name must be "shop"/],
       [[...spawn, "blog", "--dry-run"], /the name must be "shop"/],
       [[...spawn, "shop", "--dry-run", "--volume", "blog:/data"], /Cannot mount "blog"/],
       [[...spawn, "shop", "--dry-run", "--userns", "host"], /Cannot use user namespace "host"/],

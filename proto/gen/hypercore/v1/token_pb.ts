@@ -29,7 +29,7 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
   role: string;
 
   /**
-   * Limits the token to the workload with this name and those whose names begin with it and "-"; empty for all.
+   * Limits the token to the applications and workloads with these names, such as "shop", "shop-*" or "shop,shop-*"; empty for all.
    *
    * @generated from field: string scope = 3;
    */
@@ -90,6 +90,8 @@ export const ApiTokenSchema: GenMessage<ApiToken> = /*@__PURE__*/
  */
 export type TokenRecord = Message<"hypercore.v1.TokenRecord"> & {
   /**
+   * Its scope, if any, begins with "=". Otherwise it is from version 0.2.0, where "shop" meant "shop,shop-*".
+   *
    * @generated from field: hypercore.v1.ApiToken token = 1;
    */
   token?: ApiToken | undefined;
