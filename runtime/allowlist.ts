@@ -9,6 +9,8 @@ export type HostPrivilege = typeof HOST_PRIVILEGES[number];
 export interface AllowedPath {
   path: string;
   access: "ro" | "rw" | "suid";
+  /** Set if only another application may mount it. That gives no access, but its workloads can make links there. */
+  isForeign?: boolean;
 }
 
 export interface AllowlistOptions {
@@ -46,8 +48,9 @@ export class Allowlist {
     return this.#entries().flatMap((entry) => allowedPort(entry) ?? []);
   }
 
-  paths(): AllowedPath[] {
-    return this.#entries().flatMap((entry) => allowedPath(entry) ?? []);
+  /** Returns the allowed paths as they apply to the workloads of an application, or to those of none. */
+  paths(application?: string): AllowedPath[] {
+    return pathsFor(application, this.#entries());
   }
 
   /** Returns paths of devices, directories of devices, and names or kinds of the Container Device Interface. */
@@ -61,8 +64,8 @@ export class Allowlist {
   }
 
   /** Like {@linkcode paths}, for a caller that does not know the agent's flags. */
-  recordedPaths(): AllowedPath[] {
-    return Object.values(this.list()).flat().flatMap((entry) => allowedPath(entry) ?? []);
+  recordedPaths(application?: string): AllowedPath[] {
+    return pathsFor(application, Object.values(this.list()).flat());
   }
 
   /** Records the agent's flags for {@linkcode list}. Writes only after a change, so that an agent can start on a full disk. */
@@ -71,7 +74,7 @@ export class Allowlist {
     await writeLines(`${this.#file}-by-flags`, this.#flags);
   }
 
-  /** Stores results of {@linkcode parseAllowance}. An entry replaces an earlier one for the same path. */
+  /** Stores results of {@linkcode parseAllowance}. An entry replaces an earlier one for the same path and application. */
   add(entries: readonly string[]): Promise<void> {
     return this.#replace(entries, entries);
   }
@@ -94,19 +97,32 @@ export class Allowlist {
   }
 }
 
-/** Returns an entry in its shortest form: `/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER` or a privilege. Throws an Error with the reason. */
+/** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER` or a privilege. Throws an Error with the reason. */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
-  const path = allowedPath(text);
-  if (path !== undefined) return pathEntry(path);
+  const { application, what } = splitEntry(text), path = allowedPath(what);
+  if (path !== undefined) return entryFor(application, pathEntry(path));
   if (allowedPort(text) !== undefined) return text;
   if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
   throw new Error(
-    `it is not one of /PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, ${HOST_PRIVILEGES.join(", ")}`,
+    `it is not one of /PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH, device:NAME, port:NUMBER, ${
+      HOST_PRIVILEGES.join(", ")
+    }`,
   );
 }
 
-/** Returns the path that an entry allows; undefined for other entries. */
+/** Limits the entry of a path to an application. Returns it unchanged without one. */
+export function entryFor(application: string | undefined, what: string): string {
+  return application ? `app:${application}:${what}` : what;
+}
+
+/** Reverses {@linkcode entryFor}. */
+export function splitEntry(entry: string): { application?: string; what: string } {
+  const [, application, what = entry] = /^app:([a-z0-9][a-z0-9-]{0,62}):(\/.*)$/.exec(entry) ?? [];
+  return { application, what };
+}
+
+/** Returns the path that an entry allows all workloads; undefined for other entries. */
 export function allowedPath(entry: string): AllowedPath | undefined {
   const [, path, access = "rw"] = /^(\/.*?)(?::(ro|rw|suid))?$/.exec(entry) ?? [];
   if (path === undefined) return undefined;
@@ -115,7 +131,8 @@ export function allowedPath(entry: string): AllowedPath | undefined {
 
 /** Returns the entry that allows a path. */
 export function pathEntry({ path, access }: AllowedPath): string {
-  return access === "rw" ? path : `${path}:${access}`;
+  // Without its access, a folder named "a:ro" would be read as the folder "a".
+  return access === "rw" && !/:(ro|rw|suid)$/.test(path) ? path : `${path}:${access}`;
 }
 
 /** Returns the entry that allows a device. */
@@ -125,7 +142,8 @@ export function deviceEntry(name: string): string {
 
 /** Returns an entry without the access to its path. */
 export function subjectOf(entry: string): string {
-  return allowedPath(entry)?.path ?? entry;
+  const { application, what } = splitEntry(entry);
+  return entryFor(application, allowedPath(what)?.path ?? what);
 }
 
 /** Returns the reason of a refusal for lack of these entries, with the way out. */
@@ -139,6 +157,13 @@ export function allowCommand(...entries: string[]): string {
     /^[\w/.:=@+-]+$/.test(each) ? each : `'${each.replaceAll("'", "'\\''")}'`
   );
   return `sudo hypercore node allow ${words.join(" ")}`;
+}
+
+function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {
+  return entries.map(splitEntry).flatMap(({ application = user, what }) => {
+    const path = allowedPath(what);
+    return path === undefined ? [] : { ...path, isForeign: application !== user };
+  });
 }
 
 function allowedPort(entry: string): number | undefined {

@@ -66,7 +66,7 @@ export interface ApiOptions {
   tokens: Tokens;
   cluster: Cluster;
   /** Answers the plain HTTP API. */
-  scheduling: Pick<SchedulingWing, "forwarding">;
+  scheduling: Pick<SchedulingWing, "forwarding" | "apps">;
   audit: Audit;
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
   /** Tells whenever the machine's addresses may have changed. `listen` returns a function that removes the listener. */

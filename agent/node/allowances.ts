@@ -4,15 +4,17 @@ import {
   allowedPath,
   Allowlist,
   ALLOWLIST_FILE,
+  entryFor,
   parseAllowance,
   pathEntry,
+  splitEntry,
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
-import { follow } from "../../runtime/volumes/node_paths.ts";
+import { allowedFolder, follow } from "../../runtime/volumes/node_paths.ts";
 
-export { parseAllowance };
+export { parseAllowance, splitEntry };
 
 /** The allowlist after a change, and what the operator should know about that. */
 export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };
@@ -22,17 +24,17 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
   const allowlist = new Allowlist({ dataDir }), keysDir = await Deno.realPath(dataDir);
   const added = await Promise.all(entries.map((entry) => resolved(entry, allowlist)));
   if (added.length > 0) await allowlist.add(added);
-  const notes = added.flatMap((entry) => allowedPath(entry) ?? []).filter(({ path }) =>
+  const notes = added.flatMap((entry) => allowedPath(splitEntry(entry).what) ?? []).filter(({ path }) =>
     isWithin(keysDir, path)
   )
     .map(({ path }) => `warning: whoever can mount ${path} can read the cluster's keys in ${dataDir}`);
   return { ...allowlist.list(), notes };
 }
 
-/** Removes entries. Throws `not-found`, and removes none, if one was not added by {@linkcode allow}. */
+/** Removes entries; a path that names no application, for all of them. Throws `not-found`, and removes none, if one was not added by {@linkcode allow}. */
 export async function disallow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
   const allowlist = new Allowlist({ dataDir }), { stored, flags } = allowlist.list();
-  const isIn = (list: string[], entry: string) => list.map(subjectOf).includes(subjectOf(entry));
+  const isIn = (list: string[], entry: string) => list.some((each) => withdraws(entry, each));
   const removed = await Promise.all(
     entries.map((entry) => isIn(stored, entry) ? entry : resolved(entry, allowlist)),
   );
@@ -43,10 +45,18 @@ export async function disallow(dataDir: string, entries: readonly string[]): Pro
       : 'it is not in the list that "hypercore node allow" prints';
     throw new RuntimeError("not-found", `Cannot disallow "${other}": ${reason}`);
   }
-  await allowlist.remove(removed);
+  const gone = stored.filter((each) => removed.some((entry) => withdraws(entry, each)));
+  await allowlist.remove(gone);
+  const warnings = gone.map(subjectOf).map(splitEntry).flatMap(({ application, what: path }) => {
+    const own = allowlist.recordedPaths(application).filter(({ isForeign }) => !isForeign);
+    const outer = allowedFolder({ path, access: "ro" }, own);
+    return outer === undefined
+      ? []
+      : `warning: ${application ?? "workloads"} can still mount ${path}, because ${outer} is allowed`;
+  });
   return {
     ...allowlist.list(),
-    notes: ["note: existing workloads can keep what they have until they are removed"],
+    notes: [...warnings, "note: existing workloads can keep what they have until they are removed"],
   };
 }
 
@@ -55,10 +65,14 @@ export function firstAllowlist(dataDir: string): { path: string; text: string } 
   return { path: `${dataDir}/${ALLOWLIST_FILE}`, text: "/srv\n" };
 }
 
+function withdraws(given: string, entry: string): boolean {
+  return [entry, splitEntry(entry).what].map(subjectOf).includes(subjectOf(given));
+}
+
 /** Replaces the symbolic links in the path of an entry, because the agent follows none there. */
 async function resolved(entry: string, allowlist: Allowlist): Promise<string> {
-  const given = allowedPath(entry);
+  const { application, what } = splitEntry(entry), given = allowedPath(what);
   if (given === undefined) return entry;
   const { path } = await follow(given.path, allowlist.recordedPaths());
-  return parseAllowance(pathEntry({ ...given, path }));
+  return parseAllowance(entryFor(application, pathEntry({ ...given, path })));
 }

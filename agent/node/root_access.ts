@@ -3,16 +3,17 @@ import {
   type AllowedPath,
   allowedPath,
   Allowlist,
+  entryFor,
+  parseAllowance,
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
-import { missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { allow, disallow } from "./allowances.ts";
 
-export { allowCommand, subjectOf };
+export { allowCommand, entryFor, subjectOf };
 export type { SourceFacts };
 
 /**
@@ -20,7 +21,16 @@ export type { SourceFacts };
  * permissions of files decide that, and no call of the API takes part.
  */
 export class RootAccess {
-  constructor(private readonly dataDir: string) {}
+  /** All entries that its methods take and return are those of paths, and count only for `application`. */
+  constructor(private readonly dataDir: string, private readonly application: string) {}
+
+  /** Returns a path without symbolic links; undefined if the agent would not follow them. */
+  realPath(path: string): Promise<string | undefined> {
+    return follow(path, this.#paths()).then(({ path }) => path, (error) => {
+      if (error instanceof RuntimeError) return undefined;
+      throw error;
+    });
+  }
 
   /**
    * Returns the entry that the allowlist lacks for a mount; undefined if it lacks none. Also undefined for what takes more than a
@@ -45,19 +55,22 @@ export class RootAccess {
     return new NodeSources({ allowlist: { paths: () => paths }, dataDir: this.dataDir });
   }
 
-  /** Adds entries. Returns a function that restores the allowlist's earlier entries for their paths. */
-  async allow(entries: readonly string[]): Promise<() => Promise<void>> {
-    const subjects = entries.map(subjectOf);
-    const { stored } = new Allowlist({ dataDir: this.dataDir }).list();
-    const replaced = stored.filter((entry) => subjects.includes(subjectOf(entry)));
-    await allow(this.dataDir, entries);
+  /**
+   * Adds entries as the user has seen them: a link that has appeared in their paths since then is not followed. Returns a function that
+   * restores the application's earlier entries for these paths.
+   */
+  async allow(shown: readonly string[]): Promise<() => Promise<void>> {
+    const entries = shown.map((each) => parseAllowance(entryFor(this.application, each)));
+    const subjects = entries.map(subjectOf), allowlist = new Allowlist({ dataDir: this.dataDir });
+    const replaced = allowlist.list().stored.filter((entry) => subjects.includes(subjectOf(entry)));
+    await allowlist.add(entries);
     return async () => {
-      await disallow(this.dataDir, entries);
-      await allow(this.dataDir, replaced);
+      await allowlist.remove(entries);
+      await allowlist.add(replaced);
     };
   }
 
   #paths(): AllowedPath[] {
-    return new Allowlist({ dataDir: this.dataDir }).recordedPaths();
+    return new Allowlist({ dataDir: this.dataDir }).recordedPaths(this.application);
   }
 }

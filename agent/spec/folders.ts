@@ -2,6 +2,8 @@ import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { requestedVolumes } from "./mounts.ts";
 import { isPublicPath, isSystemPath } from "../../runtime/volumes/names.ts";
+import { entryFor } from "../../runtime/allowlist.ts";
+import { owningApplication } from "./replica_name.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 
@@ -70,4 +72,9 @@ export function isPortable(request: VmSpawnRequest): boolean {
 /** Returns the setting with which the user names the node of a service or workload. */
 export function nodeSetting({ replica }: Pick<VmSpawnRequest, "replica">): string {
   return replica ? 'the placement constraint "node.hostname == NODE"' : "--node";
+}
+
+/** Returns a workload's path as in `ProbeRequest.paths`, because a node may allow it for one application only. */
+export function probedPath(request: Pick<VmSpawnRequest, "replica" | "job">, path: string): string {
+  return entryFor(owningApplication(request), path);
 }

@@ -8,8 +8,9 @@ import {
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import { formatLogOwner, LOG_OWNER_LABEL } from "../../runtime/io/log_owner.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
-import { listedName } from "../spec/replica_name.ts";
+import { listedName, owningApplication } from "../spec/replica_name.ts";
 import type { Outcome } from "../spec/restart_policy.ts";
+import { APPLICATION_LABEL } from "../../runtime/volumes/application_label.ts";
 
 /** Key of the container label that contains the spawn request as JSON. The original agent (written in Go) uses the same key. */
 export const PAYLOAD_LABEL = "hypercore-request-payload";
@@ -67,10 +68,16 @@ export function pinImage(
   return create(VmSpawnRequestSchema, { ...request, imageDigest });
 }
 
-/** Returns the labels of a new container: its spawn request, its state and the owner of its log. */
+/** Returns the labels of a new container: its spawn request, its state, its application and the owner of its log. */
 export function encodeLabels(record: WorkloadRecord): Record<string, string> {
   const payload = toJsonString(VmSpawnRequestSchema, record.request, { useProtoFieldName: true });
-  return { ...encodeState(record), ...logOwnerLabels(record.request), [PAYLOAD_LABEL]: payload };
+  const application = owningApplication(record.request);
+  return {
+    ...encodeState(record),
+    ...logOwnerLabels(record.request),
+    ...application && { [APPLICATION_LABEL]: application },
+    [PAYLOAD_LABEL]: payload,
+  };
 }
 
 /** Returns the label that says whose log a workload writes; none if it has no name. */

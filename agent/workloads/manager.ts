@@ -96,8 +96,8 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Returns those of these paths at which this node has files that workloads may mount. */
-  findSources(paths: readonly string[]): Promise<string[]> {
-    return this.#context.options.volumes.findSources(paths);
+  findSources(paths: readonly string[], application?: string): Promise<string[]> {
+    return this.#context.options.volumes.findSources(paths, application);
   }
 
   /** Checks several spawn requests at once; see {@linkcode preview}. */

@@ -8,6 +8,7 @@ import { hostPrivileges } from "../spec/host_privileges.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import type { WorkloadContext } from "./context.ts";
 import { interruptWorkload } from "./interruptions.ts";
+import { owningApplication } from "../spec/replica_name.ts";
 
 /**
  * Throws `precondition` unless this node allows the host privileges of a request, or if the network rules of a policy would not reach
@@ -21,7 +22,10 @@ export async function checkSharing(
   const { allowlist, policies } = context.options;
   const refused = allowlist.refused(hostPrivileges(request));
   if (refused.length > 0) {
-    const paths = await missingEntries(mounts.filter((mount) => mount.type === "bind"), allowlist.paths());
+    const paths = await missingEntries(
+      mounts.filter((mount) => mount.type === "bind"),
+      allowlist.paths(owningApplication(request)),
+    );
     throw new RuntimeError(
       "precondition",
       `Cannot use "${refused.join(" ")}": ${notAllowed(...refused, ...paths)}`,

@@ -16,7 +16,7 @@ import { memoryLimit } from "../spec/memory_limit.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
 import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
-import { listedName } from "../spec/replica_name.ts";
+import { listedName, owningApplication } from "../spec/replica_name.ts";
 import { withTtlBegun } from "../spec/ttl.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
@@ -161,6 +161,7 @@ async function checkMounts(
   const hasFolders = spec.mounts.some(({ type }) => type === "bind");
   const hasHostUsers = spec.hasHostUsers || (hasFolders && Boolean((await engine.health()).usernsObstacle));
   await volumes.check(spec.mounts, {
+    application: owningApplication(spec),
     ...containmentOf({ ...spec, hasHostUsers }),
     volumeCopies: spec.volumeCopies,
     volumeMinCopies: spec.volumeMinCopies,
@@ -238,6 +239,7 @@ async function createContainer(
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
   const acquired = await volumes.acquire(spec.mounts, {
+    application: owningApplication(spec),
     volumeCopies: record.request.volumeCopies,
     volumeMinCopies: record.request.volumeMinCopies,
     takenFrom: record.takenFrom,

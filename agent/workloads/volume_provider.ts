@@ -7,16 +7,17 @@ export interface VolumeProvider {
   /** Throws unless this node can provide these mounts. Creates nothing. */
   check(
     mounts: readonly ContainerMount[],
-    options?: Containment & { volumeCopies?: number; volumeMinCopies?: number },
+    options?: Containment & { application?: string; volumeCopies?: number; volumeMinCopies?: number },
   ): Promise<void>;
-  /** Returns those of these paths at which this node has files that workloads may mount. */
-  findSources(paths: readonly string[]): Promise<string[]>;
+  /** Returns those of these paths at which this node has files that the workloads of an application, or of none, may mount. */
+  findSources(paths: readonly string[], application?: string): Promise<string[]>;
   /** Prepares the mounts of a workload that is about to start, and creates missing volumes. */
   acquire(
     mounts: readonly ContainerMount[],
     options?: {
       volumeCopies?: number;
       volumeMinCopies?: number;
+      application?: string;
       takenFrom?: string;
       isShared?: (name: string) => boolean;
       signal?: AbortSignal;

@@ -16,6 +16,7 @@ import {
   textsOf,
   type Value,
 } from "./value.ts";
+import { realPath } from "./reaches.ts";
 
 /** Converts one key of a `build` section to command-line flags of the image builder. */
 type ReadArguments = (value: Value, project: Project) => string[];
@@ -106,6 +107,10 @@ function reaching(flag: string, { except }: { except?: RegExp } = {}): ReadArgum
   return (value, { reaches }) =>
     textsOf(value).flatMap((text) => {
       if (!except?.test(text)) reaches.add("build", `${flag} ${text}`, value.path);
+      // The builder looks for keys and local caches from the working directory.
+      for (const [, path] of text.matchAll(flag === "--ssh" ? /[=,]([^,]+)/g : /\b(?:src|dest)=([^,"]+)/gi)) {
+        if (realPath(resolve(path)) !== resolve(path)) reaches.file(resolve(path), value.path);
+      }
       return [flag, text];
     });
 }

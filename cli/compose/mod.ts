@@ -120,6 +120,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     folder: reaches.folder,
     reaches: reaches.all,
     ownIfNew,
+    realPaths: reaches.realPaths,
   };
 }
 

@@ -16,6 +16,8 @@ export class Reaches {
   readonly #isProject: boolean;
   /** Real path of the project's folder. */
   readonly folder: string;
+  /** Real paths of all arguments of {@linkcode file}, also of those in the project. */
+  readonly realPaths = new Map<string, string>();
 
   /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
   constructor(folder: string, home: string | undefined) {
@@ -42,6 +44,7 @@ export class Reaches {
    */
   file(path: string, user: string): string {
     const real = realPath(path);
+    this.realPaths.set(path, real);
     if (/^\/proc\/.+\/environ$/.test(real)) {
       throw new UsageError(
         `Cannot read "${printable(path)}": it may expose HYPERCORE_* variables, such as the API token`,
@@ -69,7 +72,7 @@ function isWithin(path: string, folder: string): boolean {
 }
 
 /** Resolves the symbolic links in an absolute path, as far as it exists. */
-function realPath(path: string): string {
+export function realPath(path: string): string {
   try {
     return Deno.realPathSync(path);
   } catch {

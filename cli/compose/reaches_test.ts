@@ -296,3 +296,12 @@ Deno.test("a value cannot add fields to a flag of the builder", async () => {
   }
   assert.match(await errorOf(compose("build: {additional_contexts: {a=b: c}}")), /cannot contain =/);
 });
+
+Deno.test("a builder's key or cache behind a link is named by its target", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  await Deno.symlink("/usr/share", `${dir}/link`);
+  for (const key of [`ssh: ["key=${dir}/link"]`, `cache_to: ["type=local,dest=${dir}/link"]`]) {
+    assert.match(await reachesOf(compose(`build: {context: ., ${key}}`)), /; file \/usr\/share$/);
+  }
+});

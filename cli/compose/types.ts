@@ -42,6 +42,8 @@ export interface ComposeApplication {
   reaches: readonly Reach[];
   /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */
   ownIfNew: readonly Reach[];
+  /** The paths of this machine that the files name, with where each led when they were read. */
+  realPaths: ReadonlyMap<string, string>;
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */
@@ -63,6 +65,8 @@ export interface Reach {
     | "device"
     | "privilege";
   name: string;
+  /** Where symbolic links lead a `folder` or `device` on the nodes; absent without links. A `file` has its target as its name. */
+  targets?: string[];
   /** Keys of the Compose files, or variable files, that use it. */
   usedBy: string[];
 }

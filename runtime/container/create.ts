@@ -36,6 +36,7 @@ import {
 import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
+import { applicationByLabels } from "../volumes/application_label.ts";
 
 /** Progress messages by name of the creation step. Other steps are not reported. */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
@@ -272,6 +273,7 @@ export class Creation {
       ownMounts: [...own.mounts, ...files.mounts],
     });
     this.#taskSpec = this.#namespace.adapt(this.#built.spec, {
+      application: applicationByLabels(this.#spec.labels),
       snapshot: mounts,
       runtime: this.#runtime,
       files: this.#spec.files,

@@ -26,6 +26,7 @@ import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespace.ts";
 import { filesInMemory } from "../volumes/container_mounts.ts";
+import { applicationByLabels } from "../volumes/application_label.ts";
 
 /** Result of {@linkcode restartContainer}. */
 export interface Restarted {
@@ -168,7 +169,7 @@ class Restart {
     io.attached.exited(id, task?.status === Status.STOPPED ? task.exitStatus : io.exitCodes.get(id));
     this.#clearing = this.#clear(task, signal);
     this.#clearing.catch(() => {}); // thrown by the step "task"
-    await folders.check(this.#spec);
+    await folders.check(this.#spec, applicationByLabels(this.#container.labels));
     this.#runtime = await runtimes.resolve(runtime, { signal, hasPrivilegedGuest });
   }
 
@@ -260,6 +261,7 @@ class Restart {
     // The previous machine may still use the files that the next one replaces.
     if (this.#runtime.vm) await this.#clearing;
     const spec = this.#namespace!.adapt(this.#spec, {
+      application: applicationByLabels(this.#container.labels),
       snapshot: this.#mounts,
       runtime: this.#runtime,
       files: this.#options.files,

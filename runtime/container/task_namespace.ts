@@ -119,7 +119,8 @@ export class TaskNamespace implements AsyncDisposable {
    */
   adapt(
     original: Record<string, unknown>,
-    { snapshot, runtime, files }: {
+    { snapshot, runtime, files, application }: {
+      application: string | undefined;
       snapshot: Mount[];
       runtime: Pick<ResolvedRuntime, "hasUserNamespaces" | "vm">;
       files?: readonly RamFile[];
@@ -134,7 +135,7 @@ export class TaskNamespace implements AsyncDisposable {
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
     // Only runtimes that use the node's kernel support user namespaces.
-    const options = { snapshot, hasHostKernel: runtime.hasUserNamespaces };
+    const options = { snapshot, application, hasHostKernel: runtime.hasUserNamespaces };
     if (runtime.vm === undefined) return this.#mount(original, options);
     // virtiofsd acts as the guest's users.
     if (firstHostId !== undefined) checkUserIds(original);
@@ -153,13 +154,20 @@ export class TaskNamespace implements AsyncDisposable {
   /** Starts mounting the layers and directories of a spec, and returns one that uses these mounts. */
   #mount(
     original: Record<string, unknown>,
-    { snapshot, hasHostKernel }: { snapshot: Mount[]; hasHostKernel: boolean },
+    { snapshot, application, hasHostKernel }: {
+      snapshot: Mount[];
+      application?: string;
+      hasHostKernel: boolean;
+    },
   ): Record<string, unknown> {
     const firstHostId = this.#firstHostId;
     const { userNamespaces, folders } = this.#context;
     const dir = userNamespaces.mountDir(this.#id);
     const hasHostUsers = firstHostId === undefined;
-    const opened = marked(folders.mount(original, { dir, hasHostKernel, hasHostUsers }), original);
+    const opened = marked(
+      folders.mount(original, { dir, hasHostKernel, hasHostUsers, application }),
+      original,
+    );
     if (firstHostId === undefined) return opened;
     const { process, mounts = [] } = opened as Spec;
     this.#user = process?.user?.uid ?? 0;

@@ -20,6 +20,7 @@ import { ForeignTrees, PathError } from "./foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
 import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
+import { applicationByLabels } from "../volumes/application_label.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;
@@ -164,7 +165,13 @@ export class ContainerFiles implements FileAccess, Disposable {
     const task = await findTask(this.#context, id);
     const spec = originalSpec(decodeJson(container!.spec!) as Record<string, unknown>);
     if (task === undefined || !isAlive(task)) {
-      if (mayHaveEnded) return await this.#enterEnded(id, { record, spec });
+      if (mayHaveEnded) {
+        return await this.#enterEnded(id, {
+          record,
+          spec,
+          application: applicationByLabels(container!.labels),
+        });
+      }
       throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
     }
     const folders = this.#context.folders.of(spec);
@@ -178,11 +185,15 @@ export class ContainerFiles implements FileAccess, Disposable {
   /** Opens the files of a container that has ended. Throws `precondition`. */
   async #enterEnded(
     id: string,
-    { record, spec }: { record: EngineRecord; spec: Record<string, unknown> },
+    { record, spec, application }: {
+      application?: string;
+      record: EngineRecord;
+      spec: Record<string, unknown>;
+    },
   ): Promise<Root> {
     const { folders, ownDisks } = this.#context;
     try {
-      await folders.check(spec);
+      await folders.check(spec, application);
       const snapshot = await findSnapshot(this.#context, id);
       if (snapshot === undefined) throw new Error("its writable layer is missing");
       if (record.options.diskBytes !== undefined && await ownDisks.level(id) === undefined) {

@@ -12,12 +12,15 @@ import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart }
 import { fnv1a } from "../lib/text.ts";
 import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
+import { applicationByLabels } from "./application_label.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];
 
 export interface MountRequest {
-  container: Pick<ContainerSpec, "id" | "name" | "hostname" | "mounts" | "files">;
+  container:
+    & Pick<ContainerSpec, "id" | "name" | "hostname" | "mounts" | "files">
+    & Partial<Pick<ContainerSpec, "labels">>;
   /** Paths that the image declares as volumes. */
   declared: readonly string[];
   mountDeclared?: CreateOptions["mountDeclared"];
@@ -39,7 +42,7 @@ export interface PreparedMounts {
 
 /** Creates missing folders without following links; see `FolderMounts`. */
 interface FolderMaker {
-  create(source: string): void;
+  create(source: string, application: string | undefined): void;
   openPart(root: string, subpath: string): ForeignFile;
 }
 
@@ -106,7 +109,7 @@ export class ContainerMounts {
 
   async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
     if (mount.type === "bind" && mount.createsSource && !await exists(mount.source)) {
-      this.#folders.create(mount.source);
+      this.#folders.create(mount.source, applicationByLabels(request.container.labels));
     }
     return await resolveMount(mount, (volume) => {
       return this.#filling.run(volume.name, () => this.#volume(volume, request), { signal: request.signal });

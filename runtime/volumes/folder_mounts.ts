@@ -55,14 +55,14 @@ export class FolderMounts implements Disposable {
     return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "");
   }
 
-  /** Throws `precondition` if a path of the node in a spec is missing, is behind a symbolic link, or is no longer allowed. */
-  async check(spec: Record<string, unknown>): Promise<void> {
-    await resolveSources(this.of(spec).map(sourceOf), this.#options.allowlist.paths());
+  /** Throws `precondition` if a path of the node in a spec is missing, is behind a symbolic link, or is no longer allowed for its application. */
+  async check(spec: Record<string, unknown>, application: string | undefined): Promise<void> {
+    await resolveSources(this.of(spec).map(sourceOf), this.#options.allowlist.paths(application));
   }
 
   /** Creates a folder of the node with its parents, unless something is at its path. Throws `precondition`. */
-  create(source: string): void {
-    this.#requireFolder({ path: source, access: "rw" });
+  create(source: string, application: string | undefined): void {
+    this.#requireFolder({ path: source, access: "rw" }, application);
     this.openPart("/", source.slice(1))[Symbol.dispose]();
   }
 
@@ -81,7 +81,12 @@ export class FolderMounts implements Disposable {
    */
   mount(
     spec: Record<string, unknown>,
-    { dir, hasHostKernel, hasHostUsers }: { dir: string; hasHostKernel: boolean; hasHostUsers: boolean },
+    { dir, hasHostKernel, hasHostUsers, application }: {
+      application?: string;
+      dir: string;
+      hasHostKernel: boolean;
+      hasHostUsers: boolean;
+    },
   ): Record<string, unknown> {
     if (!this.isNeeded(spec)) return spec;
     const { linux, process } = spec as unknown as RuntimeSpec;
@@ -97,13 +102,16 @@ export class FolderMounts implements Disposable {
         return this.#copy(mount, { opened, target }).copy;
       }
       const wanted = withPropagation(mount, { dir, isPrivileged });
-      const { copy, hasSetuid } = opening(mount.source, () => this.#mountPath(wanted, target));
+      const { copy, hasSetuid } = opening(
+        mount.source,
+        () => this.#mountPath(wanted, { target, application }),
+      );
       if (hasSetuid && !isPrivileged) setuidMounts.push(mount);
       return copy;
     });
     const seccomp = hasHostKernel && !canRemount ? withoutSetuid(linux.seccomp) : undefined;
     const obstacle = canRemount ? "SYS_ADMIN" : hasHostKernel ? "its seccomp profile" : "its runtime";
-    const allowed = this.#options.allowlist.paths();
+    const allowed = this.#options.allowlist.paths(application);
     const guarded = setuidMounts.filter((mount) => needsSetuidGuard(sourceOf(mount), { allowed, obstacle }));
     if (guarded.length > 0 && seccomp === undefined) {
       throw setuidRefusal(guarded.map(({ source }) => source), obstacle);
@@ -125,9 +133,12 @@ export class FolderMounts implements Disposable {
   }
 
   /** Mounts one path of the node. `hasSetuid` is whether setuid bits or device files in it can have an effect on the node. */
-  #mountPath(mount: SpecMount, target: string) {
+  #mountPath(mount: SpecMount, { target, application }: { target: string; application?: string }) {
     const path = posix.resolve("/", mount.source);
-    const folder = this.#requireFolder({ path, access: mount.options.includes("ro") ? "ro" : "rw" });
+    const folder = this.#requireFolder(
+      { path, access: mount.options.includes("ro") ? "ro" : "rw" },
+      application,
+    );
     using outer = this.#trees.openWithoutLinks(folder);
     using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
@@ -159,8 +170,8 @@ export class FolderMounts implements Disposable {
     };
   }
 
-  #requireFolder(wanted: AllowedPath): string {
-    const folder = allowedFolder(wanted, this.#options.allowlist.paths());
+  #requireFolder(wanted: AllowedPath, application: string | undefined): string {
+    const folder = allowedFolder(wanted, this.#options.allowlist.paths(application));
     if (folder === undefined) throw mountRefusal(wanted.path, notAllowed(pathEntry(wanted)));
     return folder;
   }

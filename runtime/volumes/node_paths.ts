@@ -103,9 +103,11 @@ export function allowedFolder(
   allowed: readonly AllowedPath[],
 ): string | undefined {
   const rank = (each: AllowedPath["access"]) => ["ro", "rw", "suid"].indexOf(each);
-  const sufficient = allowed.filter((each) => rank(each.access) >= rank(access)).map((each) => each.path);
-  return [...sufficient, ...access === "ro" ? PUBLIC_PATHS : []].filter((each) => isWithin(path, each))
-    .sort()[0];
+  const open = PUBLIC_PATHS.map((path): AllowedPath => ({ path, access: "ro" }));
+  const around = [...allowed, ...open].filter((each) =>
+    rank(each.access) >= rank(access) && isWithin(path, each.path)
+  );
+  return around.every(({ isForeign }) => isForeign) ? undefined : around.map((each) => each.path).sort()[0];
 }
 
 /** Reports whether a container could write setuid files through a mount, and the node has not accepted that. */

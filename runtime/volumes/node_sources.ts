@@ -18,6 +18,8 @@ const NETWORK_FILE_SYSTEM = /^(nfs4?|cifs|smb3|9p|ceph|lustre|fuse\..+)$/;
 export interface NodeSource {
   path: string;
   excluded: readonly string[];
+  /** The application for which it is read, whose allowed paths count too. */
+  application?: string;
 }
 
 /** See the message `SourceFacts`. */
@@ -30,7 +32,7 @@ export interface SourceFacts {
 }
 
 export interface NodeSourcesOptions {
-  allowlist: { paths(): AllowedPath[] };
+  allowlist: { paths(application?: string): AllowedPath[] };
   /** The agent's data directory, which is never read. */
   dataDir: string;
 }
@@ -45,8 +47,8 @@ export class NodeSources implements Disposable {
   }
 
   /** Returns what is at a path, without its size. Of a path that is not allowed it tells nothing, not even whether it exists. */
-  async inspect(source: string): Promise<SourceFacts> {
-    const allowed = this.#options.allowlist.paths();
+  async inspect(source: string, application?: string): Promise<SourceFacts> {
+    const allowed = this.#options.allowlist.paths(application);
     const facts = { kind: "refused", realPath: "", refusal: "", sizeBytes: 0, networkMounts: {} };
     try {
       const { path } = await follow(source, allowed);
@@ -79,10 +81,17 @@ export class NodeSources implements Disposable {
 
   /**
    * Yields a tar archive with a folder's files, or with a file under its name. It has owners, modes, attributes and links, and the
-   * file systems that are mounted in the folder. Throws `precondition` if there is neither, and `failed` if files change meanwhile.
+   * file systems that are mounted in the folder. Throws `precondition` if there is neither or the path has a symbolic link, which may have
+   * changed since the user agreed, and `failed` if files change meanwhile.
    */
   async *pack(source: NodeSource, signal: AbortSignal): AsyncGenerator<Uint8Array> {
     using tree = await this.#open(source);
+    if (tree.realPath !== source.path) {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot read "${source.path.slice(0, 256)}": it leads to "${tree.realPath}" now; deploy again`,
+      );
+    }
     const selection = [
       "--directory",
       tree.directory,
@@ -111,8 +120,8 @@ export class NodeSources implements Disposable {
   }
 
   /** Opens a folder, or the folder of a file, without following links: a workload may replace any part of the path by one. */
-  async #open({ path, excluded }: NodeSource) {
-    const { kind, realPath, refusal } = await this.inspect(path);
+  async #open({ path, excluded, application }: NodeSource) {
+    const { kind, realPath, refusal } = await this.inspect(path, application);
     if (!["folder", "empty", "file"].includes(kind)) {
       const reason = refusal ||
         (kind === "agent" ? "it has files of the agent" : "there is no such folder or file");
@@ -120,6 +129,7 @@ export class NodeSources implements Disposable {
     }
     const opened = this.#trees.openWithoutLinks(kind === "file" ? posix.dirname(realPath) : realPath);
     return {
+      realPath,
       access: { opened, isOpenedReadOnly: true },
       directory: openedPath(opened),
       name: kind === "file" ? `./${posix.basename(realPath)}` : ".",

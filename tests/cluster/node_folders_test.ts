@@ -104,7 +104,10 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     assert.match((await up(n2, [], { isRoot: true, code: 2 })).err, /^! allows .* node allow .*state\.db/m);
     assert.deepEqual(allowed(n2), []);
     await up(n2, ["--yes"], { isRoot: true });
-    assert.deepEqual(allowed(n2), [`${srv}/state.db`, `${srv}/uploads`, `${srv}/uploads/images:ro`]);
+    assert.deepEqual(
+      allowed(n2),
+      ["state.db", "uploads", "uploads/images:ro"].map((each) => `app:site:${srv}/${each}`),
+    );
     await up(n3, ["--yes"], { isRoot: true });
     assert.deepEqual(allowed(n3), []);
   });
@@ -205,7 +208,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     define({ ...site, db, proxy });
     const { out } = await up(n3, ["--yes"], { isRoot: true });
     assert.match(out, /^! sends .*conf of n3 \(db\) to all nodes/m);
-    assert.deepEqual([mountsOf("db"), allowed(n3)], [["/rows volume"], [`${srv}/media:ro`]]);
+    assert.deepEqual([mountsOf("db"), allowed(n3)], [["/rows volume"], [`app:site:${srv}/media:ro`]]);
     write(`${srv}/conf/sub/site.conf`, "second");
     assert.match((await up(n1, ["--yes"], { isRoot: true })).out, /^= keeps .*conf of n3(.*\n)*= db +keep/m);
     assert.match(

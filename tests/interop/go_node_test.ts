@@ -92,6 +92,9 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
     );
     assert.equal(huge.event, ClusterEvent.ERROR);
     assert.match(unwrap(huge, ErrorResponseSchema)!.error, /memory/);
+    const job = { imageRef: "web:1", job: { application: "shop" } };
+    const posing = await go.ask("n1", message(ClusterEvent.SPAWN, VmSpawnRequestSchema, job));
+    assert.match(unwrap(posing, ErrorResponseSchema)!.error, /only members start those of applications/);
     const bad = await go.ask("n1", message(ClusterEvent.SPAWN, VmStopRequestSchema, { id: "x" }));
     assert.match(unwrap(bad, ErrorResponseSchema)!.error, /its content does not match its kind/);
     const garbage = await go.ask("n1", Uint8Array.of(0xff, 0xff, 0xff));

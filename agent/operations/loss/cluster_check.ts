@@ -7,7 +7,7 @@ import {
   type Outage,
   type ProbeRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { Allowlist } from "../../../runtime/allowlist.ts";
+import { Allowlist, splitEntry } from "../../../runtime/allowlist.ts";
 import { type DiskLevel, diskLevelOf } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
@@ -33,7 +33,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
-import { unpinnedPaths } from "../../spec/folders.ts";
+import { probedPath, unpinnedPaths } from "../../spec/folders.ts";
 import { isNearlyUsedUp, type LimitUse } from "../../spec/limit_use.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
@@ -204,7 +204,11 @@ export class ClusterCheck {
     const { nodeId, network } = this.#options;
     const kept = workloads.filter(({ hasLoadedImage, state }) => hasLoadedImage || state.mirrored);
     const imageDigests = [...new Set(kept.map(({ request }) => request.imageDigest))];
-    const paths = [...new Set(workloads.flatMap(({ request }) => unpinnedPaths(request)))].slice(
+    const paths = [
+      ...new Set(
+        workloads.flatMap(({ request }) => unpinnedPaths(request).map((path) => probedPath(request, path))),
+      ),
+    ].slice(
       0,
       MAX_FOLDERS,
     );
@@ -370,14 +374,15 @@ async function lackingPaths(
   dataDir: string,
 ): Promise<Pick<NodeProbe, "refusedPaths" | "emptyPaths">> {
   const refusedPaths = [], emptyPaths = [];
-  const allowed = paths.length === 0 ? [] : new Allowlist({ dataDir }).recordedPaths();
-  for (const source of paths) {
+  for (const path of paths) {
+    const { application, what: source } = splitEntry(path);
+    const allowed = new Allowlist({ dataDir }).recordedPaths(application);
     const isAllowed = await missingEntries([{ source, isReadOnly: true }], allowed).then(
       ({ length }) => length === 0,
       () => false,
     );
-    if (!isAllowed) refusedPaths.push(source);
-    else if ((await findSources([source], allowed)).length === 0) emptyPaths.push(source);
+    if (!isAllowed) refusedPaths.push(path);
+    else if ((await findSources([source], allowed)).length === 0) emptyPaths.push(path);
   }
   return { refusedPaths, emptyPaths };
 }

@@ -28,6 +28,7 @@ import {
 } from "../../rpc/cluster_messages.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { LocalCalls } from "./cluster_calls.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
 
 /** Maximum number of gossip queries that are answered concurrently. Further queries are dropped. */
 export const MAX_QUERIES_IN_WORK = 64;
@@ -118,6 +119,9 @@ export class QueryAnswers {
   async #spawn(request: VmSpawnRequest, query: Query): Promise<Uint8Array> {
     const { local, newId } = this.#options;
     if (!request.dryRun) this.#checkOpen("start a workload");
+    if (!request.dryRun && owningApplication(request) !== undefined) {
+      throw new Error("Cannot start a workload for a gossip query: only members start those of applications");
+    }
     const id = newId();
     const response =
       await (request.dryRun

@@ -25,8 +25,9 @@ export function creatableSources({ mounts }: VmSpawnRequest): string[] {
  */
 export async function nodesWithSources(
   { core, manager, network }: SurveyContext,
-  { paths, nodeIds, signal = new AbortController().signal }: {
+  { paths, application, nodeIds, signal = new AbortController().signal }: {
     paths: string[];
+    application: string | undefined;
     nodeIds: readonly string[];
     signal?: AbortSignal;
   },
@@ -36,8 +37,9 @@ export async function nodesWithSources(
     isWanted: ({ id }) => counts.has(id),
     async ask({ id, isSelf }) {
       const found = isSelf
-        ? await manager.findSources(paths)
-        : (await network.peer(id).findSources({ paths }, { signal, timeoutMs: CALL_WAIT_MS })).paths;
+        ? await manager.findSources(paths, application)
+        : (await network.peer(id).findSources({ paths, application }, { signal, timeoutMs: CALL_WAIT_MS }))
+          .paths;
       counts.set(id, found.length);
     },
     signal,

@@ -108,7 +108,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       }
       return {};
     },
-    findSources: async ({ paths }) => ({ paths: await manager.findSources(paths) }),
+    findSources: async ({ paths, application }) => ({ paths: await manager.findSources(paths, application) }),
     resolvePaths: async ({ paths }) => ({ paths: await realPaths(paths) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {

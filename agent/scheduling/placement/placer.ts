@@ -47,6 +47,7 @@ import type { Spreading } from "./spreading.ts";
 import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import type { VolumeNodes } from "./volume_nodes.ts";
 import { WorkloadCounts } from "./workload_counts.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
 
 /** Codes of non-retryable errors: they would occur on any node. */
 const FINAL: readonly RuntimeError["code"][] = [
@@ -345,7 +346,12 @@ export class Placer {
     const { nodes, to, signal } = options, paths = creatableSources(request);
     if (paths.length === 0 || nodes.length < 2 || to !== undefined || request.onePerNode) return nodes;
     const nodeIds = (await this.#round(request, options)).eligible();
-    const best = await nodesWithSources(this.#options, { paths, nodeIds, signal });
+    const best = await nodesWithSources(this.#options, {
+      paths,
+      application: owningApplication(request),
+      nodeIds,
+      signal,
+    });
     return nodes.filter(({ id }) => best.includes(id) || !nodeIds.includes(id));
   }
 

@@ -11,7 +11,7 @@ import {
 import { ImportVolumeRequestSchema, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
-import { isSystemPath } from "../../../runtime/volumes/names.ts";
+import { isSystemPath, ownerByName } from "../../../runtime/volumes/names.ts";
 import type { NodeSources, SourceFacts } from "../../../runtime/volumes/node_sources.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
@@ -80,11 +80,11 @@ export function localNodeFolders(
         throw new RuntimeError("invalid", `Cannot look at more than ${MAX_FOLDERS} folders`);
       }
       using _slot = request.measuringNode === "" ? undefined : slots.take(slotHolder(context));
-      const found: SourceFacts[] = [];
+      const found: SourceFacts[] = [], { application } = request;
       for (const source of request.sources) {
-        const facts = await sources.inspect(source.path);
+        const facts = await sources.inspect(source.path, application);
         if (request.measuringNode !== "" && ["folder", "file"].includes(facts.kind)) {
-          facts.sizeBytes = await sources.measure(source, context.signal);
+          facts.sizeBytes = await sources.measure({ ...source, application }, context.signal);
         }
         found.push(facts);
       }
@@ -106,7 +106,9 @@ export function localNodeFolders(
         const start = { case: "start", value: { name: volume, node: volumeNode } } as const;
         yield create(ImportVolumeRequestSchema, { request: start });
         try {
-          for await (const value of sources.pack({ path, excluded }, context.signal)) {
+          for await (
+            const value of sources.pack({ path, excluded, application: ownerByName(volume) }, context.signal)
+          ) {
             yield create(ImportVolumeRequestSchema, { request: { case: "data", value } });
           }
         } catch (error) {

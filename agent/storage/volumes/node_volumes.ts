@@ -87,22 +87,23 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async check(
     mounts: readonly ContainerMount[],
-    { volumeCopies = 0, volumeMinCopies = 0, ...containment }: Containment & {
+    { volumeCopies = 0, volumeMinCopies = 0, application, ...containment }: Containment & {
+      application?: string;
       volumeCopies?: number;
       volumeMinCopies?: number;
     } = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
     await this.copies.mirrors?.check({ mounts, copies: volumeCopies, minCopies: volumeMinCopies });
-    const binds = (await this.#resolve(mounts)).filter((mount) => mount.type === "bind");
+    const binds = (await this.#resolve(mounts, application)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
-      await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths() });
+      await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths(application) });
     }
   }
 
   /** See {@linkcode findSources}. */
-  findSources(paths: readonly string[]): Promise<string[]> {
-    return findSources(paths, this.#options.allowlist.paths());
+  findSources(paths: readonly string[], application?: string): Promise<string[]> {
+    return findSources(paths, this.#options.allowlist.paths(application));
   }
 
   /**
@@ -111,11 +112,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    *
    * - `takenFrom`: source node, if the workload is moving to this node. Volumes copied from there can be used before the handover.
    * - `volumeCopies`, `volumeMinCopies`: numbers of copies that the workload asks for.
+   * - `application`: that of the workload, whose allowed folders it may mount.
    * - `isShared`: reports whether another workload uses a volume too. After a failure, such volumes are kept.
    */
   async acquire(
     mounts: readonly ContainerMount[],
-    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, signal }: {
+    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, application, signal }: {
+      application?: string;
       volumeCopies?: number;
       volumeMinCopies?: number;
       takenFrom?: string;
@@ -157,7 +160,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       }
       // A volume that has just become mirrored needs a lease.
       if (this.areMirrored(mounts) && takenFrom === undefined) await this.requireCurrent(mounts, signal);
-      return { mounts: await this.#resolve(mounts), undo };
+      return { mounts: await this.#resolve(mounts, application), undo };
     } catch (error) {
       await undo();
       throw error;
@@ -205,12 +208,15 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
-  async #resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+  async #resolve(
+    mounts: readonly ContainerMount[],
+    application: string | undefined,
+  ): Promise<ContainerMount[]> {
     const binds = mounts.filter((mount) => mount.type === "bind");
     if (binds.length === 0) return [...mounts];
     return [
       ...mounts.filter(({ type }) => type !== "bind"),
-      ...await resolveSources(binds, this.#options.allowlist.paths()),
+      ...await resolveSources(binds, this.#options.allowlist.paths(application)),
     ];
   }
 

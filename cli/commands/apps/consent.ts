@@ -7,6 +7,9 @@ import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { ask, type Paragraph } from "./question.ts";
+import { withLinkTargets } from "./node_folders/link_targets.ts";
+import { realPath } from "../../compose/reaches.ts";
+import { CommandError } from "../../exit.ts";
 
 /** Something that a deployment reaches outside its project or application. */
 export interface PlannedReach extends Reach {
@@ -15,7 +18,14 @@ export interface PlannedReach extends Reach {
 }
 
 /** The parts of an application that need consent, and those that identify its project. */
-type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "ownIfNew">;
+type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "ownIfNew" | "realPaths">;
+
+/** What the user has allowed before. */
+interface StoredConsent {
+  allowed: ReadonlySet<string>;
+  /** Set if version 0.2.0 has stored it, without the targets of links. It counts for those that the next deployment finds. */
+  lacksTargets?: boolean;
+}
 
 /**
  * The user's consent to what a project reaches outside itself or its application. It is stored on this machine, for the project's
@@ -24,15 +34,18 @@ type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "
 export class Consent {
   private constructor(
     private readonly project: Project,
-    private readonly given: ReadonlySet<string>,
+    private readonly given: StoredConsent,
     /** Everything that the project reaches. */
     readonly reaches: readonly PlannedReach[],
   ) {}
 
-  /** Compares what a project reaches with what the user has allowed before. Sends nothing of the project but its name. */
-  static async of(project: Project, { api, io }: { api: Api; io: Io }): Promise<Consent> {
+  /** Compares what a project reaches with what the user has allowed before. Sends nothing of the project but its name and the paths of nodes. */
+  static async of(deployment: Parameters<typeof withLinkTargets>[0]): Promise<Consent> {
+    const { api, io } = deployment,
+      project = { ...deployment.project, reaches: await withLinkTargets(deployment) };
     const given = await readConsent(project, io);
-    const isNew = (reach: Reach) => !given.has(keyOf(reach));
+    const isNew = (reach: Reach) =>
+      (given.lacksTargets ? [keyOf(reach)] : keysOf(reach)).some((key) => !given.allowed.has(key));
     const reaches = [...await existing(project.ownIfNew.filter(isNew), api), ...project.reaches];
     return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
   }
@@ -55,17 +68,31 @@ export class Consent {
     return ask([this.paragraph], { action, io });
   }
 
+  /** Throws {@linkcode CommandError} if a path of this machine no longer leads where it did when the user was asked. */
+  checkLinks(action: string): void {
+    for (const [path, before] of this.project.realPaths) {
+      const now = realPath(path);
+      if (now === before) continue;
+      throw new CommandError(
+        printable(
+          `${action}: ${path} now leads to ${now} instead of ${before}; run the command again`,
+          Infinity,
+        ),
+      );
+    }
+  }
+
   /** Stores the consent for later deployments. If that fails, prints a note. */
   async remember(io: Io): Promise<void> {
     const { folder, application, reaches, ownIfNew } = this.project;
-    const allowed = [...new Set([...this.given, ...[...reaches, ...ownIfNew].map(keyOf)])];
-    if (allowed.length === this.given.size) return;
+    const allowed = [...new Set([...this.given.allowed, ...[...reaches, ...ownIfNew].flatMap(keysOf)])];
+    if (allowed.length === this.given.allowed.size && !this.given.lacksTargets) return;
     try {
       const path = statePath(this.project, { kind: "consent", io });
       if (path === undefined) throw new Error("HOME is not set");
       await io.writePrivateFile(
         path,
-        `${JSON.stringify({ folder, application: application.name, allowed }, null, 2)}\n`,
+        `${JSON.stringify({ folder, application: application.name, allowed, hasTargets: true }, null, 2)}\n`,
       );
     } catch (error) {
       await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
@@ -89,9 +116,10 @@ const REACHES: Readonly<Record<Reach["kind"], string>> = {
 
 /** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
 function reachesText(reaches: readonly PlannedReach[]): string {
-  return reaches.map(({ kind, name, usedBy, isNew }) => {
+  return reaches.map(({ kind, name, targets, usedBy, isNew }) => {
+    const shown = targets === undefined ? name : `${name} -> ${targets.join(" or ")}`;
     const users = `${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"}`;
-    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(name, Infinity)} (${users})\n`;
+    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(shown, Infinity)} (${users})\n`;
   }).join("");
 }
 
@@ -103,7 +131,13 @@ export async function isOwnApplication(
   name: string,
   { folder, io }: { folder: string; io: Io },
 ): Promise<boolean> {
-  return (await readConsent({ folder, application: { name } }, io)).has(keyOf({ kind: "application", name }));
+  return (await readConsent({ folder, application: { name } }, io)).allowed.has(
+    keyOf({ kind: "application", name }),
+  );
+}
+
+function keysOf(reach: Reach): string[] {
+  return [keyOf(reach), ...(reach.targets ?? []).map((target) => JSON.stringify([keyOf(reach), target]))];
 }
 
 function keyOf({ kind, name }: Pick<Reach, "kind" | "name">): string {
@@ -123,17 +157,19 @@ export function statePath(
   return `${state}/hypercore/${kind}/${application.name}.${hash}.json`;
 }
 
-async function readConsent(project: ProjectKey, io: Io): Promise<Set<string>> {
+async function readConsent(project: ProjectKey, io: Io): Promise<StoredConsent> {
   const path = statePath(project, { kind: "consent", io });
   try {
-    return new Set(path === undefined ? [] : JSON.parse(io.readTextFile(path)).allowed);
+    if (path === undefined) return { allowed: new Set() };
+    const { allowed, hasTargets } = JSON.parse(io.readTextFile(path));
+    return { allowed: new Set(allowed), lacksTargets: !hasTargets };
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) {
       await io.err(
         `note: Cannot read your earlier consent "${path}": ${printable((error as Error).message)}\n`,
       );
     }
-    return new Set();
+    return { allowed: new Set() };
   }
 }
 

@@ -95,7 +95,7 @@ async function carryOut(deployment: Deployment, recreated: string[] | undefined)
 
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
 async function plan(deployment: Deployment): Promise<DeployTask[]> {
-  const { project, options, notes, api, io } = deployment, { application } = project;
+  const { project, options, notes, io } = deployment, { application } = project;
   const overwritten = overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }): Note => ({
@@ -109,12 +109,15 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment);
-  const consent = await Consent.of(project, { api, io });
+  const consent = await Consent.of(deployment);
+  // Builds and folders are read only after the question.
+  const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));
   return [
     {
       paragraph: consent.paragraph,
       json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
-      accept: () => consent.remember(io),
+      accept: () => checkLinks().then(() => consent.remember(io)),
+      prepare: checkLinks,
     },
     ...await planCopyRecord(neededBy(deployment.services, project).seeds, deployment),
     ...folders,

@@ -20,16 +20,11 @@ export async function pull(names: readonly string[], options: DeployOptions, io:
   const project = await readProject({ ...options, services: names }, io);
   const application = project.application.name;
   const wanted = selectServices(project.application, names);
-  const api = connectApi(options, io);
-  await useDeployedFolders(project, {
-    api,
-    options,
-    io,
-    action: `Cannot pull the images of "${application}"`,
-  });
+  const api = connectApi(options, io), action = `Cannot pull the images of "${application}"`;
+  await useDeployedFolders(project, { api, action, options, io });
   // The name of an image can carry a variable to a registry.
-  const consent = await Consent.of(project, { api, io });
-  if (consent.isNeeded && !options.yes) await consent.ask(`Cannot pull the images of "${application}"`, io);
+  const consent = await Consent.of({ project, options, api, action, io });
+  if (consent.isNeeded && !options.yes) await consent.ask(action, io);
   await consent.remember(io);
   using interrupt = untilInterrupted(io);
   const results = [];

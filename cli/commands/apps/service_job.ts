@@ -52,7 +52,7 @@ export async function startServiceJob(
     options,
   );
   await useDeployedFolders(project, { api, action, options, io });
-  const consent = await Consent.of(project, { api, io });
+  const consent = await Consent.of({ project, options, api, action, io });
   if (consent.isNeeded && !options.yes) await consent.ask(action, io);
   await consent.remember(io);
   const [service] = selectServices(application, [name]);
@@ -64,6 +64,7 @@ export async function startServiceJob(
     throw new CommandError(`${action}: a service that it depends on is not running; --no-deps runs it alone`);
   }
   using interrupt = untilInterrupted(io);
+  consent.checkLinks(action);
   const needed = neededBy([name], project);
   if (Object.values(needed).some(({ length }) => length > 0)) {
     const notes = new NotePrinter({ io, isVerbose: options.verbose });
@@ -111,7 +112,7 @@ async function provide(
   );
   const code = missing.length === 0
     ? exitCode.ok
-    : await deployProject(project, { ...options, yes: true, services: missing }, io);
+    : await deployProject(project, { ...options, services: missing }, io);
   const services = present.filter(({ name, ready, replicas }) =>
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);

@@ -1,4 +1,4 @@
-import { allow, disallow, parseAllowance } from "../../../agent/node/allowances.ts";
+import { allow, disallow, parseAllowance, splitEntry } from "../../../agent/node/allowances.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -22,12 +22,19 @@ export async function changeAllowlist(
     },
   );
   const rows = [
-    ...stored.map((each) => [each, "node allow"]),
-    ...flags.map((each) => [each, "agent setting"]),
+    ...stored.map((
+      each,
+    ) => [each, userOf(each), splitEntry(each).what.startsWith("/") ? "node allow or deploy" : "node allow"]),
+    ...flags.map((each) => [each, userOf(each), "agent setting"]),
   ];
-  await io.out(formatTable(["ALLOWED", "BY"], rows));
+  await io.out(formatTable(["ALLOWED", "FOR", "BY"], rows));
   await io.err(formatLines(notes));
   return exitCode.ok;
+}
+
+function userOf(entry: string): string {
+  const { application } = splitEntry(entry);
+  return application === undefined ? "all workloads" : `application ${application}`;
 }
 
 function parse(text: string): string {

@@ -29,8 +29,9 @@ async function unsentEdits({ selections, api, io, options }: Targets): Promise<s
   const { services } = selections.find(({ application }) => application === outline?.name) ?? {};
   if (services === undefined) return [];
   const project = await readProject({ ...options, services }, io), { application } = project;
-  await useDeployedFolders(project, { api, action: "Cannot look for unsent edits", options, io });
-  if ((await Consent.of(project, { api, io })).isNeeded) return [];
+  const action = "Cannot look for unsent edits";
+  await useDeployedFolders(project, { api, action, options, io });
+  if ((await Consent.of({ project, options, api, action, io })).isNeeded) return [];
   using interrupt = untilInterrupted(io);
   const paths = new Set<string>();
   for (const seed of neededBy(services, project).seeds) {

@@ -38,13 +38,27 @@ export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
     const refusal = new RegExp(`run there: sudo hypercore node allow ${path}\\b`);
     assert.match(
       await n1.ok("node", "allow", "--data-dir", n1.dataDir, path),
-      /later +node allow\n.* agent setting\n/,
+      /later +all workloads +node allow or deploy\n.* agent setting\n/,
     );
     assert.match((await run("n2")).err, refusal);
     assert.equal((await run("n1")).code, 0);
     await Deno.stat(`${path}/b`);
     assert.equal((await n1.cli(["node", "disallow", "--data-dir", n1.dataDir, path])).code, 0);
     assert.match((await run("n1")).err, refusal);
+  });
+
+  await test.step("a folder that a deploy has allowed serves only its application", async () => {
+    const path = `${n1.dir}/diary-pages`, file = `${n1.dir}/diary/compose.yaml`;
+    const web = { image: IMAGE, volumes: [`${path}:/a`], stop_grace_period: "0s" };
+    await Deno.mkdir(`${n1.dir}/diary`);
+    await Deno.writeTextFile(file, JSON.stringify({ services: { web } }));
+    await n1.ok("up", "-f", file, "--yes");
+    await n1.ok("-f", file, "run", "--rm", "--yes", "web", "touch", "/a/page");
+    await n1.ok("restart", "diary");
+    assert.equal(await n1.ok("exec", "diary/web", "ls", "/a"), "page\n");
+    assert.match((await n1.cli(["spawn", ...mounting(path)])).err, /does not allow it/);
+    await n1.ok("remove", "diary");
+    await n1.ok("node", "disallow", "--data-dir", n1.dataDir, path);
   });
   await n1.ok("stop", id);
 };

@@ -5,7 +5,7 @@ import { brokenConstraint, parseConstraints } from "../../../cluster/state/const
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import { namedNode, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
+import { namedNode, probedPath, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
 import {
   isInSyncOn,
   isMirrored,
@@ -190,7 +190,8 @@ export class Forecast {
 
   /** Returns why a workload may not find the files of a path on the node that takes it over; undefined if it will. */
   #lackOfFiles(workload: WorkloadInfo): Obstacle & Pick<Fate, "lacksFiles"> | undefined {
-    const lacks = (node: NodeInfo | undefined, path: string) => node?.probe?.emptyPaths.includes(path);
+    const lacks = (node: NodeInfo | undefined, path: string) =>
+      node?.probe?.emptyPaths.includes(probedPath(workload.request, path));
     const paths = unpinnedPaths(workload.request).filter((path) =>
       !lacks(this.#snapshot.nodes.get(workload.nodeId!), path)
     );
@@ -422,7 +423,9 @@ export function nodeCheck(
     if (node.probe?.refusal) {
       return refuse("it cannot start containers", `see "hypercore info" on ${node.name}`);
     }
-    const path = unpinnedPaths(request).find((each) => node.probe?.refusedPaths.includes(each));
+    const path = unpinnedPaths(request).find((each) =>
+      node.probe?.refusedPaths.includes(probedPath(request, each))
+    );
     if (path !== undefined) {
       return refuse(
         `it does not allow ${path}`,

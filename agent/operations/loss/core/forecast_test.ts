@@ -53,13 +53,16 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits/, (s) => [web(s, { ...VM, memory: 1000 }), s.set(OTHERS, WITH_QEMU)]],
     [
       /^waits: .* does not allow \/media/,
-      (s) => [web(s, READER), s.set(OTHERS, { probe: { refusedPaths: ["/media"] } })],
+      (s) => [web(s, READER), s.set(OTHERS, { probe: { refusedPaths: ["app:shop:/media"] } })],
     ],
     [
       /^returns: .* no files at \/media/,
-      (s) => [web(s, READER), s.set(OTHERS, { probe: { emptyPaths: ["/media"] } })],
+      (s) => [web(s, READER), s.set(OTHERS, { probe: { emptyPaths: ["app:shop:/media"] } })],
     ],
-    [/^returns: [^/]*$/, (s) => [web(s, READER), s.set(["n2"], { probe: { emptyPaths: ["/media"] } })]],
+    [
+      /^returns: [^/]*$/,
+      (s) => [web(s, READER), s.set(["n2"], { probe: { emptyPaths: ["app:shop:/media"] } })],
+    ],
     [/^waits: .* only on n1/, (s) => web(s, { constraints: ["node.name=n1"] })],
     [/^waits: .* restart policy/, (s) => web(s, { restart: "no" })],
     [/^waits: .* no other node$/, web, 1],

@@ -1,6 +1,6 @@
 import { commonFolder, namedNode } from "../../../../agent/spec/folders.ts";
 import type { FolderHome } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { allowCommand, subjectOf } from "../../../../agent/node/root_access.ts";
+import { allowCommand, entryFor, subjectOf } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { DeployTask } from "../deployment.ts";
@@ -44,11 +44,13 @@ export async function planAllowances(
   for (const { service: { template }, mount } of isDryRun ? lacking : []) {
     template!.mounts = template!.mounts.filter((each) => each !== mount);
   }
+  const { name } = deployment.project.application;
+  const command = allowCommand(...entries.map((each) => entryFor(name, each)));
   let withdraw: (() => Promise<void>) | undefined;
   return [{
     paragraph: {
       text: formatLines([
-        `! allows all workloads of this node these paths, like: ${allowCommand(...entries)}`,
+        `! allows the application ${name} these paths of ${node}, like: ${command}`,
       ]),
       needsConsent: true,
     },

@@ -17,6 +17,7 @@ import { copiesOf, type Wanted } from "./binds.ts";
 import { type Conversion, hasSource, usersOf } from "./conversions.ts";
 import { knownFolders } from "./known_folders.ts";
 import { entriesToRead, type Surveyor } from "./survey.ts";
+import { subjectOf } from "../../../../agent/node/root_access.ts";
 
 /** Stops the services that use folders, and copies these into their volumes. After a failure, it starts them again. */
 export class Copying implements DeployTask {
@@ -65,18 +66,23 @@ export class Copying implements DeployTask {
   async fill({ interrupt, volumeNodes }: Filling): Promise<void> {
     const { project, api, action, root, io } = this.#deployment;
     const templates = project.application.services.map(({ template }) => template!);
-    const own = this.#conversions.filter(({ source }) => source.isCalled).map(({ path }) => path);
-    const entries = root === undefined ? [] : await entriesToRead(own, root);
+    const own = this.#conversions.filter(({ source }) => source.isCalled).map(({ facts }) => facts.realPath);
+    const lacking = root === undefined ? [] : await entriesToRead(own, root);
+    // Any other is the target of a link that has appeared since the question.
+    const entries = lacking.filter((entry) => own.includes(subjectOf(entry)));
     await using stack = new AsyncDisposableStack();
     if (entries.length > 0) stack.defer(await root!.allow(entries));
-    for (const { path, excluded, volume, source } of this.#conversions) {
+    for (const { path, facts, excluded, volume, source } of this.#conversions) {
       const { volumes } = groupWith([volume], templates, requestedVolumes);
       const volumeNode = volumeNodes[volume] ?? source.node;
       await io.err(formatLines([`copying ${path} of ${source.node} to the volume ${volume}`]));
       // Before the call, which may succeed although it is interrupted.
       this.#filled.push(volume);
       await api.client(NodeFolderService)
-        .fill({ path, excluded, node: source.nodeId, volume, volumeNode }, interrupt.callOptions)
+        .fill(
+          { path: facts.realPath, excluded, node: source.nodeId, volume, volumeNode },
+          interrupt.callOptions,
+        )
         .catch(api.failure(action, interrupt));
       for (const name of volumes) volumeNodes[name] ??= volumeNode;
     }

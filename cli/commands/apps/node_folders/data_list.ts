@@ -100,7 +100,9 @@ export function conversionLines(conversion: Conversion, application: string): st
   const users = namesOf(binds).join(", ");
   if (!hasSource(conversion)) {
     return [
-      `! keeps ${path} (${users}; not on ${node}, so it begins empty) in the volume ${volume}, and writes nothing to the node's folder`,
+      `! keeps ${
+        withTarget(path, facts.realPath)
+      } (${users}; not on ${node}, so it begins empty) in the volume ${volume}, and writes nothing to the node's folder`,
     ];
   }
   const what = facts.kind === "file" ? "file" : "folder";
@@ -110,7 +112,9 @@ export function conversionLines(conversion: Conversion, application: string): st
   const mounts = Object.entries(facts.networkMounts)
     .filter(([point]) => !excluded.some((each) => `${point}/`.startsWith(`${facts.realPath}/${each}/`)));
   return [
-    `! copies ${path} of ${node} (${users}; ${formatBytes(facts.sizeBytes)}) to the volume ${volume}`,
+    `! copies ${withTarget(path, facts.realPath)} of ${node} (${users}; ${
+      formatBytes(facts.sizeBytes)
+    }) to the volume ${volume}`,
     `    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`,
     ...own.length > 0 ? [`    stops ${[...new Set(own)].join(", ")} until it is copied`] : [],
     ...mounts.map(([point, type]) =>
@@ -128,13 +132,18 @@ export function leftLine(binds: FolderPlan["staying"]): string {
 }
 
 /** Returns the line of the question about a path that is sent with the application. */
-export function sentLine({ path, node, binds, state }: Sent): string {
-  const what = `${path} of ${node} (${namesOf(binds).join(", ")})`, again = `root deploys on ${node}`;
+export function sentLine({ path, realPath, node, binds, state }: Sent): string {
+  const what = `${withTarget(path, realPath)} of ${node} (${namesOf(binds).join(", ")})`,
+    again = `root deploys on ${node}`;
   return state === "kept"
     ? `= keeps ${what} as it was last sent; edits arrive when ${again}`
     : `${
       state === "new" ? "!" : "="
     } sends ${what} to all nodes with the application; later edits arrive only when ${again}`;
+}
+
+function withTarget(path: string, realPath: string): string {
+  return ["", path].includes(realPath) ? path : `${path} -> ${realPath}`;
 }
 
 /** Returns the names of the services with these mounts. */

@@ -68,12 +68,15 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
   const sent = await sendSmallPaths(deployment);
   forgetUnmounted(project);
   reportSources(application.sources!, { conversions, sent });
-  const fresh = sent.filter(({ state }) => state === "new").map(({ path, node }) => ({ path, node }));
+  const fresh = sent.map(({ path, realPath, node }) => ({ path, realPath, node }))
+    .filter(({ path, realPath }) =>
+      !before.sent.some((each) => each.path === path && each.realPath === realPath)
+    );
   if (added.length + fresh.length > 0 || !isDeepStrictEqual(remembered, before.excluded)) {
     application.folders = create(AppFoldersSchema, {
       volumes: added,
       excluded: remembered,
-      sent: [...before.sent, ...fresh],
+      sent: [...before.sent.filter(({ path }) => !fresh.some((each) => each.path === path)), ...fresh],
     });
   }
   const staying = bindsOf(application.services).map((bind) => ({

@@ -17,7 +17,7 @@ import type { SmallContent } from "./small_content.ts";
 import { entriesToRead, survey, type Surveyor } from "./survey.ts";
 
 /** A path whose content a deployment has. */
-export interface Sent extends Pick<SentPath, "path" | "node"> {
+export interface Sent extends Pick<SentPath, "path" | "realPath" | "node"> {
   binds: readonly Bind[];
   /** `new` needs consent, `read` was read again, and `kept` is as an earlier deployment has sent it. */
   state: "new" | "read" | "kept";
@@ -46,7 +46,7 @@ export async function sendSmallPaths(
 
 /** Replaces those of these mounts that an earlier deployment has sent by what it has sent. */
 export function keepSentPaths(binds: readonly Bind[], { folders, files }: Known): Sent[] {
-  return (folders?.sent ?? []).flatMap(({ path, node }) => {
+  return (folders?.sent ?? []).flatMap(({ path, realPath, node }) => {
     const kept = binds.filter((bind) => bind.path === path && bind.mount.readOnly).flatMap((bind) => {
       const found = files.find(({ service, file }) =>
         service === bind.service.name && file!.target === bind.mount.target
@@ -54,7 +54,7 @@ export function keepSentPaths(binds: readonly Bind[], { folders, files }: Known)
       if (found !== undefined) replace(bind, found.file!);
       return found === undefined ? [] : [bind];
     });
-    return kept.length === 0 ? [] : [{ path, node, binds: kept, state: "kept" as const }];
+    return kept.length === 0 ? [] : [{ path, realPath, node, binds: kept, state: "kept" as const }];
   });
 }
 
@@ -76,13 +76,15 @@ async function readOwnPaths(
       (earlier?.node ?? called.node) !== called.node ||
       !["file", "folder"].includes(called.facts.get(path)!.kind)
     ) continue;
+    const { realPath } = called.facts.get(path)!;
+    const isKnown = earlier !== undefined && ["", realPath].includes(earlier.realPath);
     const content = isSettled(path, { nodes, application: project.application.name })
-      ? await smallContent(local.pack({ path, excluded: [] }, interrupt.signal)).catch(
+      ? await smallContent(local.pack({ path: realPath, excluded: [] }, interrupt.signal)).catch(
         api.failure(action, interrupt),
       )
       : undefined;
     if (content === undefined || !attach(content, { binds, project })) stay.push(path);
-    else sent.push({ path, node: called.node, binds, state: earlier === undefined ? "new" : "read" });
+    else sent.push({ path, realPath, node: called.node, binds, state: isKnown ? "read" : "new" });
   }
   return { sent, stay };
 }

@@ -11,12 +11,16 @@ import { type Conversion, hasSource, type NodeView, type Situation } from "./con
 export type Surveyor = Deployment & { root: RootAccess | undefined };
 
 /** Returns undefined unless the command calls the running agent of this machine with the token in its data directory. */
-export function rootAccess({ options, io }: Deployment): RootAccess | undefined {
+export function rootAccess(
+  { project, options, io }: Pick<Deployment, "project" | "options" | "io">,
+): RootAccess | undefined {
   if (options.token !== undefined || sshDestination(options) !== undefined) return undefined;
   if (!apiEndpoint(options, io).isLocal) return undefined;
   try {
     const token = `${options.dataDir}/${TOKEN_FILE}`;
-    return io.readTextFile(token) !== "" && io.isLocked(token) ? new RootAccess(options.dataDir) : undefined;
+    return io.readTextFile(token) !== "" && io.isLocked(token)
+      ? new RootAccess(options.dataDir, project.application.name)
+      : undefined;
   } catch {
     return undefined; // only root can open it
   }
@@ -25,10 +29,13 @@ export function rootAccess({ options, io }: Deployment): RootAccess | undefined 
 /** Asks all nodes what they have at these paths. Root sees what its own node does not allow yet. */
 export async function survey(
   paths: readonly string[],
-  { api, action, root }: Surveyor,
+  { project, api, action, root }: Surveyor,
 ): Promise<Pick<Situation, "nodes" | "missing">> {
   const sources = paths.map((path) => ({ path }));
-  const answer = await api.client(NodeFolderService).survey({ sources }).catch((error) => {
+  const answer = await api.client(NodeFolderService).survey({
+    sources,
+    application: project.application.name,
+  }).catch((error) => {
     if (ConnectError.from(error).code !== Code.PermissionDenied) return api.failure(action)(error);
     throw new CommandError(
       `${action}: this token cannot copy ${
@@ -53,7 +60,7 @@ export async function survey(
 /** Sets the sizes of the conversions' sources. */
 export async function measure(
   conversions: readonly Conversion[],
-  { api, action, root, io }: Surveyor,
+  { project, api, action, root, io }: Surveyor,
 ): Promise<void> {
   using interrupt = untilInterrupted(io);
   const fail = api.failure(action, interrupt);
@@ -66,6 +73,7 @@ export async function measure(
     }
     const request = {
       sources: [{ path: each.path, excluded: each.excluded }],
+      application: project.application.name,
       measuringNode: each.source.nodeId,
     };
     const { nodes, missing } = await api.client(NodeFolderService).survey(request, interrupt.callOptions)

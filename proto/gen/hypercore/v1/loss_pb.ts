@@ -532,7 +532,7 @@ export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
   peerIds: string[];
 
   /**
-   * Paths that workloads mount from whichever node runs them.
+   * Paths that workloads mount from whichever node runs them; "app:NAME:/PATH" for those of an application.
    *
    * @generated from field: repeated string paths = 10;
    */
