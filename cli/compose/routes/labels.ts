@@ -13,6 +13,10 @@ export interface LabelRoute {
   target?: ReadService;
   /** Its domain is empty if the labels name none that is valid. */
   rule: PathRule;
+  /** Further services that get its requests from the proxy, or may get them. */
+  sharers?: readonly ReadService[];
+  /** Reports whether a route without a domain may match one. If absent, it counts only for the domains of its own service. */
+  mayMatch?: (domain: string) => boolean;
   /** Port of the service; absent if the labels name none. */
   port?: number;
   /** Why the rule would serve other clients or requests than the labels do; absent if it would serve the same. */
@@ -23,9 +27,18 @@ export interface LabelRoute {
   priority: number;
   /** Whether the labels state the priority. */
   hasPriority?: boolean;
+  /** Whether it takes requests by HTTPS; absent if that depends on the proxy's configuration files. */
   isTls?: boolean;
   /** Whether it only redirects from HTTP to HTTPS, as the nodes do by themselves. */
   leadsToHttps?: boolean;
+}
+
+/** Reports whether a route keeps some clients from a service. */
+export function restricts(
+  { restriction, target, sharers = [] }: LabelRoute,
+  service: ReadService | undefined,
+): boolean {
+  return restriction !== undefined && [target, ...sharers].includes(service);
 }
 
 /** Reports whether a label of Traefik or Caddy can contain hashes of passwords. */

@@ -1,6 +1,7 @@
-import { claimOf, compareRules, openRule } from "../../../agent/proxy/rules/path_rule.ts";
+import { claimOf, compareRules, isProtected, openRule } from "../../../agent/proxy/rules/path_rule.ts";
+import { coversDomain } from "../../../agent/spec/domain.ts";
 import { invalid } from "../value.ts";
-import type { LabelRoute } from "./labels.ts";
+import { type LabelRoute, restricts } from "./labels.ts";
 import { covers } from "./traefik_rule.ts";
 
 /** The routes of labels after their conflicts are resolved. */
@@ -19,7 +20,8 @@ export function settleRoutes(given: readonly LabelRoute[]): Settled {
   const routes = given.filter((route) => !isDispensable(route, given));
   const rivals = routes.flatMap((route) => onEachHost(route, routes));
   const winners = [...Map.groupBy(rivals, ({ rule }) => claimOf(rule)).values()].map(winnerOf);
-  const reached = winners.filter((route) => !winners.some((other) => shadows(other, route)));
+  const stronger = [...winners, ...rivals.filter(isGuarded)];
+  const reached = winners.filter((route) => !stronger.some((other) => shadows(other, route)));
   const open = reached.filter(({ obstacle }) => obstacle === undefined);
   const barriers = reached.filter(({ obstacle }) => obstacle !== undefined).flatMap((route) =>
     barrierFor(route, open)
@@ -39,15 +41,39 @@ export function settleRoutes(given: readonly LabelRoute[]): Settled {
 /** Reports whether a route only redirects to HTTPS, where another one serves or refuses the requests. */
 function isDispensable(route: LabelRoute, all: readonly LabelRoute[]): boolean {
   return route.leadsToHttps === true &&
-    all.some((other) => !other.leadsToHttps && ["", other.rule.domain].includes(route.rule.domain));
+    all.some((other) =>
+      !other.leadsToHttps &&
+      (["", other.rule.domain].includes(route.rule.domain) || restricts(other, route.target) ||
+        (isGuarded(other) && isForHost(other, route.rule.domain)))
+    );
 }
 
-/** A protection for unknown hosts counts for all hosts of its service. */
+/**
+ * Returns a route, and for a protection without a single host, a refused copy for each domain on which it may apply. On those of other
+ * services it does not apply if one of their routes takes all its requests.
+ */
 function onEachHost(route: LabelRoute, all: readonly LabelRoute[]): LabelRoute[] {
-  if (route.rule.domain !== "") return [route];
-  if (route.restriction !== "protection") return [];
-  const domains = new Set(all.filter(({ target }) => target === route.target).map(({ rule }) => rule.domain));
-  return [...domains].filter(Boolean).map((domain) => ({ ...route, rule: { ...route.rule, domain } }));
+  const { rule, target } = route, own = rule.domain === "" ? [] : [route];
+  if (!isGuarded(route)) return own;
+  const copies = [...Map.groupBy(all, (each) => each.rule.domain)].filter(([domain, others]) => {
+    if (domain === "" || domain === rule.domain) return false;
+    if (rule.domain === "" && others.some((other) => other.target === target)) return true;
+    // A router for all hosts of the HTTP port usually redirects, by a middleware of a configuration file.
+    const isBeside = (other: LabelRoute) =>
+      route.isTls === false && other.isTls === true && !isProtected(rule);
+    return isForHost(route, domain) && !others.every(isBeside) &&
+      !others.some((other) => !other.obstacle && covers(other.rule, rule) && !overrides(route, other));
+  }).map(([domain]) => ({
+    ...route,
+    rule: { ...rule, domain },
+    obstacle: "it is for several hosts",
+    target: undefined,
+  }));
+  return [...own, ...copies];
+}
+
+function isForHost({ rule, mayMatch }: LabelRoute, domain: string): boolean {
+  return rule.domain === "" ? mayMatch?.(domain) === true : coversDomain(rule.domain, domain);
 }
 
 /** Chooses one of the routes for the same path. */
@@ -58,7 +84,7 @@ function winnerOf(rivals: readonly LabelRoute[]): LabelRoute {
     obstacle !== undefined && (restriction === "protection" || !usable.some((each) => each.target === target))
   );
   const [winner, ...others] = (blocking.length > 0 ? blocking : usable).toSorted((a, b) =>
-    Number(isGuarded(b)) - Number(isGuarded(a)) || Number(b.isTls ?? false) - Number(a.isTls ?? false) ||
+    Number(isGuarded(b)) - Number(isGuarded(a)) || tlsRank(b) - tlsRank(a) ||
     b.priority - a.priority
   );
   const rival = blocking.length > 0 ? undefined : others.find((other) =>
@@ -77,19 +103,35 @@ function winnerOf(rivals: readonly LabelRoute[]): LabelRoute {
 /** Reports whether `route` gets no requests, because `other` has a shorter path but a higher priority. */
 function shadows(other: LabelRoute, route: LabelRoute): boolean {
   if (other.rule.domain !== route.rule.domain || !covers(other.rule, route.rule)) return false;
-  if (other.priority <= route.priority || route.obstacle !== undefined) return false;
-  if (isGuarded(other)) return true;
-  return other.obstacle === undefined && !isGuarded(route) && other.isTls === route.isTls;
+  if (claimOf(other.rule) === claimOf(route.rule) || route.obstacle !== undefined) return false;
+  if (isGuarded(other)) return overrides(other, route);
+  return other.priority > route.priority && other.obstacle === undefined && !isGuarded(route) &&
+    other.isTls === route.isTls;
 }
 
-/** Returns a route that keeps the path of a refused one from the service that would otherwise get its requests. */
-function barrierFor(
-  { rule: { domain, path, match }, label }: LabelRoute,
-  open: readonly LabelRoute[],
-): LabelRoute[] {
+/** Reports whether a protected route may get requests that another matches too. Among protections, that for HTTPS counts. */
+function overrides(guard: LabelRoute, route: LabelRoute): boolean {
+  const lead = tlsRank(guard) - tlsRank(route);
+  if (!isGuarded(route)) return lead > 0 || guard.priority >= route.priority;
+  return (lead > 0 && route.isTls === false) || (lead >= 0 && guard.priority > route.priority);
+}
+
+/** Orders routes by how certain it is that they take requests by HTTPS. */
+function tlsRank({ isTls }: LabelRoute): number {
+  return [false, undefined, true].indexOf(isTls);
+}
+
+/**
+ * Returns a route that keeps the path of a refused one from the service that would otherwise get its requests. That can be one without
+ * labels, or one of another application, so a protected path is always kept.
+ */
+function barrierFor(route: LabelRoute, open: readonly LabelRoute[]): LabelRoute[] {
+  const { rule: { domain, path, match }, label } = route;
   const [wider] = open.filter(({ rule }) => rule.domain === domain && covers(rule, { path, match }))
     .sort((a, b) => compareRules(a.rule, b.rule));
-  return wider ? [{ ...wider, label, rule: { ...openRule(domain), path, match, isRefused: true } }] : [];
+  const wildcard = open.find(({ rule }) => rule.domain !== domain && coversDomain(rule.domain, domain));
+  const holder = wider ?? wildcard ?? (isGuarded(route) && path !== "/" ? route : undefined);
+  return holder ? [{ ...holder, label, rule: { ...openRule(domain), path, match, isRefused: true } }] : [];
 }
 
 function isGuarded({ restriction }: LabelRoute): boolean {

@@ -6,7 +6,7 @@ import { ownsUrlPort, URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
 import type { Notes } from "../notes.ts";
 import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 import { caddyRoutes } from "./caddy_sites.ts";
-import { type LabelRoute, labelsOf, portOf, text } from "./labels.ts";
+import { type LabelRoute, labelsOf, portOf, restricts, text } from "./labels.ts";
 import { settleRoutes } from "./precedence.ts";
 import { useRoutes } from "./service_routes.ts";
 import { traefikRoutes } from "./traefik_routers.ts";
@@ -39,10 +39,11 @@ export function readProxyLabels(
     });
   }
   for (const read of services) {
-    const isRestricted = own.some(({ target, restriction }) => target === read && restriction !== undefined);
+    const isRestricted = own.some((route) => restricts(route, read));
     const routes = served.filter(({ target }) => target === read);
-    if (routes.length > 0) serve(read, routes, { isRestricted, notes });
-    else if (isRestricted) closeUrl(read, notes);
+    if (routes.length > 0 && obstacleOf(read, owner) === undefined) {
+      serve(read, routes, { isRestricted, notes });
+    } else if (isRestricted) closeUrl(read, notes);
     const [first] = labelsOf(read.section).values();
     if (first) {
       notes.detail(first, "only HTTP routes and their protections are taken from Traefik and Caddy labels");

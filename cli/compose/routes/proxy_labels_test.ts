@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ANN, BOB } from "../../../agent/proxy/testing/users.ts";
 import { readServices } from "./testing.ts";
-import { MAX_RULE_LENGTH, parseRule } from "./traefik_rule.ts";
+import { MAX_RULE_LENGTH, mayMatchHost, parseRule } from "./traefik_rule.ts";
 
 const ROUTER = "traefik.http.routers.web", HOST = { [`${ROUTER}.rule`]: "Host(`a.example.org`)" };
 const PORT = "traefik.http.services.web.loadbalancer.server.port";
@@ -147,7 +147,11 @@ Deno.test("a protection that cannot be translated refuses its route, and the ser
   ];
   for (const [labels, note] of cases) {
     const alone = await read({ labels, ports: ["3000"] });
-    assert.deepEqual([alone.domains, alone.ports, alone.routes], [[], {}, []], alone.notes);
+    // Another application may have the rest of the host.
+    const kept = /private|condition|pattern|no host/.test(note.source)
+      ? []
+      : ["web a.test/admin prefix refused"];
+    assert.deepEqual([alone.domains, alone.ports, alone.routes], [[], {}, kept], alone.notes);
     assert.match(alone.notes, note);
     const beside = await read({
       labels: { ...router("all", A, { priority: 1 }), ...labels },
@@ -194,6 +198,107 @@ Deno.test("among routers for the same requests, the protected one wins", async (
   for (const [labels, expected] of cases) {
     const { routes, domains, notes } = await read({ labels });
     assert.deepEqual([routes, domains], [expected, []], notes);
+  }
+});
+
+Deno.test("no other service gets a request that a router protects, by whatever rule", async () => {
+  const site = (rule = A, options = {}) => ({ labels: router("site", rule, options) });
+  const beside = async (web: object, rule: string, options = {}) => {
+    const labels = { ...AUTH, ...router("x", rule, { middlewares: "auth", ...options }) };
+    const { routes, domains } = await read(web, { labels });
+    return [...domains, ...routes];
+  };
+  for (
+    const hosts of [
+      "HostRegexp(`^.+\\.test$`)",
+      "HostRegexp(`{any:.+}`)",
+      "Host(`*.test`)",
+      "!Host(`b.test`)",
+      "Method(`POST`)",
+      "(Query(`a`, `b`) || Header(`a`, `b`))",
+    ]
+  ) {
+    const rule = `${hosts} && PathPrefix(\`/admin\`)`;
+    assert.deepEqual((await beside(site(), rule)).slice(0, 2), [
+      "web a.test/",
+      "web a.test/admin prefix refused",
+    ], rule);
+    assert.equal((await beside(site(A, { priority: 99 }), rule))[0], "a.test", rule);
+    assert.doesNotMatch(
+      `${await beside(site(ADMIN), hosts, { priority: 99 })}`,
+      /a\.test(?!\/ refused)/,
+      rule,
+    );
+  }
+  assert.deepEqual(await beside(site(), "HostRegexp(`^.+\\.example$`)"), ["a.test"]);
+  const toHttps = { entrypoints: "web", middlewares: "redirect@file" };
+  assert.deepEqual(await beside(site(A, { tls: true }), "HostRegexp(`.+`)", toHttps), ["a.test"]);
+  assert.deepEqual(await beside(site("Host(`*.test`) && Path(`/x`)"), A, { middlewares: "sso@file" }), [
+    "web *.test/x exact",
+    "web a.test/ refused",
+  ]);
+  assert.deepEqual(await beside(site(ADMIN, { priority: 5 }), A, { priority: 5 }), ["other a.test/ users 2"]);
+  assert.deepEqual(await beside(site(ADMIN, { entrypoints: "web" }), A, { tls: true }), [
+    "other a.test/ users 2",
+  ]);
+  const unlabelled = { ports: ["80"], "x-hypercore": { domains: ["a.test"] } };
+  assert.equal(
+    (await beside(unlabelled, ADMIN, { middlewares: "sso@file" })).at(-1),
+    "other a.test/admin prefix refused",
+  );
+});
+
+Deno.test("a pattern of hosts is ruled out only by the plain labels at its ends", () => {
+  const matches = (pattern: string) => mayMatchHost(pattern, "shop.example.org");
+  for (
+    const pattern of [
+      "",
+      "^x\\.net$|shop",
+      "(?i)^SHOP\\.",
+      "^(x\\.)?shop.example.orgs?$",
+      "{a:\\w+}.example.org",
+      "\\.or\\w",
+    ]
+  ) {
+    assert(matches(pattern), pattern);
+  }
+  assert(!["^admin\\..+$", "{a:(x|y)}.example.net", "^(a|shop)\\.example\\.net$"].some(matches));
+});
+
+Deno.test("a service that labels restrict in any way gets no open name", async () => {
+  const guard = (service: string) => ({ ...AUTH, ...router("x", A, { middlewares: "auth", service }) });
+  const redirect = {
+    ...router("http", "Host(`b.test`)", { entrypoints: "web", middlewares: "s" }),
+    ...middleware("s", { "redirectscheme.scheme": "https" }),
+  };
+  const traefik = {
+    image: "traefik",
+    profiles: ["traefik"],
+    command: "--entrypoints.web.http.middlewares=sso@file",
+  };
+  const cases: [web: object, other?: object][] = [
+    [{}, { labels: guard("web-shop@docker") }],
+    [{ labels: { [PORT]: 80 } }, { labels: guard("web") }],
+    [{ labels: { [PORT]: 80 } }, { labels: { ...guard("web"), [PORT]: 80 } }],
+    [{}, {
+      labels: { ...guard("both"), "traefik.http.services.both.weighted.services[0].name": "web-shop" },
+    }],
+    [{ labels: { ...guard("web"), ...router("y", "Host(`b.test`)", { service: "elsewhere" }) } }],
+    [{ labels: { ...guard("web"), ...redirect } }],
+    [{ labels: router("x", "HostRegexp(`.+`) && ClientIP(`::1`)") }],
+    [{ labels: router("x", "ClientIP(") }],
+    [{ labels: { ...HOST, ...router("x", "Method(`PUT`)", { service: "noop@internal" }) } }],
+    [{ labels: { "traefik.tcp.routers.x.middlewares": "lan" } }],
+    [{ labels: HOST, label_file: "auth.labels" }],
+    [{ labels: { "traefik.enable": true } }, traefik],
+  ];
+  for (const [web, other] of cases) {
+    const { domains, ports, routes } = await read({ ...web, ports: ["80"] }, other);
+    assert.deepEqual(
+      [domains, ports, routes.filter((each) => !/users/.test(each))],
+      [[], {}, []],
+      JSON.stringify([web, other]),
+    );
   }
 });
 

@@ -6,6 +6,7 @@ import {
   matchesPath,
   openRule,
   type PathRule,
+  stripPrefix,
 } from "../../../agent/proxy/rules/path_rule.ts";
 import { parseRoute } from "../../../agent/spec/routing.ts";
 import {
@@ -39,7 +40,7 @@ const ROUTE_KEYS = ["domain", "path", "exact", "strip", "basic_auth", "allow", "
 
 /**
  * Reads `x-hypercore.routes`, after `domains`. A route without a domain is for the service's domains or, if it has none, for its URL; their
- * other paths stay open.
+ * other paths stay open. Throws if a route is invalid, or would leave a protected service open under another name.
  */
 export function readRoutes(value: Value, draft: ServiceDraft): void {
   const { template } = draft, given = itemsOf(value).map(ruleOf);
@@ -51,6 +52,7 @@ export function readRoutes(value: Value, draft: ServiceDraft): void {
     rule.domain === "" ? own.map((domain) => ({ ...rule, domain })) : rule
   );
   const rest = own.filter((domain) => !rules.some((rule) => claimOf(rule) === domain)).map(openRule);
+  checkNames(value, { given, own });
   servePortAtDomains(value, draft);
   if (!URL_PORTS.every((port) => port in template.ports)) {
     throw invalid(value, "routes need port 443, which the service publishes");
@@ -62,6 +64,46 @@ export function readRoutes(value: Value, draft: ServiceDraft): void {
     );
   }
   useRoutes(template, { rules: [...rules, ...rest], port: template.ports[URL_PORTS[0]] });
+}
+
+/** Throws if routes without a domain, which are for the names in `own`, leave open what the service protects under another name. */
+function checkNames(
+  value: Value,
+  { given, own }: { given: readonly PathRule[]; own: readonly string[] },
+): void {
+  const unnamed = given.filter(({ domain }) => domain === "");
+  const named = given.filter(({ domain }) => domain !== "" && !own.includes(domain)).sort(compareRules);
+  const itemOf = (rule: PathRule) => itemsOf(value)[given.indexOf(rule)];
+  const guarded = named.filter(isProtected).find(({ path }) =>
+    !unnamed.some((rule) => isProtected(rule) && rule.path === path)
+  );
+  if (guarded && own.includes("") && !unnamed.some((rule) => claimOf(rule) === "")) {
+    throw invalid(
+      itemOf(unnamed[0]),
+      `without a domain, this route would open the service at its default URL, although ${
+        claimOf(guarded)
+      } is protected; ` +
+        `add "domain: ${guarded.domain}" to it, or add a route with "path: /" for that URL`,
+    );
+  }
+  for (const rule of unnamed.filter(isProtected)) {
+    for (const [domain, rules] of Map.groupBy(named, ({ domain }) => domain)) {
+      const paths = ["", ...rules.flatMap(({ stripPrefixes }) => stripPrefixes)].map((prefix) =>
+        prefix + rule.path
+      );
+      const open = paths.find((path) => {
+        const chosen = rules.find((each) => matchesPath(each, path));
+        return chosen && !isProtected(chosen) && chosen.redirects.length === 0 &&
+          stripPrefix(chosen, path).rest === rule.path && stripPrefix(chosen, chosen.path).rest !== rule.path;
+      });
+      if (open === undefined) continue;
+      throw invalid(
+        itemOf(rule),
+        `without a domain, this route does not protect ${domain}${open}; ` +
+          `add a route with "domain: ${domain}" and "path: ${open}", with or without a protection`,
+      );
+    }
+  }
 }
 
 function ruleOf(item: Value): PathRule {

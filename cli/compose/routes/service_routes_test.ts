@@ -91,3 +91,21 @@ Deno.test("an invalid route is refused with its position and the reason", async 
     });
   }
 });
+
+Deno.test("a protected service is open under another name only if its file says so", async () => {
+  const read = (...routes: object[]) => readServices({ web: service({ routes }) });
+  const site = { domain: "a.test", basic_auth: ANN }, metrics = { path: "/metrics", allow: "::1" };
+  await assert.rejects(read(site, metrics), /open the service at its default URL.*"domain: a.test"/);
+  assert.deepEqual((await read(site, { ...metrics, domain: "a.test" })).routes, [
+    "web a.test/ users 1",
+    "web a.test/metrics allow ::1",
+  ]);
+  assert.equal((await read(site, metrics, { path: "/" })).routes.at(-1), "web /");
+  await read(metrics, { domain: "b.test", redirect: "https://a.test" }, { domain: "c.test", path: "/api" });
+  await read(metrics, { domain: "b.test" }, { ...metrics, domain: "b.test" });
+  for (const prefix of ["", "/api"]) {
+    const open = { domain: "b.test", path: prefix || "/", strip: true }, path = `${prefix}/metrics`;
+    await assert.rejects(read(metrics, open), new RegExp(`does not protect b.test${path};`));
+    await read(metrics, open, { domain: "b.test", path });
+  }
+});

@@ -4,7 +4,7 @@ import { parseRoute } from "../../../agent/spec/routing.ts";
 import { HttpRouteSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseDomainName } from "../../parse/values.ts";
 import type { ReadService } from "../dependencies.ts";
-import type { Value } from "../value.ts";
+import { entryOf, textOf, type Value } from "../value.ts";
 import {
   isTrue,
   type LabelRoute,
@@ -17,7 +17,7 @@ import {
   text,
 } from "./labels.ts";
 import { translateMiddlewares } from "./traefik_middlewares.ts";
-import { parseRule, type RuleTerm } from "./traefik_rule.ts";
+import { mayMatchHost, parseRule, type RuleTerm } from "./traefik_rule.ts";
 import { TraefikSettings } from "./traefik_service.ts";
 
 const ROUTERS = "traefik.http.routers.", SERVICES = "traefik.http.services.";
@@ -26,6 +26,8 @@ const KNOWN_OPTION =
   /^(rule|rulesyntax|entrypoints|middlewares|service|priority|tls|tls\.(certresolver|domains.*)|observability\..*)$/;
 /** Labels of Traefik 1 that restrict clients. */
 const OLD_PROTECTION = /^traefik\.([^.]+\.)?frontend\.(auth|whitelist)/;
+/** Labels of TCP routers, which can restrict clients in these ways. */
+const TCP_RESTRICTION = /^traefik\.tcp\.routers\.[^.]+\.(middlewares|tls\.options|rule=.*clientip)/is;
 
 /** A service with labels. `read` is absent for Traefik's own, which does not run. */
 interface Labelled {
@@ -56,7 +58,7 @@ export function traefikRoutes(services: readonly ReadService[], proxies: readonl
     ...namesBelow(own.labels, ROUTERS).flatMap((name) =>
       routerRoutes(name, own, { services: enabled, settings })
     ),
-    ...oldProtections(own),
+    ...otherRestrictions(own, { services: enabled, settings }),
   ]);
 }
 
@@ -69,21 +71,23 @@ function routerRoutes(name: string, own: Labelled, file: File): LabelRoute[] {
   const entryPoints = all.filter((each) => file.settings.isPublic(each));
   const { obstacle: unreachable, isNowhere, ...backend } = backendOf(router, own, file);
   const { rule, redirectsToHttps, obstacle: untranslated } = effectOf(router, entryPoints, file);
-  const isTls = [...router].some(([key, value]) =>
+  const hasTls = [...router].some(([key, value]) =>
     key.startsWith("tls.") || (key === "tls" && isTrue(value))
   );
+  const schemes = named.length > 0 ? named.map((each) => file.settings.isTls(each)) : [undefined];
+  const isTls = hasTls || schemes.includes(true) || (schemes.includes(undefined) ? undefined : false);
   const stated = Number(router.get("priority")) || undefined;
-  const isGuarded = untranslated !== undefined || isProtected(rule);
+  const isGuarded = untranslated !== undefined || isProtected(rule) ||
+    (isNowhere === true && !redirectsToHttps && rule.redirects.length === 0);
   const hidden = entryPoints.length === 0 ? `the entry point ${all[0]} may be private` : undefined;
-  return termsOf(router.get("rule")).map(({ condition, obstacle: invalid, ...place }) => ({
-    ...{ label, isTls, ...backend },
+  return termsOf(router.get("rule")).map(({ condition, obstacle: invalid, mayMatch, ...place }) => ({
+    ...{ label, isTls, mayMatch, ...backend },
     rule: { ...rule, ...place, isRefused: isNowhere === true },
     obstacle: untranslated ?? hidden ?? invalid ?? unreachable,
-    restriction: isGuarded ? "protection" : hidden ?? condition ? "condition" : undefined,
-    priority: stated ?? router.get("rule")?.length ?? 0,
+    restriction: isGuarded ? "protection" : (hidden ?? condition) === undefined ? undefined : "condition",
+    priority: stated ?? (router.get("rule") ? new TextEncoder().encode(textOf(label)).length : 0),
     hasPriority: stated !== undefined,
-    leadsToHttps: redirectsToHttps && !isTls && !isGuarded && named.length === 1 &&
-      !/secure|https/.test(named[0]),
+    leadsToHttps: redirectsToHttps && !isGuarded && (named.length === 1 ? !isTls : isTls === false),
   }));
 }
 
@@ -115,45 +119,59 @@ function backendOf(
   router: Router,
   own: Labelled,
   { services }: File,
-): Pick<LabelRoute, "target" | "port" | "obstacle"> & { isNowhere?: boolean } {
+): Pick<LabelRoute, "target" | "sharers" | "port" | "obstacle"> & { isNowhere?: boolean } {
   const name = localName(router.get("service") ?? "") || namesBelow(own.labels, SERVICES)[0];
   if (name === "noop@internal" && own.read) return { target: own.read, isNowhere: true };
-  const definer = [own, ...services].find(({ labels }) => namesBelow(labels, SERVICES).includes(name));
-  const { labels, read: target } = definer ?? own, options = optionsBelow(labels, `${SERVICES}${name}.`);
+  const definers = name === undefined ? [own] : servicesCalled(name, [own, ...services]);
+  const { labels, read: target } = definers[0] ?? own, options = optionsBelow(labels, `${SERVICES}${name}.`);
+  const parts = [...options].filter(([option]) =>
+    /^(?!loadbalancer).*\.(name|service|fallback)$/.test(option)
+  );
+  const sharers = [...definers, ...parts.flatMap(([, part]) => servicesCalled(localName(part), services))]
+    .flatMap(({ read }) => read ?? []);
   const port = options.get("loadbalancer.server.port") ?? "";
   const other = [...options.keys()].find((option) => !/^loadbalancer\.(?!server\.url)/.test(option));
   const obstacle = [
-    (name?.includes("@") || target === undefined) && `it routes to ${name ?? "Traefik itself"}`,
+    (definers.length === 0 || target === undefined) && `it routes to ${name ?? "Traefik itself"}`,
     other && `the option ${other} of its service would not be applied`,
     !/^(http)?$/i.test(options.get("loadbalancer.server.scheme") ?? "") && "its scheme is not http",
     port !== "" && portOf(port) === undefined && `${port} is not a port`,
   ].find(Boolean) || undefined;
-  return { target, port: portOf(port), obstacle };
+  return { target, sharers, port: portOf(port), obstacle };
 }
 
-type Term = Pick<PathRule, "domain" | "path" | "match"> & { condition?: string; obstacle?: string };
+/** Returns the services behind a service of Traefik. Unless labels define it, its name is that of one of them, followed by the project's. */
+function servicesCalled(name: string, services: readonly Labelled[]): Labelled[] {
+  const definers = services.filter(({ labels }) => namesBelow(labels, SERVICES).includes(name));
+  if (definers.length > 0 || name.includes("@")) return definers;
+  const normal = (text: string) => `${text.toLowerCase().replaceAll(/[^a-z0-9]+/g, "-")}-`;
+  return services.filter(({ read }) => read !== undefined && normal(name).startsWith(normal(read.key)))
+    .sort((a, b) => b.read!.key.length - a.read!.key.length);
+}
+
+type Term = Pick<PathRule, "domain" | "path" | "match"> & Pick<LabelRoute, "obstacle" | "mayMatch"> & {
+  condition?: string;
+};
 
 /** Returns the hosts and paths of a rule. One that cannot be read counts for all paths. */
 function termsOf(rule: string | undefined): Term[] {
   const everything = { domain: "", path: "/", match: "segments" } as const;
+  if (rule === undefined) return [{ ...everything, obstacle: "it names no host" }];
   try {
-    return (rule === undefined ? [{ path: "/", match: "prefix" } as const] : parseRule(rule)).map(termOf);
+    return parseRule(rule).map(termOf);
   } catch (error) {
-    return [{ ...everything, condition: "", obstacle: (error as Error).message }];
+    return [{ ...everything, condition: "", mayMatch: () => true, obstacle: (error as Error).message }];
   }
 }
 
-function termOf({ host, condition, ...term }: RuleTerm): Term {
+function termOf({ host, hostPattern, condition, ...term }: RuleTerm): Term {
   const isRoot = term.path === "/" && term.match === "prefix";
   const { path, match } = parseRoute(create(HttpRouteSchema, isRoot ? {} : term));
-  // A pattern of host names restricts no client.
-  const place = {
-    domain: "",
-    path,
-    match,
-    condition: /^hostregexp$/i.test(condition ?? "") ? undefined : condition,
-  };
-  const obstacle = condition && `the rule has the condition ${condition}`;
+  const mayMatch = (domain: string) => mayMatchHost(hostPattern ?? host ?? "", domain);
+  const place = { domain: "", path, match, condition, mayMatch };
+  // A pattern of host names restricts no client, so it is no condition of the route.
+  const unsupported = condition ?? (hostPattern === undefined ? undefined : "HostRegexp");
+  const obstacle = unsupported && `the rule has the condition ${unsupported}`;
   if (host === undefined) return { ...place, obstacle: obstacle ?? "it names no host" };
   try {
     return { ...place, domain: parseDomainName(host), obstacle };
@@ -162,13 +180,32 @@ function termOf({ host, condition, ...term }: RuleTerm): Term {
   }
 }
 
-/** Returns a refused route for all hosts of a service whose labels for Traefik 1 restrict its clients. */
-function oldProtections({ labels, read: target }: Labelled): LabelRoute[] {
-  const label = [...labels].find(([name]) => OLD_PROTECTION.test(name))?.[1];
-  const obstacle = "this protection of Traefik 1 would not be applied";
-  return label
-    ? [{ label, target, rule: openRule(""), obstacle, restriction: "protection", priority: Infinity }]
-    : [];
+/** Returns a refused route for all hosts of a service whose clients may be restricted by something else than its HTTP routers. */
+function otherRestrictions({ labels, read: target }: Labelled, file: File): LabelRoute[] {
+  const find = (pattern: RegExp) =>
+    [...labels].find(([name, value]) => pattern.test(`${name}=${text(value)}`))?.[1];
+  const first = find(/^traefik\./), { settings } = file;
+  // Traefik gives a service without routers one for all entry points.
+  const { rule, obstacle } = effectOf(new Map(), settings.entryPoints, file);
+  const hasGuardedDefault = !find(/^traefik\.\w+\.routers\./) &&
+    (obstacle !== undefined || isProtected(rule));
+  const found: [Value | undefined, string, LabelRoute["restriction"]][] = [
+    [find(OLD_PROTECTION), "this protection of Traefik 1 would not be applied", "protection"],
+    [
+      first && entryOf(target?.section, "label_file"),
+      "protections in this file would not be applied",
+      "protection",
+    ],
+    [find(TCP_RESTRICTION), "this restriction of a TCP router would not be applied", "condition"],
+    [
+      hasGuardedDefault ? first : undefined,
+      "the protections of the entry points would not be applied",
+      "condition",
+    ],
+  ];
+  return found.flatMap(([label, obstacle, restriction]) =>
+    label ? { label, target, rule: openRule(""), obstacle, restriction, priority: Infinity } : []
+  );
 }
 
 function namesBelow(labels: Labels, prefix: string): string[] {

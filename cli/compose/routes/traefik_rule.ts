@@ -1,9 +1,12 @@
 import { matchesPath } from "../../../agent/proxy/rules/path_rule.ts";
+import { coversDomain } from "../../../agent/spec/domain.ts";
 
 /** One of the alternatives of a rule. With a `condition` it covers more requests than the rule does. */
 export interface RuleTerm {
   /** Absent for any host. */
   host?: string;
+  /** Argument of `HostRegexp`. Of several that must all match, it is one. */
+  hostPattern?: string;
   path: string;
   match: "prefix" | "exact";
   /** Name of a matcher that routes cannot express, such as `ClientIP`, or `!`. */
@@ -66,6 +69,7 @@ function matcher(tokens: string[]): RuleTerm[] {
 
 function termOf(name: string, text: string): RuleTerm {
   if (/^host(header)?$/i.test(name)) return { ...ANY, host: text.toLowerCase() };
+  if (/^hostregexp$/i.test(name)) return { ...ANY, hostPattern: text };
   if (!/^path(prefix)?$/i.test(name)) return { ...ANY, condition: name };
   const [literal] = /^\/[^?#;*{}\\%]*/.exec(text) ?? ["/"];
   if (literal !== text) return { ...ANY, path: literal, condition: `${name} with a pattern` };
@@ -73,9 +77,28 @@ function termOf(name: string, text: string): RuleTerm {
 }
 
 function intersection(a: RuleTerm, b: RuleTerm): RuleTerm[] {
-  if (a.host !== undefined && b.host !== undefined && a.host !== b.host) return [];
+  const hosts = [a.host, b.host].filter((host) => host !== undefined);
+  const host = hosts.find((each) => hosts.every((other) => coversDomain(other, each)));
   const narrower = covers(a, b) ? b : covers(b, a) ? a : undefined;
-  return narrower ? [{ ...narrower, host: a.host ?? b.host, condition: a.condition ?? b.condition }] : [];
+  if (narrower === undefined || (host === undefined && hosts.length > 0)) return [];
+  return [{
+    ...narrower,
+    host,
+    hostPattern: a.hostPattern ?? b.hostPattern,
+    condition: a.condition ?? b.condition,
+  }];
+}
+
+/**
+ * Reports whether the argument of `HostRegexp` may match a domain or wildcard. Versions 2 and 3 read it differently, so only the plain
+ * labels at its two ends count.
+ */
+export function mayMatchHost(pattern: string, domain: string): boolean {
+  const hasAlternatives = pattern.replaceAll(/\([^()]*\)|\{[^{}]*\}/g, "").includes("|");
+  if (hasAlternatives || domain.startsWith("*")) return true;
+  const text = pattern.toLowerCase().replaceAll("\\.", ".");
+  const ends = [/^\^?((?:[\w-]+\.)*)/, /((?:\.[\w-]+)*)\$?$/].map((end) => end.exec(text)![1]);
+  return ends.flatMap((end) => end.split(".")).every((label) => domain.includes(label));
 }
 
 /** Reports whether all paths of `b` are paths of `a`. */

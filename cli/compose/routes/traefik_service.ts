@@ -67,6 +67,14 @@ export class TraefikSettings {
       mappings.some(({ published }) => ["80", "443"].includes(published));
   }
 
+  /** Reports whether all routers of an entry point take requests by HTTPS; undefined if that is unknown. */
+  isTls(entryPoint: string): boolean | undefined {
+    const hasTls = this.#values.keys().some((key) => key.startsWith(`entrypoints.${entryPoint}.http.tls`));
+    if (hasTls || /(?<!in|un)secure|https/.test(entryPoint)) return true;
+    const address = this.#values.get(`entrypoints.${entryPoint}.address`) ?? "";
+    return PUBLIC_ENTRY_POINTS.includes(entryPoint) || /:80(\/tcp)?$/.test(address) ? false : undefined;
+  }
+
   /** Returns the middlewares that precede those of each router of an entry point. */
   middlewaresOf(entryPoint: string): string[] {
     return listOf(this.#values.get(`entrypoints.${entryPoint}.http.middlewares`));
