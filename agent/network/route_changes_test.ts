@@ -19,7 +19,7 @@ import { DomainRoutes } from "./certificates/domain_routes.ts";
 const IDS = ["a", "b", "c", "d", "e", "f", "g", "h"], NODES = ["self", "n1", "n2"];
 const APPLICATIONS = ["shop", "blog"], DOMAINS = ["x.test", "y.test"], PORTS = [80, 443, 8080];
 const HOSTS = [...IDS, ...APPLICATIONS, "shop--web", "blog--api", ...DOMAINS, "other.test"];
-const NO_RULES: ApplicationRules = { ofReplicas: new Map(), ofServices: new Map() };
+const NO_RULES: ApplicationRules = { revisions: [] };
 
 /** What a node knows of the cluster. */
 class Knowledge {
@@ -133,7 +133,8 @@ function change({ known, plan }: Pipeline, random: Random): readonly string[] {
     () => {
       // Nothing announces that a revision has become readable.
       if (!known.rules.get(application)?.isIncomplete) plan.servingChanged(application);
-      const complete = { ...NO_RULES, ofServices: new Map([["web", rules]]) };
+      const web = { id: `${application}/web`, aliases: [], hostPorts: [80], replicaIds: [], rules };
+      const complete = { revisions: [[web]] };
       known.rules.set(application, pick([NO_RULES, complete, { ...NO_RULES, isIncomplete: true }]));
     },
     () => {
@@ -149,6 +150,7 @@ Deno.test("a route table that has only received changes answers like a new one",
   for (let round = 0; round < 500; round++) {
     pipeline.run([...change(pipeline, random), ...change(pipeline, random)]);
     const fresh = new Pipeline(pipeline.known);
+    for (const application of APPLICATIONS) fresh.plan.servingChanged(application);
     fresh.run(IDS);
     assert.deepEqual(pipeline.answers(), fresh.answers(), `round ${round}`);
   }

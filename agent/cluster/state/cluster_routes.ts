@@ -10,10 +10,10 @@ import type {
 } from "../../proxy/mod.ts";
 import { UNGROUPED } from "../../proxy/routing/route_groups.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
-import type { PlannedOutage, PlannedRoute, RouteTarget } from "./core/route_plan.ts";
+import { applicationOf, type PlannedOutage, type PlannedRoute, type RouteTarget } from "./core/route_plan.ts";
 import { isForeign, TAG } from "./core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
-import { type StoredRules, withRules } from "./service_rules.ts";
+import { type StoredRules, withStoredRoutes } from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "routePlan">;
@@ -60,15 +60,14 @@ export class ClusterRoutes {
    * - routes to this node's workloads as of the last {@linkcode changes}, with instances on other nodes as fallbacks
    * - routes to workloads that run only on other nodes
    * - outages: workloads that are unavailable
-   * - services
+   * - services, also those that have routes but no replicas
    */
   group(key: string): RouteGroup {
     const { core: { routePlan }, apps } = this.#options, planned = routePlan.group(key);
-    const services = planned.services.map((each) => {
-      const rules = apps.rulesOf(each.id.split("/")[0]);
-      if (rules.isIncomplete) this.#unsure.add(key);
-      return withRules(each, rules);
-    });
+    const application = applicationOf(key);
+    const stored = application === undefined ? { revisions: [] } : apps.rulesOf(application);
+    if (stored.isIncomplete) this.#unsure.add(key);
+    const services = withStoredRoutes(planned.services, stored);
     const ruled = new Set(services.filter(({ rules }) => rules).map(({ id }) => id));
     // A replica from before a service got its rules loses its own host name too.
     const hidden = <T extends Destination>(all: T[]) =>

@@ -1,11 +1,14 @@
 import assert from "node:assert/strict";
 import { openRule } from "../../proxy/rules/path_rule.ts";
 import { planServices, Serving } from "./core/service_plan.ts";
-import { withRules } from "./service_rules.ts";
+import { type StoredService, withStoredRoutes } from "./service_rules.ts";
 
 const FIRST = [{ ...openRule("a.test"), allow: ["::1"] }],
   SECOND = [{ ...openRule("b.test"), allow: ["::2"] }];
-const OF_REPLICAS = new Map([["first", FIRST], ["first-too", FIRST], ["second", SECOND]]);
+
+function stored(name: string, rules: StoredService["rules"], ...replicaIds: string[]): StoredService {
+  return { id: `shop/${name}`, aliases: [], hostPorts: [80], rules, replicaIds };
+}
 
 /** Returns the service of replicas with these ids, each of a later revision than the one before. Only `open` has no rules. */
 function serviceOf(ids: string[], serving?: typeof FIRST) {
@@ -21,10 +24,10 @@ function serviceOf(ids: string[], serving?: typeof FIRST) {
     ...{ isSticky: false, isRunning: true, isHealthy: true, hostPorts: [80], ownPorts: [] },
     ...(id === "open" ? { domains: ["open.test"] } : { domains: [], hasRules: true }),
   }));
-  const [planned] = planServices(replicas, new Serving()).services;
-  const service = withRules(planned, {
-    ofReplicas: OF_REPLICAS,
-    ofServices: new Map(serving && [["web", serving]]),
+  const [service] = withStoredRoutes(planServices(replicas, new Serving()).services, {
+    revisions: [serving ? [stored("web", serving)] : [], [stored("web", FIRST, "first", "first-too")], [
+      stored("web", SECOND, "second"),
+    ]],
   });
   return [service.rules, service.domains, service.replicas.map(({ id }) => id)];
 }
@@ -41,4 +44,29 @@ Deno.test("no replica gets a request that has not passed its own rules", () => {
 
 Deno.test("a replica that is left from before a protection serves only behind it", () => {
   assert.deepEqual(serviceOf(["open"], FIRST), [FIRST, ["a.test"], ["open"]]);
+});
+
+Deno.test("rule 7e: a replica gets no path that its revision protects for another service", () => {
+  const revisions = ["/old", "/new"].map((path, at) => [
+    stored("web", [openRule("a.test")], `web${at + 1}`),
+    stored("admin", [{ ...FIRST[0], path }], `admin${at + 1}`),
+  ]);
+  const routesWith = (...ids: string[]) => {
+    const planned = ids.map((id) => ({
+      ...{ id: `shop/${id.slice(0, -1)}`, aliases: [], domains: [], createdAtMs: 1, hostPort: 80 },
+      ...{ isSticky: false, ownsPort: false, isStandby: false, replicas: [{ id, slot: 1 }], ruledIds: [id] },
+    }));
+    return withStoredRoutes(planned, { revisions })
+      .map(({ rules, replicas }) => `${rules![0].path} ${replicas[0]?.id ?? "none"}`).join(", ");
+  };
+  assert.equal(routesWith("web1", "admin1"), "/ web1, /old admin1");
+  assert.equal(routesWith("web1", "admin2"), "/ web1, /new admin2, /old none");
+  assert.equal(routesWith("web2", "admin1"), "/ web2, /old admin1, /new none");
+  assert.equal(routesWith("web2", "admin2"), "/ web2, /new admin2");
+  assert.equal(routesWith(), "/ none, /old none");
+});
+
+Deno.test("a service without replicas keeps its plain domains too", () => {
+  const revisions = [[{ ...stored("web", undefined), domains: ["a.test"] }]];
+  assert.deepEqual(withStoredRoutes([], { revisions }).map(({ domains }) => domains), [["a.test"]]);
 });

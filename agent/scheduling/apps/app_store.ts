@@ -238,11 +238,20 @@ export class AppStore
   rulesOf(name: string): ApplicationRules {
     const known = this.#rules.get(name);
     if (known !== undefined) return known;
-    const keys = [this.record(name)?.revision ?? "", this.rollout(name)?.value.serving ?? ""];
-    const [desired, serving] = keys.map((key) => this.revision(name, key));
-    const rules = applicationRules({ desired, serving });
+    const record = this.record(name), rollout = this.rollout(name)?.value;
+    if (record === undefined) return { revisions: [] };
+    const keys = new Set([rollout?.serving || record.revision, record.revision]);
+    const current = [...keys].map((key) => this.revision(name, key));
     // A sealed revision may become readable without a change of its record.
-    const isComplete = desired !== undefined && (serving !== undefined || keys[1] === "");
+    const isComplete = !current.includes(undefined);
+    // Records arrive in any order, and a rolling update that another deploy has interrupted leaves replicas that serve.
+    current[0] ??= this.revision(name, this.summaries(name).at(0)?.key ?? "");
+    for (const id of rollout?.phase === "done" ? [] : rollout?.addedIds ?? []) {
+      const has = (revision?: AppRevision) =>
+        revision?.services.some(({ replicaIds }) => replicaIds.includes(id));
+      if (!current.some(has)) current.push(this.revisions(name).map(({ value }) => value).find(has));
+    }
+    const rules = applicationRules(name, current.filter((revision) => revision !== undefined));
     if (!isComplete) return { ...rules, isIncomplete: true };
     this.#rules.set(name, rules);
     return rules;

@@ -25,7 +25,7 @@ export class AppWatcher {
   readonly #options: AppWatcherOptions;
   /** Pending calls of {@linkcode next}, by application. */
   readonly #waiting = new Map<string, Set<() => void>>();
-  /** Applications that had rules at their last change. */
+  /** Applications that may have had rules or domains at their last change. */
   readonly #ruled = new Set<string>();
   readonly #listeners: ((application: string) => void)[] = [];
   readonly #dependencies = new DependencyWatch();
@@ -91,8 +91,8 @@ export class AppWatcher {
     const rollout = store.rollout(application)?.value;
     driver.input((nowMs) => core.serve(nowMs, application, rollout));
     const hadRules = this.#ruled.delete(application);
-    const { ofReplicas, ofServices } = store.rulesOf(application);
-    if (ofReplicas.size + ofServices.size > 0) this.#ruled.add(application);
+    const { revisions, isIncomplete } = store.rulesOf(application);
+    if (isIncomplete || revisions.some(({ length }) => length > 0)) this.#ruled.add(application);
     if (hadRules || this.#ruled.has(application)) {
       driver.input((nowMs) => core.rulesChanged(nowMs, application));
     }

@@ -237,7 +237,7 @@ Deno.test("the plan of a changed password has no hash", async () => {
   const { plan } = await changesOf(store).deploy(shop(BOB));
   const fields = plan.changes[0].fields.map(({ field, before, after }) => [field, before, after]);
   assert.deepEqual(fields, [["passwords", "***", "***"]]);
-  assert.deepEqual([...store.rulesOf("shop").ofReplicas.values()].map(([{ users }]) => users), [[BOB]]);
+  assert.deepEqual(store.rulesOf("shop").revisions.flat().map(({ rules }) => rules![0].users), [[BOB]]);
 });
 
 Deno.test("routes are left out of a check while another engine has one of their ports", () => {

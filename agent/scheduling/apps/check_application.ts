@@ -7,7 +7,7 @@ import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
-import { type Address, addressesOf } from "../placement/uniqueness.ts";
+import { type Address, addressesOf, isOfDomain } from "../placement/uniqueness.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { hasOwnNetwork, joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import { overlap, parseHostPorts } from "../../spec/ports.ts";
@@ -173,6 +173,12 @@ export function applicationAddresses(name: string, services: readonly Service[])
     const spec = specOf(service);
     if (spec.ports.length > 0) add({ kind: "name", value: serviceLabel(name, service.name) }, service.name);
     for (const address of addressesOf(spec)) add(address, service.name);
+  }
+  // A service without replicas keeps its routes. It may share them with another, as the idle half of a blue-green pair does.
+  for (const service of services.filter((each) => !active.includes(each))) {
+    for (const address of addressesOf(specOf(service)).filter(isOfDomain)) {
+      owners.set(`${address.kind}/${address.value}`, { address, service: service.name });
+    }
   }
   const shared = [...owners.values()].map(({ address }) => address);
   const ports = shared.filter(({ kind }) => kind.endsWith("port")).map(({ value }) => ({

@@ -229,7 +229,8 @@ export function conflicts({ kind, value, sharesDomain }: Address, held: string):
   return domainsOverlap(domainIn(value), domainIn(heldValue));
 }
 
-function isOfDomain({ kind }: { kind: string }): boolean {
+/** Reports whether an address is a domain or a path of one. */
+export function isOfDomain({ kind }: { kind: string }): boolean {
   return kind === "domain" || kind === "path";
 }
 

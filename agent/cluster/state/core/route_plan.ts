@@ -137,8 +137,7 @@ export class RoutePlan {
 
   /** Must be called after a change of an application's rules, or of its replicas that receive requests. */
   servingChanged(application: string): void {
-    const key = applicationGroup(application);
-    if (this.#groups.has(key)) this.#outdate(key);
+    this.#outdate(applicationGroup(application));
   }
 
   /** Re-evaluates all marked workloads. Reports whether any route, outage, published port or service has changed. */
@@ -174,7 +173,8 @@ export class RoutePlan {
   }
 
   #outdate(key: string): void {
-    this.#groups.get(key)!.planned = undefined;
+    const group = this.#groups.get(key);
+    if (group !== undefined) group.planned = undefined;
     this.#changed.add(key);
     this.#isChanged = true;
     if (this.#publishingGroups.has(key)) this.#published = undefined;
@@ -342,6 +342,11 @@ function whole(plan: Plan): Plan {
 /** Returns the key of an application's group. No workload has such an id. */
 function applicationGroup(application: string): string {
   return `${application}/`;
+}
+
+/** Returns the application whose group has this key; undefined for another group. */
+export function applicationOf(key: string): string | undefined {
+  return key.endsWith("/") ? key.slice(0, -1) : undefined;
 }
 
 /** Returns the owner of a workload's host ports: for a replica, its service (`APPLICATION/SERVICE`); otherwise, its id. */

@@ -1,29 +1,51 @@
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { serviceLabel } from "../../../cluster/state/core/service_plan.ts";
 import type { ApplicationRules } from "../../../cluster/state/service_rules.ts";
 import type { PathRule } from "../../../proxy/rules/path_rule.ts";
-import { parseRouting } from "../../../spec/routing.ts";
+import { publishedDomains } from "../../../spec/domain.ts";
+import { httpPortsOf, parseRouting } from "../../../spec/routing.ts";
 
-/** Returns the rules of an application's services. Invalid ones, which only a faulty node stores, lead nowhere. */
+/** Returns the routes in revisions of an application, of which the first is in force. */
 export function applicationRules(
-  { desired, serving }: { desired?: Pick<AppRevision, "services">; serving?: Pick<AppRevision, "services"> },
+  application: string,
+  revisions: readonly Pick<AppRevision, "services">[],
 ): ApplicationRules {
-  const ofReplicas = new Map<string, readonly PathRule[]>(),
-    ofServices = new Map<string, readonly PathRule[]>();
-  const byText = new Map<string, readonly PathRule[]>();
-  for (const revision of [desired, serving]) {
-    for (const { service, replicaIds } of revision?.services ?? []) {
-      let parsed: PathRule[] | undefined;
-      try {
-        parsed = parseRouting(service!.template!, { isService: true });
-      } catch {
-        parsed = [];
-      }
-      if (parsed === undefined) continue;
-      const text = JSON.stringify(parsed), rules = byText.get(text) ?? parsed;
-      byText.set(text, rules);
-      for (const id of replicaIds) ofReplicas.set(id, rules);
-      if (revision === serving) ofServices.set(service!.name, rules);
-    }
+  const byText = new Map<string, PathRule[] | undefined>();
+  const sharedRulesOf = (template: VmSpawnRequest) => {
+    const rules = rulesOf(template), text = JSON.stringify(rules);
+    if (!byText.has(text)) byText.set(text, rules);
+    return byText.get(text);
+  };
+  return {
+    revisions: revisions.map(({ services }) => {
+      const withUrl = services.map(({ service }) => service!).filter(({ template }) =>
+        sharedPortsOf(template!).length > 0
+      );
+      return services.map(({ service, replicaIds }) => {
+        const { name, template } = service!, isOnly = withUrl.length === 1 && withUrl[0] === service;
+        return {
+          id: `${application}/${name}`,
+          aliases: [serviceLabel(application, name), ...isOnly ? [application] : []],
+          domains: publishedDomains(template!),
+          rules: sharedRulesOf(template!),
+          hostPorts: sharedPortsOf(template!),
+          replicaIds,
+        };
+      }).filter(({ rules, domains }) => rules !== undefined || domains.length > 0);
+    }),
+  };
+}
+
+/** Invalid rules, which only a faulty node stores, lead nowhere. */
+function rulesOf(template: VmSpawnRequest): PathRule[] | undefined {
+  try {
+    return parseRouting(template, { isService: true });
+  } catch {
+    return [];
   }
-  return { ofReplicas, ofServices };
+}
+
+function sharedPortsOf(template: VmSpawnRequest): number[] {
+  return Object.keys(httpPortsOf(template)).map(Number).filter((port) => !template.ownPorts.includes(port));
 }
