@@ -22,7 +22,7 @@ import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Bypasses } from "./entry/core/bypass.ts";
 import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
-import { PublicNetworks } from "./public_networks.ts";
+import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
 export interface HostPortsOptions {
@@ -123,8 +123,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       log,
     }),
   );
-  const publicNetworks = stack.use(
-    new PublicNetworks({
+  const memberAddresses = stack.use(
+    new MemberAddresses({
       nodeId,
       addresses: () => [
         ...options.addresses.read().addresses.map(({ cidr }) => cidr),
@@ -132,6 +132,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
         ...config.entry?.addresses ?? [],
       ],
       networks,
+      proxy,
+      subnets,
       records,
       enrolled,
       log,
@@ -188,8 +190,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
       stack.use(ports);
       for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
-      stack.defer(addresses.listen(() => publicNetworks.addressesChanged()));
-      publicNetworks.addressesChanged();
+      stack.defer(addresses.listen(() => memberAddresses.addressesChanged()));
+      memberAddresses.addressesChanged();
     },
     async serve() {
       discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });

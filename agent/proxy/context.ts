@@ -5,6 +5,7 @@ import type { ProxyLimits } from "./limits.ts";
 import type { TrustedProxies } from "./routing/forwarded.ts";
 import type { RouteTable } from "./routing/route_table.ts";
 import type { StaleRoutes } from "./routing/stale_routes.ts";
+import type { Clients } from "./rules/clients.ts";
 import type { PasswordChecks } from "./rules/password_checks.ts";
 import type { Place, Shares } from "./io/shares.ts";
 import type { LocalWorkloads } from "./sleep/local_workloads.ts";
@@ -36,6 +37,8 @@ export interface WorkerContext {
   sites: Sites;
   readonly now: () => number;
   readonly isTrustedProxy: TrustedProxies;
+  /** Replaced after each change of the cluster's addresses. */
+  clients: Clients;
   readonly passwords: PasswordChecks;
 }
 

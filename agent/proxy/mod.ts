@@ -20,6 +20,7 @@ import { CertificateFiles } from "./tls/certificate_files.ts";
 import { HandOvers } from "./tls/hand_overs.ts";
 import type {
   ApplyOptions,
+  ClusterAddresses,
   DomainCertificate,
   HopIdentity,
   ListenOptions,
@@ -102,6 +103,7 @@ class Supervisor implements Proxy {
   #certificate?: CertificateFiles;
   #domains: readonly DomainCertificate[] = [];
   #challenges: ReadonlyMap<string, string> = new Map();
+  #addresses?: ClusterAddresses;
   /** Version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
   #version = 1;
   readonly #handOvers: HandOvers;
@@ -281,6 +283,14 @@ class Supervisor implements Proxy {
     });
   }
 
+  setClusterAddresses(addresses: ClusterAddresses): Promise<void> {
+    return this.#queue.runExclusive(async () => {
+      if (isDeepStrictEqual(addresses, this.#addresses)) return;
+      this.#addresses = addresses;
+      await Promise.all(this.#running().map(({ remote }) => remote.setClusterAddresses(addresses)));
+    });
+  }
+
   async stats(): Promise<ProxyStats> {
     const live = await Promise.all(this.#running().map((handle) => handle.stats()));
     return sumStats([...this.#past, ...live.filter((one) => one !== undefined)]);
@@ -411,6 +421,7 @@ class Supervisor implements Proxy {
     await this.sleeping.restore(handle);
     await this.#sendCertificates(handle);
     await handle.remote.setChallenges(this.#challenges);
+    if (this.#addresses) await handle.remote.setClusterAddresses(this.#addresses);
     for (const failure of (this.#hop && await handle.setHop(this.#hop)) ?? []) {
       this.options.log.error("proxy worker cannot open the port for other nodes", { ...failure });
     }

@@ -200,6 +200,16 @@ export interface RelayTable {
   addressChanges?: number;
 }
 
+/** The addresses under which the cluster's workloads can reach a proxy. Networks are IPv4 CIDR. */
+export interface ClusterAddresses {
+  /** IP addresses of this machine's interfaces. */
+  own: readonly string[];
+  /** All members, with their IP addresses and the subnets of their workloads. */
+  nodes: readonly { addresses: readonly string[]; subnets: readonly string[] }[];
+  /** Network from which new subnets are taken. */
+  pool: string;
+}
+
 /** Certificate for the domains of workloads. */
 export interface DomainCertificate {
   /** Host names in lower case; `*.example.org` covers one label. */
@@ -282,6 +292,8 @@ export interface Proxy extends AsyncDisposable {
    * are challenges. Resolves once all workers use the new responses. Returns the ports that could not be opened.
    */
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]>;
+  /** Replaces the addresses by which allow lists recognize workloads. Resolves once all workers use them. */
+  setClusterAddresses(addresses: ClusterAddresses): Promise<void>;
   /**
    * Sets or replaces this node's identity for connections between nodes. If the port cannot be opened, throws an Error that
    * names it, and the previous identity stays in use.

@@ -165,6 +165,10 @@ export class FakeProxy {
     return Promise.resolve();
   }
 
+  setClusterAddresses(): Promise<void> {
+    return Promise.resolve();
+  }
+
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]> {
     this.challenges = challenges;
     return Promise.resolve([]);

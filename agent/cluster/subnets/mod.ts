@@ -120,12 +120,16 @@ export class Subnets {
     ) => cidr);
   }
 
-  /** Reports whether an IPv4 address is in a subnet that {@linkcode of} or {@linkcode furtherOf} returns, or in one of this node. */
-  isAddressOf(nodeId: string, address: string): boolean {
-    const subnets = nodeId === this.#options.nodeId
+  /** Returns the subnets that {@linkcode of} and {@linkcode furtherOf} return, or those of this node. */
+  allOf(nodeId: string): readonly string[] {
+    return nodeId === this.#options.nodeId
       ? this.#ownSubnets
-      : [this.of(nodeId), ...this.furtherOf(nodeId)];
-    return isIPv4(address) && subnets.some((cidr) => cidr !== undefined && overlaps(`${address}/32`, cidr));
+      : [this.of(nodeId) ?? [], this.furtherOf(nodeId)].flat();
+  }
+
+  /** Reports whether an IPv4 address is in a subnet that {@linkcode allOf} returns. */
+  isAddressOf(nodeId: string, address: string): boolean {
+    return isIPv4(address) && this.allOf(nodeId).some((cidr) => overlaps(`${address}/32`, cidr));
   }
 
   /** How many addresses this node can have. */

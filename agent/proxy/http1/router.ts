@@ -1,6 +1,6 @@
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import { forwardedOrigin, possibleClients } from "../routing/forwarded.ts";
+import { forwardedOrigin } from "../routing/forwarded.ts";
 import { type HopField, hopLine, parseHopField } from "../hop/protocol.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "./bytes.ts";
 import { Field, type RequestHead } from "./head.ts";
@@ -58,7 +58,7 @@ export class Http1Router {
       scheme: origin.scheme,
       host,
       target: latin1(buffer, head.targetStart, head.targetEnd),
-      clients: possibleClients(fieldsOf(this.#fields), origin, context.isTrustedProxy),
+      clients: context.clients.of(fieldsOf(this.#fields), client),
       authorization: valuesOf(head, buffer, "authorization").join(),
     }, context);
     if (admission.removesAuthorization) {

@@ -2,7 +2,7 @@ import type { LoggedRequest } from "../telemetry/access_log.ts";
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { latin1, latin1Bytes, TARGET, TOKEN } from "../http1/bytes.ts";
-import { forwardedOrigin, possibleClients } from "../routing/forwarded.ts";
+import { forwardedOrigin } from "../routing/forwarded.ts";
 import { type HopField, hopLine } from "../hop/protocol.ts";
 import { HOP_FIELD } from "../http1/fields.ts";
 import { Field, type ResponseHead } from "../http1/head.ts";
@@ -105,7 +105,7 @@ async function admitted(request: Request, checked: Checked): Promise<RoutedReque
   const origin = requestOrigin(headers, host, checked);
   const admission = await admit({
     ...{ hostPort: client.hostPort, authority, method, scheme: origin.scheme, host, target: path },
-    clients: possibleClients(new Map(client.isTrusted ? headers : []), origin, context.isTrustedProxy),
+    clients: context.clients.of(new Map(client.isTrusted ? headers : []), client),
     authorization: headers.get("authorization") ?? "",
   }, context);
   const fields = admission.removesAuthorization

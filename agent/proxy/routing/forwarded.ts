@@ -84,23 +84,6 @@ export function forwardedOrigin(
   };
 }
 
-/**
- * Returns the addresses that the client of a request may have, beginning with that of `origin`. A trusted proxy that sets only one of
- * `X-Forwarded-For` and `Forwarded` passes the client's own value of the other on, so a list of allowed addresses must contain both.
- *
- * @param fields The forwarding fields from which {@linkcode forwardedOrigin} has determined `origin`.
- */
-export function possibleClients(
-  fields: ReadonlyMap<string, string>,
-  origin: Origin,
-  isTrusted: TrustedProxies,
-): string[] {
-  const forwarded = fields.get("forwarded");
-  if (forwarded === undefined) return [origin.clientAddress];
-  const other = forwardedOrigin(new Map([["forwarded", forwarded]]), { ...origin, host: "" }, isTrusted);
-  return [origin.clientAddress, other.clientAddress];
-}
-
 const DEFAULT_PORTS = { http: 80, https: 443 };
 
 function xForwarded(fields: ReadonlyMap<string, string>): ProxyChain {

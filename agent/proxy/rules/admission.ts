@@ -3,6 +3,7 @@ import { HttpError } from "../http_error.ts";
 import type { Authority } from "../routing/authority.ts";
 import { type ChosenRoute, ReplicaSet } from "../routing/replica_set.ts";
 import { routeOf, type Target, unavailable } from "../routing/route_table.ts";
+import { containsNetwork, type PossibleClient } from "./clients.ts";
 import type { RuleMatch } from "./host_rules.ts";
 import { normalPath } from "./path.ts";
 import { stripPrefix } from "./path_rule.ts";
@@ -18,8 +19,8 @@ export interface RuledRequest {
   host: string;
   /** Path and query as the client has sent them, one character per byte. */
   target: string;
-  /** IP address of the client, followed by any other that a trusted proxy may have meant. */
-  clients: readonly string[];
+  /** The client, followed by any other from which the request may come. */
+  clients: readonly PossibleClient[];
   /** Authorization field, repeated ones joined by commas; empty if absent. */
   authorization: string;
 }
@@ -83,11 +84,20 @@ async function checkClient(
   { guards, chosen }: RuleMatch<Target>,
   { passwords }: Context,
 ): Promise<void> {
-  if (guards.some(({ rule, allows }) => rule.allow.length > 0 && !clients.every(allows))) {
-    throw new HttpError(403, `the address ${clients[0]} is not allowed here`);
+  for (const { rule: { allow }, allows } of guards) {
+    for (const { address, subnets } of allow.length > 0 ? clients : []) {
+      const refusal = `the address ${address} is not allowed here`;
+      if (!allows(address)) throw new HttpError(403, refusal);
+      const missing = subnets.filter((subnet) => !containsNetwork(allow, subnet)).join(", ");
+      if (missing === "") continue;
+      throw new HttpError(
+        403,
+        `${refusal}, because workloads share it; the route would have to allow ${missing} too`,
+      );
+    }
   }
   for (const { rule: { users } } of guards) {
-    const holder = { client: clients[0], workload: chosen.target.id };
+    const holder = { client: clients[0].address, workload: chosen.target.id };
     if (users.length === 0 || await passwords.accepts(authorization, { users, holder })) continue;
     throw new HttpError(401, "a user name and a password are needed");
   }

@@ -170,7 +170,17 @@ Deno.test("behind a trusted proxy, the address that it reports must be allowed",
   const service = { id: "shop/web", aliases: [], hostPort: port, rules, replicas: [{ id: "app", slot: 1 }] };
   await a.proxy.apply([{ ...a.route(b.asUpstream()), isHidden: true }], { services: [service] });
   using client = http1(port, "127.0.0.1");
+  await a.proxy.setClusterAddresses({
+    own: [],
+    nodes: [{ addresses: ["192.0.2.2"], subnets: ["10.48.2.0/24"] }, {
+      addresses: ["192.0.2.3"],
+      subnets: ["192.0.2.128/25"],
+    }],
+    pool: "10.48.0.0/12",
+  });
   const cases: [Fields, number][] = [
+    [{ "x-forwarded-for": "192.0.2.2" }, 403],
+    [{ "x-forwarded-for": "192.0.2.3" }, 200],
     [{ "x-forwarded-for": "192.0.2.7" }, 200],
     [{ "x-forwarded-for": "203.0.113.1, 2001:db8::7" }, 200],
     [{ "x-forwarded-for": "::ffff:192.0.2.7" }, 200],

@@ -18,6 +18,7 @@ import { Balancer } from "../routing/balancer.ts";
 import { trustedProxies } from "../routing/forwarded.ts";
 import { candidates, RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
+import { Clients } from "../rules/clients.ts";
 import { PasswordChecks, type Verify } from "../rules/password_checks.ts";
 import type { PasswordQuestion } from "../rules/password_thread.ts";
 import { Shares } from "../io/shares.ts";
@@ -27,6 +28,7 @@ import { Counters } from "../telemetry/counters.ts";
 import { type Notice, Notices } from "../telemetry/notices.ts";
 import { type SiteOptions, Sites, type TlsCertificates } from "../tls/sites.ts";
 import type {
+  ClusterAddresses,
   HopSettings,
   PortFailure,
   ProxyStats,
@@ -91,6 +93,7 @@ export type WorkerMessage =
 export class ProxyWorker {
   readonly #beginHandshake: BeginHandshake;
   readonly #context: WorkerContext;
+  readonly #trustedProxies: readonly string[];
   readonly #listeners: Listeners;
   readonly #hopListener: HopListener;
   readonly #dialer: HopDialer;
@@ -117,6 +120,7 @@ export class ProxyWorker {
     slices.shorten();
     const { limits, bindHosts, baseDomain } = settings;
     this.#beginHandshake = beginHandshake;
+    this.#trustedProxies = settings.trustedProxies;
     const now = () => performance.now();
     const buffers = new BufferPool();
     const counters = new Counters();
@@ -173,6 +177,7 @@ export class ProxyWorker {
       sites: new Sites({ domains: [] }, settings.sites),
       now,
       isTrustedProxy: trustedProxies(settings.trustedProxies),
+      clients: new Clients(settings.trustedProxies),
       passwords: new PasswordChecks(verify),
     };
     const relays = this.#relays = new Relays({
@@ -267,6 +272,10 @@ export class ProxyWorker {
 
   setChallenges(challenges: ReadonlyMap<string, string>): void {
     this.#context.sites.challenges = challenges;
+  }
+
+  setClusterAddresses(addresses: ClusterAddresses): void {
+    this.#context.clients = new Clients(this.#trustedProxies, addresses);
   }
 
   use(address: string): WorkloadActivity {

@@ -35,7 +35,12 @@ const PROTECTED = {
   }),
   api: service("api", {
     "x-hypercore": {
-      routes: [{ domain: "club.example", path: "/api", strip: true, allow: [TestLan.address(3)] }],
+      routes: [{ domain: "club.example", path: "/api", strip: true, allow: [TestLan.address(3)] }, {
+        domain: "club.example",
+        path: "/lan",
+        strip: true,
+        allow: [`${TestLan.address(0)}/24`],
+      }],
     },
   }),
 };
@@ -83,6 +88,16 @@ export const steps: Steps = async (test, trust) => {
         assert.equal(await get(node, "/desk/", { host: `${name}.example.com` }), 404, `${name}`);
       }
     }
+  });
+
+  await test.step("a workload passes an allow list for the nodes' network at no node", async () => {
+    await untilAll("/lan/", "api");
+    const requests = agents.map((_, node) =>
+      `wget -qO- --header "Host: club.example" http://${TestLan.address(node)}/lan/ 2>&1`
+    );
+    const { out } = await n2.cli(["exec", trust.neighbor, "sh", "-c", requests.join("; ")]);
+    assert.deepEqual(out.match(/403|api/g), ["403", "403", "403"]);
+    assert.equal(await get(0, "/lan/", {}, n1.host), "api");
   });
 
   await test.step("no answer of the API has a hash", async () => {

@@ -3,7 +3,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { setElements } from "../../runtime/network/egress/cluster_networks.ts";
 import { until } from "../../tests/support/until.ts";
 import { memoryStore } from "../cluster/records/testing.ts";
-import { MAX_PUBLIC_NETWORKS, PublicNetworks, publicNetworks } from "./public_networks.ts";
+import { MAX_MEMBER_ADDRESSES, MemberAddresses, publicNetworks } from "./member_addresses.ts";
 
 Deno.test("a node's public networks are those of its links, an IPv6 one at least a /64", () => {
   const others = ["10.0.0.5/8", "127.0.0.1/8", "100.64.1.2/32", "fe80::1/64", "fd00::2/64", "a name"];
@@ -21,14 +21,25 @@ Deno.test("the firewall gets no network within another, and IPv4 ones also for N
   );
 });
 
-Deno.test("each node closes the public networks of all members, as they change", async () => {
+Deno.test("the firewall and the proxy follow the addresses of all members", async () => {
   await using records = await memoryStore();
   const start = (nodeId: string, addresses: string[]) => {
-    const node = { closed: [] as readonly string[], addresses };
-    const networks = new PublicNetworks({
+    const node = { closed: [] as readonly string[], known: "", addresses };
+    const networks = new MemberAddresses({
       nodeId,
       addresses: () => node.addresses,
       networks: { setClusterNetworks: (closed) => Promise.resolve(void (node.closed = closed)) },
+      proxy: {
+        setClusterAddresses: ({ nodes }) =>
+          Promise.resolve(
+            void (node.known = nodes.map((each) => `${each.addresses} ${each.subnets}`).join("; ")),
+          ),
+      },
+      subnets: {
+        pool: "10.48.0.0/12",
+        allOf: (id) => id === "a" ? ["10.48.1.0/24"] : [],
+        listen: () => () => {},
+      },
       records,
       enrolled: { isMember: (id) => id !== "revoked", listen: () => () => true },
       log: silentLog,
@@ -36,15 +47,17 @@ Deno.test("each node closes the public networks of all members, as they change",
     networks.addressesChanged();
     return Object.assign(networks, { node });
   };
-  await using a = start("a", ["10.0.0.1/24"]), b = start("b", ["203.0.113.9/24"]);
+  await using a = start("a", ["10.0.0.1/24", "127.0.0.1/8", "fe80::1/64", "fd00::1/64"]),
+    b = start("b", ["203.0.113.9/24"]);
   await using _revoked = start("revoked", ["192.0.2.1/24"]);
   const closes = (...networks: string[]) => until(`${networks}`, () => `${a.node.closed}` === `${networks}`);
   await closes("203.0.113.0/24");
-  assert.equal(records.get("public-networks/a"), undefined);
+  await until("b knows a", () => b.node.known === "203.0.113.9 10.48.0.0/12; 10.0.0.1,fd00::1 10.48.1.0/24");
   b.node.addresses = [];
   b.addressesChanged();
   await closes();
-  const words = ["}", "1.2.3.4/33", "::ffff:1.2.3.4", ...Array(MAX_PUBLIC_NETWORKS).fill("198.51.100.7/24")];
+  const valid = Array.from({ length: MAX_MEMBER_ADDRESSES }, (_, at) => `198.51.${at}.7/24`);
+  const words = ["}", "1.2.3.4/33", "::ffff:1.2.3.4", ...valid];
   await records.put("public-networks/c", new TextEncoder().encode(words.join(" ")));
-  await closes(...Array(MAX_PUBLIC_NETWORKS - 3).fill("198.51.100.0/24"));
+  await closes(...valid.slice(0, -3).map((text) => text.replace("7/", "0/")).sort());
 });

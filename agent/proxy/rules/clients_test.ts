@@ -1,0 +1,54 @@
+import assert from "node:assert/strict";
+import { ipv6Of } from "../../../runtime/network/ipv6/addresses.ts";
+import { Clients, containsNetwork } from "./clients.ts";
+
+const OWN = "10.0.0.1", OTHER = "10.0.0.2", FLOATING = "10.0.0.9", BALANCER = "10.0.0.100";
+const WORKLOAD = "10.48.1.5", OFFICE = "198.51.100.7", POOL = "10.48.0.0/12";
+const CLUSTER = {
+  own: [OWN],
+  nodes: [
+    { addresses: [OWN, FLOATING], subnets: ["10.48.1.0/24"] },
+    { addresses: [OTHER, FLOATING, "2001:db8::2"], subnets: ["10.48.2.0/24"] },
+  ],
+  pool: POOL,
+};
+
+/** Returns all that a route must allow for a request from an address. */
+function needed(
+  address: string,
+  { to = OWN, trusted = ["10.0.0.0/8", "fc00::/7"], reports = "" } = {},
+): string[] {
+  const fields = new Map(reports ? [["x-forwarded-for", reports]] : []);
+  const clients = new Clients(trusted, CLUSTER).of(fields, { address, host: `${to}:80`, hostPort: 80 });
+  return [...new Set(clients.flatMap(({ address, subnets }) => [address, ...subnets]))];
+}
+
+Deno.test("rule 7f: each address of another node stands for its workloads too", () => {
+  assert.deepEqual(needed(OTHER, { to: FLOATING }), [OTHER, "10.48.2.0/24"]);
+  assert.deepEqual(needed("2001:db8::2"), ["2001:db8::2", "10.48.2.0/24"]);
+  assert.deepEqual(needed(FLOATING), [FLOATING, "10.48.1.0/24", "10.48.2.0/24"]);
+  for (const address of [OWN, FLOATING, WORKLOAD, OFFICE]) {
+    assert.deepEqual(needed(address, { to: FLOATING }), [address]);
+  }
+});
+
+Deno.test("a node's address stands for its workloads behind a trusted proxy", () => {
+  assert.deepEqual(needed(BALANCER, { reports: OFFICE }), [OFFICE]);
+  assert.deepEqual(needed(BALANCER, { reports: OWN }), [OWN, "10.48.1.0/24"]);
+  assert.equal(needed(BALANCER, { reports: "2001:DB8:0::2" })[1], "10.48.2.0/24");
+  assert.deepEqual(needed(BALANCER, { reports: `${OFFICE}, ${OTHER}` }), [OFFICE, OTHER, "10.48.2.0/24"]);
+});
+
+Deno.test("a workload speaks for a client only if workloads are trusted on purpose", () => {
+  for (const address of [WORKLOAD, ipv6Of(WORKLOAD), OTHER]) {
+    assert.deepEqual(needed(address, { reports: OFFICE }).slice(0, 2), [OFFICE, address]);
+    assert.deepEqual(needed(address, { reports: OFFICE, trusted: [POOL, address] }), [OFFICE]);
+  }
+  assert.deepEqual(needed(OWN, { reports: OFFICE }), [OFFICE]);
+});
+
+Deno.test("a list contains a subnet only as a whole", () => {
+  const contains = (network: string) => containsNetwork([network], "10.48.2.0/24");
+  assert(["0.0.0.0/0", POOL, "10.48.2.0/24"].every(contains));
+  assert(!["10.48.2.0/25", "10.48.2.0", "10.48.3.0/24", "::/0"].some(contains));
+});
