@@ -4,6 +4,7 @@ import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import { networkOf } from "../../runtime/network/egress/cluster_networks.ts";
+import { IPV6_NETWORK } from "../../runtime/network/ipv6/addresses.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { isPrivateAddress } from "../../runtime/network/private_address.ts";
 import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
@@ -92,7 +93,7 @@ export class MemberAddresses implements AsyncDisposable {
       proxy.setClusterAddresses({
         own: own.filter((each) => each.includes("/")).map(withoutLength),
         nodes,
-        pool,
+        pools: [pool, IPV6_NETWORK],
       }),
       isStale && (text === "" ? records.remove(key) : records.put(key, new TextEncoder().encode(text))),
     ]);

@@ -165,7 +165,7 @@ export async function startNode(
   const member = await openMember(node, { ...machine, signatures, workloadSecrets, makeRoom, endWorkloads });
   const isAlone = member.members.enrolled.isAlone(nodeId);
   const addresses = stack.use(await NodeAddresses.open(config, { gateway: networks.gateway, isAlone, log }));
-  const desired = await openDesiredState(member);
+  const desired = await openDesiredState(node, member);
   const stored = await openStorageRecords(node, { member, makeRoom, later });
   const cluster = await openGossip(node, { ...machine, member, addresses, manager, desired, stored });
 

@@ -200,14 +200,14 @@ export interface RelayTable {
   addressChanges?: number;
 }
 
-/** The addresses under which the cluster's workloads can reach a proxy. Networks are IPv4 CIDR. */
+/** The addresses under which the cluster's workloads can reach a proxy. Networks are in CIDR notation. */
 export interface ClusterAddresses {
   /** IP addresses of this machine's interfaces. */
   own: readonly string[];
-  /** All members, with their IP addresses and the subnets of their workloads. */
+  /** All members, with their IP addresses and the IPv4 subnets of their workloads. */
   nodes: readonly { addresses: readonly string[]; subnets: readonly string[] }[];
-  /** Network from which new subnets are taken. */
-  pool: string;
+  /** The network from which new subnets are taken, and that of all workloads' IPv6 addresses. */
+  pools: readonly string[];
 }
 
 /** Certificate for the domains of workloads. */

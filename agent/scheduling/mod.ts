@@ -43,8 +43,11 @@ export interface DesiredState {
   secretUsers(core: ClusterCore): Map<string, string[]>;
 }
 
-export async function openDesiredState({ dir, records }: Member): Promise<DesiredState> {
-  const apps = new AppStore(records), schedules = new ScheduleRecords(records);
+export async function openDesiredState(
+  { log }: NodeContext,
+  { dir, records }: Member,
+): Promise<DesiredState> {
+  const apps = new AppStore(records, log), schedules = new ScheduleRecords(records);
   return {
     apps,
     schedules,

@@ -1,3 +1,6 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { excerpt } from "../../runtime/lib/text.ts";
+
 const LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 /** Maximum length of a host name without the trailing dot (RFC 1035 §2.3.4). */
 const MAX_LENGTH = 253;
@@ -25,12 +28,16 @@ export function parseDomain(text: string): string {
   return domain;
 }
 
-/** Returns the domains in a workload's spawn request, normalized by {@linkcode parseDomain}. Omits invalid ones. */
-export function publishedDomains({ domains }: { domains: readonly string[] }): string[] {
+/** Returns the domains in a workload's spawn request, normalized by {@linkcode parseDomain}. Omits invalid ones, and reports each to `onInvalid`. */
+export function publishedDomains(
+  { domains }: { domains: readonly string[] },
+  onInvalid?: (error: unknown) => void,
+): string[] {
   return domains.flatMap((text) => {
     try {
       return parseDomain(text);
-    } catch {
+    } catch (cause) {
+      onInvalid?.(new Error(`Cannot route "${excerpt(text, 64)}": ${reasonOf(cause)}`, { cause }));
       return [];
     }
   });

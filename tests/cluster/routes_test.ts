@@ -123,6 +123,16 @@ Deno.test("rule 7d: a protected path never leads to the open service", async (te
     await until("it runs again", async () => (await n2.engine.list())[0]?.status === "running");
     await officeGets("shop/admin");
   });
+  await test.step("while a container of `run` is there, which gets no name", async () => {
+    const { id } = await apps.run({
+      application: create(ApplicationSchema, {
+        name: application,
+        services: [service("admin", { path: "/admin", allow: [OFFICE] })],
+      }),
+    });
+    assert.equal(await parts.proxy.ask(`${id}/admin`, STRANGER), 404);
+    await officeGets("shop/admin");
+  });
   await test.step("after a failed deploy that would have removed the protection", async () => {
     n2.engine.images = new Set(["web:1"]);
     assert.match(await shop({ imageRef: "web:2" }, []), /not found/);

@@ -176,7 +176,7 @@ Deno.test("behind a trusted proxy, the address that it reports must be allowed",
       addresses: ["192.0.2.3"],
       subnets: ["192.0.2.128/25"],
     }],
-    pool: "10.48.0.0/12",
+    pools: [],
   });
   const cases: [Fields, number][] = [
     [{ "x-forwarded-for": "192.0.2.2" }, 403],

@@ -1,7 +1,5 @@
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts";
-import { ipv4Of } from "../../../runtime/network/ipv6/addresses.ts";
-import type { ClientInfo } from "../context.ts";
 import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } from "../routing/forwarded.ts";
 import type { ClusterAddresses } from "../types.ts";
 
@@ -24,14 +22,14 @@ export class Clients {
 
   /** `trusted` are the networks of the trusted proxies, in CIDR notation. */
   constructor(trusted: readonly string[], cluster?: ClusterAddresses) {
-    const { own = [], nodes = [], pool = [] } = cluster ?? {};
+    const { own = [], nodes = [], pools = [] } = cluster ?? {};
     this.#own = new Set(own.map(canonical));
     for (const { addresses, subnets } of nodes) {
       for (const address of new Set(addresses.map(canonical))) {
         this.#subnets.set(address, [...this.#subnets.get(address) ?? [], ...subnets]);
       }
     }
-    const workloads = nodes.flatMap(({ subnets }) => subnets).concat(pool);
+    const workloads = nodes.flatMap(({ subnets }) => subnets).concat(pools);
     this.#isTrusted = trustedProxies(trusted);
     this.#isWorkload = trustedProxies(trusted.length > 0 ? workloads : []);
     this.#trustedWorkloads = trusted.filter((network) => containsNetwork(workloads, network));
@@ -44,10 +42,11 @@ export class Clients {
    * - What seems to be a trusted proxy may be a workload that has made these fields up.
    *
    * @param fields Values of the request's header fields by lower-case name; none unless the peer is a trusted proxy.
+   * @param peer The connection, as in `ClientInfo`.
    */
   of(
     fields: ReadonlyMap<string, string>,
-    peer: Pick<ClientInfo, "address" | "host" | "hostPort">,
+    peer: { address: string; host?: string; hostPort: number },
   ): PossibleClient[] {
     // This node's workloads reach it under their own addresses.
     const isLocal = this.#own.has(canonical(peer.address)) ||
@@ -73,8 +72,7 @@ export class Clients {
 
   /** Reports whether an address is trusted, and no workload can send from it unless that is trusted on purpose. */
   readonly #isProxy = (address: string): boolean => {
-    const plain = ipv4Of(canonical(address));
-    const workloads = this.#isWorkload(plain) ? [plain] : this.#at(address).subnets;
+    const workloads = this.#isWorkload(address) ? [canonical(address)] : this.#at(address).subnets;
     return this.#isTrusted(address) &&
       workloads.every((each) => containsNetwork(this.#trustedWorkloads, each));
   };

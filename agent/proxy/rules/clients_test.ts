@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { ipv6Of } from "../../../runtime/network/ipv6/addresses.ts";
 import { Clients, containsNetwork } from "./clients.ts";
 
 const OWN = "10.0.0.1", OTHER = "10.0.0.2", FLOATING = "10.0.0.9", BALANCER = "10.0.0.100";
@@ -10,7 +9,7 @@ const CLUSTER = {
     { addresses: [OWN, FLOATING], subnets: ["10.48.1.0/24"] },
     { addresses: [OTHER, FLOATING, "2001:db8::2"], subnets: ["10.48.2.0/24"] },
   ],
-  pool: POOL,
+  pools: [POOL, "fd3c::/96"],
 };
 
 /** Returns all that a route must allow for a request from an address. */
@@ -40,7 +39,7 @@ Deno.test("a node's address stands for its workloads behind a trusted proxy", ()
 });
 
 Deno.test("a workload speaks for a client only if workloads are trusted on purpose", () => {
-  for (const address of [WORKLOAD, ipv6Of(WORKLOAD), OTHER]) {
+  for (const address of [WORKLOAD, "fd3c::5", OTHER]) {
     assert.deepEqual(needed(address, { reports: OFFICE }).slice(0, 2), [OFFICE, address]);
     assert.deepEqual(needed(address, { reports: OFFICE, trusted: [POOL, address] }), [OFFICE]);
   }

@@ -19,6 +19,8 @@ import {
   type Dependency,
   type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { ApplicationRules, StoredRules } from "../../cluster/state/service_rules.ts";
@@ -79,8 +81,12 @@ export class AppStore
   readonly #groups = new Map<string, ServiceGroup[]>();
   /** Rules by application, until one of its records changes. */
   readonly #rules = new Map<string, ApplicationRules>();
+  /** Records of the applications whose invalid routes were logged. */
+  readonly #reported = new WeakSet<AppRecord>();
+  readonly #log?: Log;
 
-  constructor(records: Records) {
+  constructor(records: Records, log?: Log) {
+    this.#log = log;
     this.#records = records;
     for (const { key } of records.list(APP)) this.#names.add(key.slice(APP.length));
     for (const prefix of [APP, REVISION, ROLLOUT]) records.listen(prefix, (record) => this.#stored(record));
@@ -251,7 +257,14 @@ export class AppStore
         revision?.services.some(({ replicaIds }) => replicaIds.includes(id));
       if (!current.some(has)) current.push(this.revisions(name).map(({ value }) => value).find(has));
     }
-    const rules = applicationRules(name, current.filter((revision) => revision !== undefined));
+    const rules = applicationRules(name, {
+      revisions: current.filter((revision) => revision !== undefined),
+      onInvalid: (error) => {
+        if (this.#reported.has(record)) return;
+        this.#reported.add(record);
+        this.#log?.warn("refusing the invalid routes of an application", { name, reason: reasonOf(error) });
+      },
+    });
     if (!isComplete) return { ...rules, isIncomplete: true };
     this.#rules.set(name, rules);
     return rules;

@@ -240,6 +240,21 @@ Deno.test("the plan of a changed password has no hash", async () => {
   assert.deepEqual(store.rulesOf("shop").revisions.flat().map(({ rules }) => rules![0].users), [[BOB]]);
 });
 
+Deno.test("stored routes that are invalid refuse their paths, and are logged once", async () => {
+  const warnings: string[] = [];
+  const store = new AppStore(await memoryStore(), { ...silentLog, warn: (text) => void warnings.push(text) });
+  await changesOf(store).deploy(application([routed({ domain: "a.test", path: "/x" })]));
+  const [{ value }] = store.revisions("shop");
+  value.services[0].service!.template!.routing!.routes[0].allow = ["nowhere"];
+  await store.addRevision("shop", { key: "2-a", value }, []);
+  // This revision has not arrived, so the one before it counts.
+  await store.putRecord("shop", { ...store.record("shop")!, revision: "3-a" });
+  for (const { revisions } of [store.rulesOf("shop"), store.rulesOf("shop")]) {
+    assert.deepEqual(revisions[0][0].rules!.map(({ path, isRefused }) => [path, isRefused]), [["/x", true]]);
+  }
+  assert.equal(warnings.length, 1);
+});
+
 Deno.test("routes are left out of a check while another engine has one of their ports", () => {
   const request = application([routed({})]).services[0].template!;
   assert.deepEqual([[8080], [443]].map((ports) => withoutPorts(request, ports).routing?.port), [

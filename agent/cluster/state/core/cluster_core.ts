@@ -106,6 +106,7 @@ export class ClusterCore {
       instances,
       serving: this.#serving,
       presumed: (id) => context.absent.presumed(id),
+      onInvalid: (id, error) => context.emit({ kind: "message-refused", name: `workload ${id}`, error }),
     });
     this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving });
     this.#originals = new OriginalStates(context, node.name);

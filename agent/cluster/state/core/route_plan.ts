@@ -101,6 +101,9 @@ export class RoutePlan {
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
   readonly #presumed?: (id: string) => Instance | undefined;
+  readonly #onInvalid?: (id: string, error: unknown) => void;
+  /** Ids of the workloads that were reported to it. */
+  readonly #invalid = new Set<string>();
   readonly #plans = new Map<string, Plan>();
   /** Ids of the workloads by group, with the group's result unless that is outdated. */
   readonly #groups = new Map<string, { ids: Set<string>; planned?: PlannedGroup }>();
@@ -115,16 +118,18 @@ export class RoutePlan {
   #routes: readonly PlannedRoute[] | undefined = NOTHING.routes;
   #published: readonly ServedPort[] | undefined;
 
-  /** `presumed` returns the instance that counts while the index has none. */
+  /** `presumed` returns the instance that counts while the index has none. `onInvalid` is called once for a workload with invalid domains or ports. */
   constructor(
     options: {
       selfId: string;
       instances: InstanceIndex;
       serving: Serving;
       presumed?: (id: string) => Instance | undefined;
+      onInvalid?: (id: string, error: unknown) => void;
     },
   ) {
     this.#presumed = options.presumed;
+    this.#onInvalid = options.onInvalid;
     this.#selfId = options.selfId;
     this.#instances = options.instances;
     this.#serving = options.serving;
@@ -261,6 +266,7 @@ export class RoutePlan {
     const best = live[0] ??
       this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0] ??
       this.#presumed?.(id);
+    if (best === undefined) this.#invalid.delete(id);
     if (best?.state.sourceRequest === undefined) return NOTHING;
     const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
     const outages = destinations(id, sourceRequest, createdAtMs).map((destination) => ({
@@ -282,6 +288,7 @@ export class RoutePlan {
     const ordered = local > 0 ? [running[local], ...running.toSpliced(local, 1)] : running;
     const { sourceRequest, createdAtMs } = ordered[0].state;
     if (sourceRequest === undefined) return NOTHING;
+    publishedDomains(sourceRequest, (error) => this.#report(id, error));
     const targets = ordered.map(({ nodeId }): RouteTarget => {
       return nodeId === this.#selfId ? LOCAL : { kind: "node", nodeId };
     });
@@ -325,9 +332,15 @@ export class RoutePlan {
         mapping,
         targets,
       }));
-    } catch {
+    } catch (error) {
+      this.#report(id, error);
       return [];
     }
+  }
+
+  #report(id: string, error: unknown): void {
+    if (!this.#invalid.has(id)) this.#onInvalid?.(id, error);
+    this.#invalid.add(id);
   }
 }
 

@@ -20,12 +20,18 @@ function planned() {
     refresh() {},
     rank: () => Rank.MAJORITY,
   });
-  const plan = new RoutePlan({ selfId: "self", instances: index, serving });
+  const invalid: string[] = [];
+  const plan = new RoutePlan({
+    selfId: "self",
+    instances: index,
+    serving,
+    onInvalid: (id) => invalid.push(id),
+  });
   const set = (id: string, nodeId: string, init?: Parameters<typeof workload>[1] | null) => {
     index.set(id, nodeId, init === null ? undefined : workload(id, { address: "10.48.0.2", ...init }));
     plan.touch(id);
   };
-  return { dead, plan, serving, set };
+  return { dead, invalid, plan, serving, set };
 }
 
 function outagesOf(plan: RoutePlan) {
@@ -212,4 +218,18 @@ Deno.test("unchanged routes keep their identity", () => {
   set("w", "n1", null);
   assert.equal(plan.update(), true);
   assert.deepEqual(plan.list(), []);
+});
+
+Deno.test("invalid domains and ports lead nowhere, and are reported once", () => {
+  const { invalid, plan, set } = planned();
+  for (const restarts of [0, 1]) {
+    set("a", "n1", { restarts, sourceRequest: spawnRequest({ domains: ["a/b"] }) });
+    set("b", "n1", { restarts, sourceRequest: spawnRequest({ publish: [create(PublishedPortSchema)] }) });
+    plan.update();
+  }
+  assert.deepEqual([invalid, plan.published(), plan.list().flatMap(({ domains }) => domains)], [
+    ["a", "b"],
+    [],
+    [],
+  ]);
 });

@@ -1,19 +1,27 @@
-import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { create } from "@bufbuild/protobuf";
+import {
+  HttpRouteSchema,
+  type VmSpawnRequest,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { serviceLabel } from "../../../cluster/state/core/service_plan.ts";
 import type { ApplicationRules } from "../../../cluster/state/service_rules.ts";
 import type { PathRule } from "../../../proxy/rules/path_rule.ts";
 import { publishedDomains } from "../../../spec/domain.ts";
-import { httpPortsOf, parseRouting } from "../../../spec/routing.ts";
+import { MAX_ROUTES } from "../../../spec/limits.ts";
+import { httpPortsOf, parseRoute, parseRouting } from "../../../spec/routing.ts";
 
-/** Returns the routes in revisions of an application, of which the first is in force. */
+/** Returns the routes in revisions of an application, of which the first is in force. Reports invalid ones to `onInvalid`. */
 export function applicationRules(
   application: string,
-  revisions: readonly Pick<AppRevision, "services">[],
+  { revisions, onInvalid }: {
+    revisions: readonly Pick<AppRevision, "services">[];
+    onInvalid: (error: unknown) => void;
+  },
 ): ApplicationRules {
   const byText = new Map<string, PathRule[] | undefined>();
   const sharedRulesOf = (template: VmSpawnRequest) => {
-    const rules = rulesOf(template), text = JSON.stringify(rules);
+    const rules = rulesOf(template, onInvalid), text = JSON.stringify(rules);
     if (!byText.has(text)) byText.set(text, rules);
     return byText.get(text);
   };
@@ -27,7 +35,7 @@ export function applicationRules(
         return {
           id: `${application}/${name}`,
           aliases: [serviceLabel(application, name), ...isOnly ? [application] : []],
-          domains: publishedDomains(template!),
+          domains: publishedDomains(template!, onInvalid),
           rules: sharedRulesOf(template!),
           hostPorts: sharedPortsOf(template!),
           replicaIds,
@@ -37,12 +45,19 @@ export function applicationRules(
   };
 }
 
-/** Invalid rules, which only a faulty node stores, lead nowhere. */
-function rulesOf(template: VmSpawnRequest): PathRule[] | undefined {
+/** If any route is invalid, which only a faulty node stores, the paths of all are refused, so that no other service gets them. */
+function rulesOf(template: VmSpawnRequest, onInvalid: (error: unknown) => void): PathRule[] | undefined {
   try {
     return parseRouting(template, { isService: true });
-  } catch {
-    return [];
+  } catch (error) {
+    onInvalid(error);
+    return template.routing!.routes.slice(0, MAX_ROUTES).flatMap(({ domain, path, match }) => {
+      try {
+        return parseRoute(create(HttpRouteSchema, { domain, path, match, isRefused: true }));
+      } catch {
+        return []; // no request has this host and path
+      }
+    });
   }
 }
 
