@@ -8,7 +8,6 @@ import { Mutex } from "async-mutex";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
-import { ignoresFurtherSubnets } from "../cluster/state/core/tags.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
 import type { Proxy } from "../proxy/types.ts";
@@ -185,7 +184,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       };
     },
     async followAddresses(addresses) {
-      stack.use(await subnets.follow({ membership, events: cluster.events, ignoresFurtherSubnets }));
+      stack.use(await subnets.follow({ membership, events: cluster.events }));
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
       // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
       stack.use(ports);

@@ -2,12 +2,6 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { inRange, invalid } from "./invalid.ts";
 import { MAX_TTL_SECONDS } from "./limits.ts";
 
-/**
- * Tag of the agents that know `ttl_seconds`, and a placement constraint of each workload that has one. Version 0.1.0 would ignore the
- * field, but it obeys the constraint when it spawns, moves or reschedules the workload.
- */
-export const TTL_TAG = "hc.ttl";
-
 /** Reason for the removal of a workload whose time to live has passed. */
 export const EXPIRED = "its time to live has passed";
 
@@ -17,14 +11,8 @@ export function parseTtlSeconds(seconds: number): number {
 }
 
 /** Validates the time to live of a request. Throws `invalid`. */
-export function checkTtl(
-  { ttlSeconds, expiresAtMs, constraints }: VmSpawnRequest,
-): void {
-  if (ttlSeconds === 0) {
-    if (expiresAtMs === 0n && !constraints.includes(TTL_TAG)) return;
-    throw invalid("ttl_seconds", "0", "it is missing; an agent of version 0.1.0 may have dropped it");
-  }
-  parseTtlSeconds(ttlSeconds);
+export function checkTtl({ ttlSeconds, expiresAtMs }: VmSpawnRequest): void {
+  if (ttlSeconds !== 0 || expiresAtMs !== 0n) parseTtlSeconds(ttlSeconds);
 }
 
 /** Throws `invalid` if the template of a service has a time to live. */
@@ -34,18 +22,11 @@ export function checkNoTtl({ ttlSeconds }: VmSpawnRequest): void {
   throw invalid("ttl_seconds", String(ttlSeconds), reason);
 }
 
-/** Returns a client's request with the constraint {@linkcode TTL_TAG} if it needs it. Throws `invalid` if it sets the time of its end. */
-export function withTtlConstraint<Request extends Partial<VmSpawnRequest>>(request: Request): Request {
-  const { ttlSeconds, expiresAtMs, constraints = [] } = request;
+/** Returns a client's request. Throws `invalid` if it sets the time of its end. */
+export function requireUnbegunTtl<Request extends Partial<VmSpawnRequest>>(request: Request): Request {
+  const { expiresAtMs } = request;
   if (expiresAtMs) throw invalid("expires_at_ms", String(expiresAtMs), "only nodes set it; use ttl_seconds");
-  if (!ttlSeconds || constraints.includes(TTL_TAG)) return request;
-  return { ...request, constraints: [...constraints, TTL_TAG] };
-}
-
-/** Returns a request without its time to live and that constraint. */
-export function withoutTtl(request: VmSpawnRequest): VmSpawnRequest {
-  if (request.ttlSeconds === 0) return request;
-  return { ...request, ttlSeconds: 0, constraints: request.constraints.filter((text) => text !== TTL_TAG) };
+  return request;
 }
 
 /** Returns a request whose time to live has begun: at `nowMs`, unless it did at an earlier start. */

@@ -321,7 +321,6 @@ export function networkRulesFor(
   { isInternal, isInternetOnly }: WorkloadSpec,
   ofPolicies: Admission["networkRules"],
 ): Admission["networkRules"] {
-  // After a rollback, version 0.1.0 knows only `isInternal`, and closes everything.
   if (isInternetOnly) return { ...ofPolicies, isInternetOnly, isInternal: true };
   return isInternal ? { ...ofPolicies, isInternal } : ofPolicies;
 }

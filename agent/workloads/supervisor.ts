@@ -5,7 +5,7 @@ import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts"
 import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
 import { enterStopped } from "./interruptions.ts";
-import { encodeState, logOwnerLabels, type WorkloadRecord } from "./labels.ts";
+import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { parseStored } from "../spec/mod.ts";
@@ -479,15 +479,6 @@ export class Supervisor {
     workload.container = container;
     context.workloads.set(container.id, workload);
     context.ledger.adopt(container.id, spec);
-    // Containers of version 0.1.0 lack this label.
-    const owner = logOwnerLabels(record.request);
-    if (Object.keys(owner).some((key) => !(key in container.labels))) {
-      context.background(
-        "cannot name a log",
-        container.id,
-        () => context.options.engine.setLabels(container.id, owner),
-      );
-    }
     if (record.outcome !== undefined) {
       context.ledger.retire(container.id);
       workload.enter(record.outcome, record.exitReason ?? exitText(record.exitCode));

@@ -1,23 +1,18 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import {
   HistoryService,
   type Incident,
   type ListIncidentsResponse,
 } from "../../proto/gen/hypercore/v1/history_pb.ts";
-import { type Api, apiError } from "../client/mod.ts";
+import type { Api } from "../client/mod.ts";
 import { formatAge, formatLines, formatTime } from "./mod.ts";
 
-/** Returns the latest incidents of an application, service or workload; undefined if the agent is too old to keep any. */
+/** Returns the latest incidents of an application, service or workload. */
 export async function readIncidents(
   api: Api,
   request: { name: string; limit: number },
-): Promise<ListIncidentsResponse | undefined> {
-  try {
-    return await api.client(HistoryService).listIncidents(request);
-  } catch (error) {
-    if (ConnectError.from(error).code === Code.Unimplemented) return undefined;
-    throw apiError(`Cannot read the incidents of "${request.name}"`, api, error);
-  }
+): Promise<ListIncidentsResponse> {
+  return await api.client(HistoryService).listIncidents(request)
+    .catch(api.failure(`Cannot read the incidents of "${request.name}"`));
 }
 
 /** Formats incidents as paragraphs. The latest, and those that are going on, come last, where the reader of a terminal looks. */

@@ -11,6 +11,7 @@ import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
+import { HistoryService } from "../../proto/gen/hypercore/v1/history_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { FolderService } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
@@ -96,6 +97,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
         update: (requests) => Array.fromAsync(requests).then(() => ({})),
       });
       router.service(NodeFolderService, { survey: () => ({}) });
+      router.service(HistoryService, { listIncidents: () => ({}) });
       router.service(LossService, { check: () => ({}), ...fake.loss });
       router.service(SecretService, fake.secrets ?? {});
     },

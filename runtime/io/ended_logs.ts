@@ -1,6 +1,5 @@
 import { diskLevelOf } from "../disk_level.ts";
 import type { ContainerLog, FoundLog } from "../engine.ts";
-import { reasonOf } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
@@ -45,12 +44,6 @@ export class EndedLogs {
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);
     try {
-      // A full disk must not keep the agent from starting.
-      await this.#convert().catch((error) =>
-        this.#log.warn("cannot convert the kept logs of version 0.1.0, deleting them", {
-          error: reasonOf(error),
-        })
-      );
       const names = new Set(namesIn(this.#dir));
       for (const name of names) {
         const [, id, removedMs, owner] = FILE_NAME.exec(name) ?? [];
@@ -152,20 +145,6 @@ export class EndedLogs {
     let newest: KeptLog | undefined;
     for (const log of this.#logs) if (matches(log) && log.removedMs >= (newest?.removedMs ?? 0)) newest = log;
     return newest;
-  }
-
-  /** Renames the logs of version 0.1.0: `ID.log`, last modified at the removal, with a file `NAME.name` that contains the id. */
-  async #convert(): Promise<void> {
-    const files = namesIn(this.#dir).filter((file) => !file.includes("@"));
-    const names = new Map<string, string>();
-    for (const file of files.filter((file) => file.endsWith(".name"))) {
-      names.set(await Deno.readTextFile(`${this.#dir}/${file}`), file.slice(0, -".name".length));
-    }
-    for (const file of files.filter((file) => file.endsWith(".log"))) {
-      const id = file.slice(0, -".log".length), path = `${this.#dir}/${file}`;
-      const removedMs = (await Deno.stat(path)).mtime?.getTime() ?? 0;
-      await moveLog(path, this.#path({ id, removedMs, ...parseLogOwner(names.get(id)) }));
-    }
   }
 
   #path(log: LogOwner & { id: string; removedMs: number }): string {

@@ -75,37 +75,15 @@ Deno.test("a name leads to the log that was kept under it last, as long as that 
   assert.equal([...Deno.readDirSync(`${bench.dir}/ended`)].length, 1);
 });
 
-Deno.test("kept logs and their owners survive a restart, also those of version 0.1.0", async () => {
+Deno.test("kept logs and their owners survive a restart, and stray files do not", async () => {
   await using bench = await Bench.create();
   await Deno.writeTextFile(`${bench.dir}/a.log`, "one\n");
   await bench.logs.keep("a", `${bench.dir}/a.log`, { name: "shop/web.v2.1", applicationId: "0123456789ab" });
-  const old = {
-    "b.log": "\0\0two\n",
-    "b.log.base": `${"2".padStart(20, "0")}\n`,
-    "db.name": "b",
-    "c.log.times": "",
-  };
-  for (const [name, text] of Object.entries(old)) {
-    await Deno.writeTextFile(`${bench.dir}/ended/${name}`, text);
-  }
+  await Deno.writeTextFile(`${bench.dir}/ended/c.log.times`, "");
   const later = await (await bench.reopen()).reopen();
   assert.deepEqual([...later.logs.all].find(({ id }) => id === "a"), [...bench.logs.all][0]);
-  assert.equal([...Deno.readDirSync(`${bench.dir}/ended`)].length, 3);
-  assert.deepEqual([await later.text("a"), await later.text("b"), later.logs.search("db")?.id], [
-    "one\n",
-    "two\n",
-    "b",
-  ]);
-});
-
-Deno.test("logs of version 0.1.0 that cannot be converted are deleted with a warning", async () => {
-  await using bench = await Bench.create();
-  await Deno.writeTextFile(`${bench.dir}/ended/b.log`, "two\n");
-  await Deno.mkdir(`${bench.dir}/ended/db.name`);
-  const warnings: string[] = [];
-  const later = await bench.reopen({ ...silentLog, warn: (message) => warnings.push(message) });
-  assert.equal(later.logs.all.size, 0);
-  assert.match(warnings.join(), /cannot convert the kept logs/);
+  assert.equal([...Deno.readDirSync(`${bench.dir}/ended`)].length, 1);
+  assert.equal(await later.text("a"), "one\n");
 });
 
 Deno.test("logs of removed containers are deleted after a day", async () => {

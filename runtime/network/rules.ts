@@ -21,7 +21,7 @@ export interface EgressRule {
 export interface NetworkRules {
   /** IPv4 connections that the container may open; empty means none. If absent, it may open all, also over IPv6. */
   egress?: readonly EgressRule[];
-  /** IPv6 connections that it may open if it has `egress`; absent means none. Not in that list, on which 0.1.0 would fail. */
+  /** IPv6 connections that it may open if it has `egress`; absent means none. */
   egressIpv6?: readonly EgressRule[];
   /** Ports at which the container can be reached; absent means all, empty none. */
   ingressPorts?: readonly PortRange[];

@@ -16,7 +16,7 @@ export interface VmSelection {
   provider: VmProvider;
   /** Absolute path of the guest's kernel on the node; the node's default if absent. */
   kernel?: string;
-  /** Whether it must not be emulated, even on a node that allows that. The option is `accelerator=kvm`, which version 0.1.0 refuses. */
+  /** Whether it must not be emulated, even on a node that allows that. The option is `accelerator=kvm`. */
   needsKvm?: boolean;
 }
 

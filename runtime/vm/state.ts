@@ -56,10 +56,7 @@ export class VmState {
     return `the guest did not answer within ${Math.round(timeoutMs / 1000)} s`;
   }
 
-  /**
-   * Makes the supervisor pass its next signal on as SIGKILL. Returns false if the guest has not started its process, or if the
-   * supervisor is one of version 0.1.0, which lacks the file.
-   */
+  /** Makes the supervisor pass its next signal on as SIGKILL. Returns false if the guest has not started its process. */
   requestKill(): boolean {
     const path = `${this.dir}/kill`;
     if (this.#lines("main.start")[0] !== "started" || !existsSync(path)) return false;

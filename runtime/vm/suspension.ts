@@ -101,7 +101,7 @@ export class Suspension {
 
   #origin(): Origin {
     if (existsSync(this.#originPath)) return JSON.parse(Deno.readTextFileSync(this.#originPath));
-    return { obstacle: "an earlier version of Hypercore has started it", programs: {}, inputs: [] };
+    return { obstacle: "there is no record of how it was started", programs: {}, inputs: [] };
   }
 
   async #order(

@@ -66,7 +66,7 @@ Deno.test("a member enrols only a node that it can call back", async (t) => {
     }
   });
 
-  await t.step("a node of version 0.1.0, which names no ports, is enrolled", async () => {
+  await t.step("a node that names no ports is enrolled", async () => {
     await join({}, { token: parseJoinToken(await newJoinToken(n1)), addressesFor: undefined });
   });
 });

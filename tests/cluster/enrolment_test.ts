@@ -13,7 +13,6 @@ import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/trust/beaco
 import { ClusterSecrets } from "../../agent/cluster/members/cluster_secrets.ts";
 import { EnrolError, requestEnrolment } from "../../agent/cluster/members/enrol_client.ts";
 import { MAX_REQUEST_BYTES } from "../../agent/cluster/members/enrol_protocol.ts";
-import { KEYRING_FILE } from "../../agent/cluster/members/gossip_keys.ts";
 import {
   joinTokenText,
   newJoinToken as createJoinToken,
@@ -378,10 +377,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       log: silentLog,
     });
     await stored.put("member/smuggled", new Uint8Array());
-    const removedKeys = `${kept.get("n4")!.config!.dataDir}/${KEYRING_FILE}.rejoin`;
-    await Deno.writeTextFile(removedKeys, "{}");
     const again = await restart("n4");
-    await assert.rejects(Deno.stat(removedKeys), Deno.errors.NotFound, "what version 0.1.0 kept is gone");
     await using ghost = await createSerf({ name: "ghost", bind: TEST_CONFIG.cluster.bind, keys: [KEY] });
     await ghost.join([`127.0.0.1:${locate(again).port}`]).catch(() => {}); // refused
     assert.deepEqual(ghost.keys(), [KEY]);

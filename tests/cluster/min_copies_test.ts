@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
@@ -25,18 +24,10 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
     assert.match(await cli(holder, "volume list"), /has the short path: its copies are in memory/);
   });
 
-  await t.step("it is raised only with enough copies, and without a node of 0.1.0", async () => {
+  await t.step("it is raised only with enough copies", async () => {
     assert.match(await set(3), /exceeds its number of copies/);
     await set(1);
     assert.match((await shop.deploy()).join(), /stays 1, because it was lowered/);
-    const { core } = holder.running.cluster, nodes = core.nodes;
-    core.nodes = () =>
-      nodes.call(core).map((node) => {
-        const { [TAG.minCopies]: _, ...tags } = node.member!.tags;
-        return node.name === voter.name ? { ...node, member: { ...node.member!, tags } } : node;
-      });
-    assert.match(await set(2), /would ignore it; upgrade all nodes/);
-    core.nodes = nodes;
     assert.equal(await set(2), `${VOLUME} `);
   });
 

@@ -1,19 +1,15 @@
 import assert from "node:assert/strict";
-import { FORMER_DEFAULT_BYTES } from "../../agent/storage/mirrors/core/mirror_settings.ts";
-import { amend } from "../../agent/storage/mirrors/core/steps.ts";
-import { copiesOf, growsByItself } from "../../agent/storage/volumes/core/mirroring.ts";
-import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import { clientOf } from "./nodes.ts";
 
-Deno.test("a growth drops no healthy mirror, and volumes of 0.1.0 begin to grow", async (t) => {
+Deno.test("a growth drops no healthy mirror", async (t) => {
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   await using shop = new MirroredShop();
   const { holder, mirror, voter } = await shop.start();
-  const { registers, volumeRecords, cluster: { membership } } = holder.running;
+  const { volumeRecords, cluster: { membership } } = holder.running;
   const mirrors = clientOf(holder, MirrorService),
     valueOf = (name: string) => volumeRecords.registers(name)[0];
   const grow = (mib: bigint) => mirrors.set({ name: VOLUME, sizeBytes: mib << 20n });
@@ -37,25 +33,5 @@ Deno.test("a growth drops no healthy mirror, and volumes of 0.1.0 begin to grow"
     await shop.commit(holder, "on two copies");
     assert.deepEqual(shop.inSync(holder), [holder.name, mirror.name]);
     failing.open = open;
-  });
-
-  await step("the former default size is no limit, even after a change of the copies", async () => {
-    const workloads = clientOf(holder, ClusterService);
-    const mounts = [{ type: "volume", source: "old", target: "/data" }];
-    const spawn = () =>
-      workloads.spawn({ imageRef: "db:1", memory: 64, node: holder.name, mounts, volumeCopies: 2 });
-    const makeOld = () =>
-      registers.change(
-        valueOf("old"),
-        amend(valueOf("old"), { sizeBytes: FORMER_DEFAULT_BYTES, limitBytes: 0 }),
-      );
-    await workloads.stop({ id: (await spawn()).id });
-    await makeOld();
-    await mirrors.set({ name: "old", sizeBytes: BigInt(FORMER_DEFAULT_BYTES) });
-    assert.equal(valueOf("old").mirroring!.limitBytes, FORMER_DEFAULT_BYTES, "unless it is asked for");
-    await makeOld();
-    await mirrors.set({ name: "old", copies: 3 });
-    await spawn();
-    await until("it grows by itself", () => growsByItself(valueOf("old")));
   });
 });

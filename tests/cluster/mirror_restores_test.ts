@@ -52,7 +52,7 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     await until("it has two copies", () => shop.inSync(fresh).length === 2);
   });
 
-  await t.step("it is recovered from a backup of 0.1.0, on a machine that cannot mirror", async () => {
+  await t.step("it is recovered without its settings, on a machine that cannot mirror", async () => {
     const { prototype, prototype: { readCluster } } = TargetRepository;
     stack.defer(() => void (prototype.readCluster = readCluster));
     prototype.readCluster = async function (id) {

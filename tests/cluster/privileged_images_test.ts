@@ -2,9 +2,8 @@ import assert from "node:assert/strict";
 import { create, fromJson, type JsonObject } from "@bufbuild/protobuf";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
-import { CronTimes } from "../../agent/scheduling/cron/cron_times.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
-import { runRequest, TAKEOVER_MS } from "../../agent/scheduling/cron/scheduler.ts";
+import { TAKEOVER_MS } from "../../agent/scheduling/cron/scheduler.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -33,7 +32,7 @@ Deno.test("with host privileges, only the image runs that an administrator has c
   await using cluster = await startNodes(["n1", "n2"], () => ({
     parts: { token: TOKEN, scheduleClock: () => nowMs, images: { ...images, resolve } },
   }));
-  const [n1, n2] = cluster.nodes, { engine, running } = n1, { placer } = running.placement;
+  const [n1, n2] = cluster.nodes, { running } = n1, { placer } = running.placement;
   const apps = clientOf(n1, AppService), schedules = new ScheduleRecords(running.records);
   for (const node of cluster.nodes) {
     node.engine.onExec = withoutShell();
@@ -80,43 +79,6 @@ Deno.test("with host privileges, only the image runs that an administrator has c
     for (const name of ["trim:1", "report:1"]) await replace(name);
     await nextHour();
     assert.deepEqual([await digestsOf("trim:1"), await digestsOf("report:1")], [[CHOSEN], [MARKER]]);
-  });
-
-  await t.step("a schedule of 0.1.0 keeps the image of its last run, or does not run", async () => {
-    const [ran, fresh] = ["ran", "fresh"].map((id) => (
-      {
-        id,
-        times: new CronTimes("@hourly", "UTC"),
-        createdAtMs: nowMs,
-        createdBy: "",
-        request: privileged(`${id}:1`),
-      }
-    ));
-    const real = await placer.spawn(runRequest(ran, nowMs));
-    for (const schedule of [ran, fresh]) {
-      await schedules.add(schedule);
-      await replace(schedule.request.imageRef);
-    }
-    // Anyone can claim that a workload without privileges is a run.
-    const forged = await placer.spawn({ ...runRequest(fresh, nowMs), hostNamespaces: [] });
-    for (const { id } of [real, forged]) {
-      engine.exit(id, 0);
-      // Either node may decide about the next run.
-      await until(
-        "all know that it has ended",
-        () =>
-          cluster.nodes.every(({ running }) =>
-            running.cluster.core.list().some(({ workload }) =>
-              workload.id === id && workload.status === "completed"
-            )
-          ),
-      );
-    }
-    await nextHour();
-    assert.deepEqual(await digestsOf("ran:1"), [CHOSEN, CHOSEN]);
-    assert.equal(schedules.find("ran")!.request.imageDigest, CHOSEN);
-    assert.equal((await digestsOf("fresh:1")).length, 1);
-    assert.match(schedules.lastRun("fresh")!.problem, /no digest is stored/);
   });
 
   await t.step("a reschedule of a request without a digest is refused", async () => {

@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { QUOTAS } from "../../agent/cluster/records/core/quotas.ts";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
-import { joinAs, startNodes } from "./nodes.ts";
+import { startNodes } from "./nodes.ts";
 
 const bytes = (text: string) => new TextEncoder().encode(text);
 const text = (value: Uint8Array) => new TextDecoder().decode(value);
@@ -27,7 +26,7 @@ Deno.test("a record of one node reaches the others, also a secret one and its re
   await until("it is removed", () => n1.get("note/a") === undefined);
   assert.deepEqual(seen, ["one", "two", undefined]);
 
-  await t.step("check warns of a quota that is nearly full, and knows the limits of 0.1.0", async () => {
+  await t.step("check warns of a quota that is nearly full", async () => {
     const [first] = cluster.nodes;
     const check = async () =>
       (await runCli(["check", "--api", `127.0.0.1:${first.running.apiAddress.port}`])).out
@@ -35,10 +34,5 @@ Deno.test("a record of one node reaches the others, also a secret one and its re
     Object.assign(n1.table.usage.contents, { bytes: 0.8 * QUOTAS.contents.limit.bytes + 1 });
     assert.match(await check(), /51.2 of its 64 MiB for files of applications are in use .*remove unused/);
     await n1.put("content/shop/a", bytes("a"));
-    await using _earlier = await joinAs(first, "earlier", { [TAG.protocol]: "1" });
-    await assert.rejects(
-      n1.put("content/shop/b", bytes("b")),
-      /upgrade the nodes with version 0.1.0, such as "earlier"/,
-    );
   });
 });

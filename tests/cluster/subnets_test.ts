@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { toBinary } from "@bufbuild/protobuf";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
 import { claimMessage } from "../../agent/cluster/subnets/subnet_records.ts";
 import { SubnetRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
@@ -158,7 +157,7 @@ for (const isEnrolled of [true, false]) {
   });
 }
 
-Deno.test("further subnets are known to all, wait for upgrades, and yield to a first one", async () => {
+Deno.test("further subnets are known to all, and yield to a first one", async () => {
   await using undo = new AsyncDisposableStack();
   const config = { ...TEST_CONFIG, subnetPool: "10.1.0.0/22" }, restarts = new Set<string>();
   const ownSubnet = await OwnSubnet.open({ ...config, dataDir: tempDir(undo) }, { routes: [] });
@@ -168,16 +167,11 @@ Deno.test("further subnets are known to all, wait for upgrades, and yield to a f
       parts: { restart: () => void restarts.add(name), ...name === "n1" && { ownSubnet } },
     })),
   ).nodes;
-  const { subnets } = n1.running, { nodeId } = n1.identity, { serf } = n2.running.cluster.membership;
+  const { subnets } = n1.running, { nodeId } = n1.identity;
   const further = await subnets.claimFurther(), address = further.replace("0/24", "9");
   await until("n2 knows it", () => n2.running.subnets.isAddressOf(nodeId, address));
   assert.deepEqual([address, further].map((each) => subnets.isAddressOf(nodeId, each)), [true, false]);
   assert.equal(subnets.isAddressOf(n2.identity.nodeId, address), false);
-
-  const { [TAG.furtherSubnets]: _, ...earlier } = n2.running.cluster.membership.self.tags;
-  await serf.setTags(earlier);
-  await until("n1 warns", () => /further subnets, whose workloads node "n2" cannot reach/.test(notesOf(n1)));
-  await assert.rejects(subnets.claimFurther(), /all 506 of the node are in use; upgrade node "n2"/);
 
   const claim = claimMessage({ cidr: further, sinceMs: Date.now() });
   await n2.running.records.put("subnet/another", toBinary(SubnetRecordSchema, claim));

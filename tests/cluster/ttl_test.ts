@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
-import { TTL_TAG } from "../../agent/spec/ttl.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { until } from "../support/until.ts";
-import { clientOf, joinAs, startNodes } from "./nodes.ts";
+import { clientOf, startNodes } from "./nodes.ts";
 
 Deno.test("a time to live holds on all nodes", async (t) => {
   await using cluster = await startNodes(["n1", "n2"], () => ({ cluster: { respawn: true } }));
@@ -58,14 +57,13 @@ Deno.test("a time to live holds on all nodes", async (t) => {
     const apps = clientOf(n1, AppService), template = { imageRef: "web:1", memory: 64 };
     const service = { name: "web", template, isDisabled: true };
     await Array.fromAsync(apps.deploy({ application: { name: "shop", services: [service] } }));
-    const job = { ...service, template: { ...template, ttlSeconds: 60, constraints: [TTL_TAG] } };
+    const job = { ...service, template: { ...template, ttlSeconds: 60 } };
     const { expiresAtMs } = await apps.run({ application: { name: "shop", services: [job] } });
     assert.ok(expiresAtMs > 0n);
   });
 
-  await t.step("a node that would ignore it does not get the workload", async () => {
-    await using _old = await joinAs(n1, "old", { hc: "1" });
-    const request = { imageRef: "web:1", node: "old", ttlSeconds: 5 };
-    await assert.rejects(n1.call("cluster.services.api.ClusterService/Spawn", request), /must be upgraded/);
+  await t.step("a request with the constraint that 0.2.0 has stored is placed", async () => {
+    const request = { imageRef: "web:1", memory: 64, ttlSeconds: 60, constraints: ["hc.ttl"] };
+    await n1.call("cluster.services.api.ClusterService/Spawn", request);
   });
 });

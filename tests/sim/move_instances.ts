@@ -10,7 +10,7 @@ import {
 } from "../../agent/scheduling/placement/core/eviction.ts";
 import { MoveWorld, type Task } from "./move_world.ts";
 
-/** Deliberate bugs. The first two are the behavior of version 0.1.0. */
+/** Deliberate bugs. */
 export type InstanceCanary =
   | "fixed-wait"
   | "last-known-state"
@@ -19,8 +19,8 @@ export type InstanceCanary =
   | "endless-patience";
 
 const NODES = [0, 1, 2, 3, 4];
-/** The last node has version 0.1.0, and gossip reaches it within the margin. */
-const [SOURCE, TARGET, , BYSTANDER, OLD_VERSION] = NODES;
+/** The last node runs the Go original, and gossip reaches it within the margin. */
+const [SOURCE, TARGET, , BYSTANDER, ORIGINAL] = NODES;
 
 /** A move without volumes. The cores decide when an instance ends; the coordinator and gossip are models. */
 export class InstanceMove {
@@ -102,9 +102,12 @@ export class InstanceMove {
   }
 
   *#awaitRoute([self, node]: [number, number], pending: Set<number>): Task {
+    if (node === ORIGINAL) {
+      yield GOSSIP_MARGIN_MS;
+      return void pending.delete(node);
+    }
     const world = this.#world, isEndless = this.#canary === "endless-patience";
     const handle = (): RouteAnswer | undefined => {
-      if (node === OLD_VERSION) return "unsupported";
       if (!world.reaches(node, TARGET)) return undefined;
       this.#views[node][TARGET] = this.#views[TARGET][TARGET];
       return "applied";
@@ -149,7 +152,7 @@ export class InstanceMove {
         else world.after(5_000, deliver);
       };
       world.after(
-        world.random.int(node === OLD_VERSION || world.chance(0.7) ? GOSSIP_MARGIN_MS : 10_000),
+        world.random.int(node === ORIGINAL || world.chance(0.7) ? GOSSIP_MARGIN_MS : 10_000),
         deliver,
       );
     });

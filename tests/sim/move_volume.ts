@@ -15,7 +15,7 @@ import { isInSyncOn } from "../../agent/storage/volumes/core/mirroring.ts";
 import type { Register, Update } from "../../agent/storage/volumes/core/register.ts";
 import { MoveWorld, type Task } from "./move_world.ts";
 
-/** Deliberate bugs. The first two are the behavior of version 0.1.0. */
+/** Deliberate bugs. */
 export type VolumeCanary =
   | "removed-with-volume"
   | "late-promotion"

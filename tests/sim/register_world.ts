@@ -50,7 +50,7 @@ export interface Machine {
   setAside: SimCopy[];
   /** Identity of the agent's process; undefined while none runs. */
   agent: object | undefined;
-  /** Ids of the voters from which this agent has recovered its votes; absent if it does not, as in version 0.1.0. */
+  /** Ids of the voters from which this agent has recovered its votes; absent if it does not. */
   heard?: Set<string>;
   /** Number of its calls that wait for answers. */
   calls: number;

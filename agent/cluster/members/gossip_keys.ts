@@ -1,4 +1,3 @@
-import { rm } from "node:fs/promises";
 import { equalBytes } from "../../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -67,8 +66,6 @@ export async function hasGossipKeys(dataDir: string): Promise<boolean> {
 
 /** Stores gossip keys that a member has sent, and returns them as a key ring. */
 export async function writeGossipKeys(dataDir: string, keys: Uint8Array[]): Promise<GossipKeys> {
-  // Version 0.1.0 kept removed keys in this file. After a downgrade, a revoked node could ask for the new keys with them.
-  await rm(`${dataDir}/${KEYRING_FILE}.rejoin`, { force: true });
   await writeRing(dataDir, keys);
   return { keys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
 }

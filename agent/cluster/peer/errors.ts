@@ -1,7 +1,7 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { asError, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/messages.ts";
 
@@ -50,16 +50,6 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     return new ExecStartError(message, start.exitCode, { cause: error });
   }
   return new RuntimeError(CODES[failure.code] ?? "failed", message, { cause: error });
-}
-
-/** Returns a function that rewords the error of a node that lacks a method, and returns others unchanged. `action` follows "Cannot". */
-export function explainOutdated(action: string): (error: unknown) => Error {
-  return (error) => {
-    const failure = asError(error);
-    if (ConnectError.from(failure.cause).code !== Code.Unimplemented) return failure;
-    const reason = "its node runs an earlier version; upgrade that node";
-    return new RuntimeError("precondition", `Cannot ${action}: ${reason}`, { cause: error });
-  };
 }
 
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */

@@ -11,7 +11,7 @@ import type { Feature } from "../../rpc/mod.ts";
 import { callerOf } from "./caller.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
 
-/** Header of a call with the id of the caller's instance. Version 0.1.0 sends none. */
+/** Header of a call with the id of the caller's instance. */
 const INSTANCE_HEADER = "hypercore-instance";
 /** Trailer of a call that was refused because another instance of the caller answers. */
 const CLONE_TRAILER = "hypercore-clone";
@@ -22,7 +22,7 @@ export const RECHECK_MS = 5_000;
 /** A run of an agent that has proved a node's identity. */
 export interface Instance {
   nodeId: string;
-  /** Random id of the run; empty for version 0.1.0. */
+  /** Random id of the run. */
   id: string;
   /** IP address from which it has connected. */
   host: string;

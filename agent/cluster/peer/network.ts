@@ -2,7 +2,7 @@ import type { DescService } from "@bufbuild/protobuf";
 import type { Client, ConnectRouter, Interceptor } from "@connectrpc/connect";
 import type { Transport } from "../../../gossip/mod.ts";
 import { InstanceService, PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { HostPort } from "../../config.ts";
 import { ByteStreams } from "./byte_streams.ts";
@@ -186,8 +186,6 @@ export class PeerNetwork implements AsyncDisposable {
       return (await this.client(InstanceService, nodeId).challenge({}, { timeoutMs: CHALLENGE_MS }))
         .instanceId;
     } catch (error) {
-      // Version 0.1.0 answers that it lacks the method.
-      if (error instanceof RuntimeError && error.code === "precondition") return "";
       this.#log.debug("a node does not answer a challenge", { nodeId, reason: reasonOf(error) });
       return undefined;
     }

@@ -50,7 +50,7 @@ export interface PutOptions {
 export interface RemoveOptions {
   /**
    * The record only makes way for newer ones, and would be evicted again if a member brought it back. Its tombstone then lives for
-   * {@linkcode SHORT_TOMBSTONE_MS}. It is dated back for that, so that version 0.1.0 lets it expire too.
+   * {@linkcode SHORT_TOMBSTONE_MS}. It is dated back for that.
    */
   isEvicted?: boolean;
 }
@@ -136,8 +136,6 @@ export class RecordStore implements Records, AsyncDisposable {
   onDropped: () => void = () => {};
   /** Called with each revision that is moved to the history, for example because a concurrent one has won. */
   onLost: (lost: LostRecord) => void = () => {};
-  /** Returns the name of a member with version 0.1.0, whose limits then apply too; undefined if there is none. */
-  earlierMember: () => string | undefined = () => undefined;
 
   private constructor(options: RecordStoreOptions, table: RecordTable) {
     this.#options = options;
@@ -176,7 +174,7 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   level(quota: Quota): QuotaLevel {
-    return levelOf(quota, { usage: this.table.usage, earlierMember: this.earlierMember() });
+    return levelOf(quota, this.table.usage);
   }
 
   async put(key: string, value: Uint8Array, options: PutOptions = {}): Promise<StoredRecord> {
@@ -374,7 +372,7 @@ export class RecordStore implements Records, AsyncDisposable {
       }
       const bytes = key.length + (value?.length ?? 0) + (isSecret ? SEALING_BYTES : 0);
       const overflow = value &&
-        batch.refusal(key, bytes, { earlierMember: this.earlierMember(), isRestored });
+        batch.refusal(key, bytes, { isRestored });
       if (overflow !== undefined) throw refusal("exhausted", { key, reason: overflow });
       const version = { counter: batch.nextCounter, writer: author.nodeId };
       const content = value !== undefined && isSecret

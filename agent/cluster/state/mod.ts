@@ -29,7 +29,7 @@ import { ClusterRoutes } from "./cluster_routes.ts";
 import { ClusterView } from "./cluster_view.ts";
 import { ClusterCore } from "./core/cluster_core.ts";
 import type { StateSigner, StateVerifier } from "./core/contract.ts";
-import { isForeign, lacksQuotas, TAG } from "./core/tags.ts";
+import { isForeign, TAG } from "./core/tags.ts";
 import { CoreDriver } from "./core_driver.ts";
 import type { DurableState } from "./durable.ts";
 import type { RequestRecords } from "./request_records.ts";
@@ -141,7 +141,6 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     }),
   );
   recordSync.start();
-  records.earlierMember = () => membership.members().values().find(lacksQuotas)?.name;
   network.resolveWith((id) => enrolled.isMember(id) ? membership.locate(id) : undefined);
   afterLeave.defer(enrolled.listen(() => membership.membersChanged()));
   addClusterMetrics(registry, { membership, core, events });
@@ -193,12 +192,6 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       ...(hopPort !== undefined && { [TAG.hopPort]: String(hopPort) }),
       ...(config.respawn && { [TAG.respawn]: "1" }),
       [TAG.voter]: voterId,
-      [TAG.minCopies]: "1",
-      [TAG.furtherSubnets]: "1",
-      [TAG.watchers]: "1",
-      [TAG.quotas]: "1",
-      [TAG.ttl]: "1",
-      [TAG.history]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

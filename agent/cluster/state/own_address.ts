@@ -46,7 +46,7 @@ export class OwnAddress {
 
   constructor(network: MachineNetwork, { proven, isAlone }: AddressHistory = {}) {
     const { addresses, outward } = network;
-    // A member without a proven address chooses as version 0.1.0 did, so that it keeps its address through an upgrade.
+    // A member without a proven address prefers a private one.
     const guess = (isAlone ? mainAddress(network) : undefined) ?? best(addresses, outward) ?? LOOPBACK;
     this.#proven = proven && (successorOf(proven, addresses) ?? proven);
     this.#current = this.#proven ?? guess;

@@ -120,7 +120,7 @@ for (const [claim, [proven, ...steps]] of Object.entries(JOINED)) {
   });
 }
 
-Deno.test("a lone node prefers its public address, and a member of 0.1.0 keeps its private one", () => {
+Deno.test("a lone node prefers its public address, and a member its private one", () => {
   const machine = network("*eth0=10.10.0.5 *eth0=203.0.113.5");
   assert.equal(new OwnAddress(machine, { isAlone: true }).address, "203.0.113.5");
   assert.equal(new OwnAddress(machine).address, "10.10.0.5");

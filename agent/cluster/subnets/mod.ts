@@ -49,8 +49,6 @@ export interface SubnetsOptions {
 /** What {@linkcode Subnets.follow} needs of the cluster. */
 export interface SubnetCluster {
   membership: SubnetGossip;
-  /** Reports whether the agent of a member with these tags would not route further subnets. */
-  ignoresFurtherSubnets: (tags: Readonly<Record<string, string>>) => boolean;
   events: { emit(node: string, event: { case: "note"; value: string }): void };
 }
 
@@ -134,12 +132,10 @@ export class Subnets {
 
   /** How many addresses this node can have. */
   get supply(): AddressSupply {
-    const outdatedNode = this.#outdatedNode();
     return addressSupply({
       cidrs: this.#ownSubnets,
       pool: this.pool,
       freeSubnets: this.#countFree(),
-      outdatedNode,
     });
   }
 
@@ -263,20 +259,12 @@ export class Subnets {
     return this.#freeSubnets ??= this.#options.records.countFree(this.#ownRequest());
   }
 
-  #outdatedNode(): string | undefined {
-    if (this.#cluster === undefined) return undefined;
-    const { membership, ignoresFurtherSubnets } = this.#cluster;
-    return membership.members().values().find(({ status, tags }) =>
-      status === "alive" && ignoresFurtherSubnets(tags)
-    )?.name;
-  }
-
   /** Defends or gives up this node's claim, and reports new problems. Returns false if it must be repeated. */
   async #review(cluster: SubnetCluster): Promise<boolean> {
     const { nodeId, own, records: { claims }, log } = this.#options;
     const nameOf = (id: string) => cluster.membership.members().get(id)?.name ?? id;
     const failure = await this.#keepOrMove(nameOf).then(() => undefined, reasonOf);
-    this.clashes = findClashes(claims, { nodeId, own, nameOf, outdatedNode: this.#outdatedNode() });
+    this.clashes = findClashes(claims, { nodeId, own, nameOf });
     const problems = new Set([
       ...failure === undefined ? [] : [`has no subnet that other nodes reach: ${failure}`],
       ...this.clashes.map(({ text, remedy }) => `${text}; ${remedy}`),

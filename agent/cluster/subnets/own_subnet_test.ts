@@ -33,7 +33,7 @@ Deno.test("a node keeps the ranges of its first start until a flag changes them"
   assert.match(await own.start({ subnet: "192.168.127.0/24" }), /^192.168.127.0\/24 .* --subnet has changed/);
 });
 
-Deno.test("a node of version 0.1.0 keeps its ranges whatever its routes are", async () => {
+Deno.test("a node that has stored only its subnet keeps it whatever its routes are", async () => {
   using own = node();
   const stored = '{"cidr":"192.168.127.0/24","sinceMs":1,"configured":"192.168.127.0/24"}';
   await Deno.writeTextFile(`${own.dataDir}/subnet.json`, stored);

@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import {
   ConnectivityPeerService,
   type ProbeResult,
@@ -43,7 +42,7 @@ export interface Groundwork {
   hasTunnel(from: string, to: string): boolean;
 }
 
-/** Directs the probes of a check on several nodes. Those that run 0.1.0 are left out. */
+/** Directs the probes of a check on several nodes. */
 export class Survey {
   readonly #options: SurveyOptions;
 
@@ -59,7 +58,7 @@ export class Survey {
     await using stack = new AsyncDisposableStack();
     const reports = new Map<string, ProbeReport>();
     const failing = (id: string) => (error: unknown) => {
-      if (!isUnimplemented(error)) reports.set(id, { results: [], omission: "", failure: reasonOf(error) });
+      reports.set(id, { results: [], omission: "", failure: reasonOf(error) });
       return [];
     };
     const opening = ids.map((id) => this.#open(id, { stack, groundwork, signal }).catch(failing(id)));
@@ -96,9 +95,7 @@ export class Survey {
         ? await own.blocks(request)
         : (await this.#client(id).readFirewall(request, { signal, timeoutMs })).blocks;
     return read().catch((error) => {
-      if (!isUnimplemented(error)) {
-        log.info("cannot read a node's firewall", { node: id, reason: reasonOf(error) });
-      }
+      log.info("cannot read a node's firewall", { node: id, reason: reasonOf(error) });
       return undefined;
     });
   }
@@ -142,8 +139,4 @@ export class Survey {
   #client(id: string) {
     return this.#options.network.client(ConnectivityPeerService, id);
   }
-}
-
-function isUnimplemented(error: unknown): boolean {
-  return ConnectError.from((error as Error).cause).code === Code.Unimplemented;
 }

@@ -4,7 +4,6 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
 import { worstBetween } from "./core/coverage.ts";
 import { isBetterCovered, shifted } from "./core/merge.ts";
 import type { Excerpt, HistoryStore } from "./history_store.ts";
@@ -59,8 +58,8 @@ export class CatchUp {
 
   async #askAll(): Promise<void> {
     const { core, signal, log } = this.#options, { answered, failures } = this.#asked;
-    const sources = core.nodes().filter(({ id, isSelf, life, member, header }) =>
-      !isSelf && life === "live" && header !== undefined && member?.tags[TAG.history] !== undefined &&
+    const sources = core.nodes().filter(({ id, isSelf, life, kind, header }) =>
+      !isSelf && life === "live" && header !== undefined && kind === "hypercore" &&
       !answered.has(id) && (failures.get(id) ?? 0) < MAX_ATTEMPTS
     ).sort((a, b) => Number(a.header!.incarnation - b.header!.incarnation));
     for (const { id, name } of chooseSources(sources, SOURCES - answered.size)) {

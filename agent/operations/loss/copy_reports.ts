@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { type ListCopiesResponse, LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { decodeStamp, encodeStamp } from "../../../runtime/mirror/stamp.ts";
@@ -44,15 +43,10 @@ export async function addCopyReports(
   );
   const calls = new Semaphore(CONCURRENCY);
   await Promise.all(asked.map(async (node) => {
-    try {
-      const { stamps, refusesCopies } = node.id === nodeId
-        ? await listCopies(copyFiles)
-        : await calls.run(() => network.client(LossPeerService, node.id).listCopies({}, { signal }), signal);
-      node.stamps = new Map(Object.entries(stamps).map(([id, text]) => [id, decodeStamp(text)]));
-      node.refusesCopies = refusesCopies;
-    } catch (error) {
-      // A node of version 0.1.0 cannot tell.
-      if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
-    }
+    const { stamps, refusesCopies } = node.id === nodeId
+      ? await listCopies(copyFiles)
+      : await calls.run(() => network.client(LossPeerService, node.id).listCopies({}, { signal }), signal);
+    node.stamps = new Map(Object.entries(stamps).map(([id, text]) => [id, decodeStamp(text)]));
+    node.refusesCopies = refusesCopies;
   }));
 }

@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
@@ -50,26 +49,14 @@ export async function exchangeRecords(
     !isSelf && life === "live" && kind === "hypercore"
   );
   const calls = new Semaphore(MAX_CALLED), refusals = new Map<string, string>();
-  await Promise.all(others.map(({ id, name }) =>
+  await Promise.all(others.map(({ id }) =>
     calls.run(async () => {
-      const { copyRefusal } = await network.client(SuccessorService, id).catchUp({}, { signal }).catch(
-        explainOld(name),
-      );
+      const { copyRefusal } = await network.client(SuccessorService, id).catchUp({}, { signal });
       if (copyRefusal !== "") refusals.set(id, copyRefusal);
       await Promise.all([recordSync.catchUpAll(id), states.catchUp(id)]);
     }, signal)
   ));
   return refusals;
-}
-
-/** Returns a handler that throws the error of a call to this node again, with the way out if that has version 0.1.0. */
-export function explainOld(name: string): (error: Error) => never {
-  return (cause) => {
-    if (ConnectError.from(cause.cause).code !== Code.Unimplemented) throw cause;
-    const reason =
-      `the version of node "${name}" cannot take part; run "hypercore upgrade" on all nodes first`;
-    throw new RuntimeError("precondition", `Cannot remove a node: ${reason}`, { cause });
-  };
 }
 
 /** Returns the error of a removal that does not take place. */

@@ -3,7 +3,7 @@ import { RemovalService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { clientName, clientOfCall, forwarded } from "../../rpc/principal.ts";
 import type { NodeInfo } from "../loss/core/snapshot.ts";
-import { explainOld, refusal, type RemovalContext } from "./context.ts";
+import { refusal, type RemovalContext } from "./context.ts";
 import { ifUnreachable } from "./core/removal_plan.ts";
 import { NodeRemoval } from "./node_removal.ts";
 import type { Successor } from "./successor.ts";
@@ -35,9 +35,7 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
         return { nodeId: id, nodeName: name, changes: [`node ${name} (${id}) has left already`] };
       }
       if (id === selfId) return await localRemovals(context).planRemoval(request, call);
-      return await network.client(RemovalService, id).planRemoval(request, forwarded(call)).catch(
-        explainOld(name),
-      );
+      return await network.client(RemovalService, id).planRemoval(request, forwarded(call));
     },
     async *removeNode(request, call) {
       const { id, name, life } = find(context, request.node), by = clientName(call);
@@ -51,9 +49,7 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
           yield* network.client(RemovalService, id).removeNode(request, forwarded(call));
         } catch (error) {
           // This node closes the connection itself when it ends the membership.
-          if (successor.latest === before || successor.latest?.nodeId !== id) {
-            explainOld(name)(error as Error);
-          }
+          if (successor.latest === before || successor.latest?.nodeId !== id) throw error;
         }
         if (successor.latest?.nodeId !== id) throw refusal(name, "it has not asked to leave");
         await successor.latest.done;

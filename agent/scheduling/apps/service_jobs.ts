@@ -19,7 +19,7 @@ import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts"
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
 import { mountName } from "../../spec/mount_sources.ts";
-import { withoutTtl, withTtlConstraint } from "../../spec/ttl.ts";
+import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
 import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
@@ -79,7 +79,7 @@ export class ServiceJobs {
     const [given] = application.services, releases = revision.services;
     const before = releases.map(({ service }) => service!);
     // Only the job can have a time to live.
-    const lasting = { ...given, template: given.template && withoutTtl(given.template) };
+    const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
     checkApplication({
       ...application,
       services: [...before.filter((each) => each.name !== given.name), lasting],
@@ -172,7 +172,7 @@ function jobRequest(
     commonFolder(pinnedFolders(template), pinnedFolders(workload.sourceRequest!)) !== undefined
   );
   return {
-    ...withTtlConstraint(template),
+    ...requireUnbegunTtl(template),
     name: jobName({ application, service: service.name }, id),
     job: create(JobSchema, { attached: true, temporary: isTemporary, application }),
     node: template.node || (sharer?.nodeId ?? ""),

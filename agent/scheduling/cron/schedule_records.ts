@@ -75,16 +75,6 @@ export class ScheduleRecords {
     await this.#records.put(`${PREFIX}${id}`, toBinary(ScheduleRecordSchema, record), options);
   }
 
-  /** Stores the digest of the image for all further runs of a schedule, unless it has been removed. */
-  async pinImage(id: string, imageDigest: string): Promise<void> {
-    const record = this.#records.get(`${PREFIX}${id}`);
-    if (record === undefined) return;
-    const value = fromBinary(ScheduleRecordSchema, this.#records.open(record));
-    value.request!.imageDigest = imageDigest;
-    const options = { isSecret: true, replaces: record.version };
-    await this.#records.put(record.key, toBinary(ScheduleRecordSchema, value), options);
-  }
-
   async remove(id: string): Promise<void> {
     await this.#records.remove(`${PREFIX}${id}`);
     await this.#records.remove(`${RUN_PREFIX}${id}`);

@@ -12,7 +12,6 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { lacksPinnedImage } from "../../spec/host_privileges.ts";
 import type { CronTimes } from "./cron_times.ts";
 import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";
 import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_records.ts";
@@ -211,8 +210,7 @@ export class Scheduler implements Disposable {
     log.info("starting a scheduled run", { id, due: new Date(run.dueMs).toISOString() });
     let problem = "";
     try {
-      const request = await this.#requestOf(schedule);
-      await spawn(runRequest({ id, request }, run.dueMs), { by: createdBy || undefined, signal });
+      await spawn(runRequest(schedule, run.dueMs), { by: createdBy || undefined, signal });
     } catch (error) {
       signal.throwIfAborted();
       problem = reasonOf(error);
@@ -223,16 +221,6 @@ export class Scheduler implements Disposable {
     }
     const ended = this.#runs(id).filter(({ workload }) => hasEnded(workload));
     for (const { workload } of ended.slice(0, -MAX_ENDED_RUNS)) await stop(workload.id);
-  }
-
-  /** Returns a schedule's request. If version 0.1.0 has stored it with host privileges, first pins it to the image of its last run. */
-  async #requestOf({ id, request }: Schedule): Promise<VmSpawnRequest> {
-    if (!lacksPinnedImage(request)) return request;
-    // Any client can claim that a workload belongs to a schedule, but only an administrator can give it host privileges.
-    const last = this.#runs(id).findLast(({ workload }) => workload.hasHostPrivileges);
-    const imageDigest = last?.workload.sourceRequest?.imageDigest ?? "";
-    if (imageDigest !== "") await this.#options.schedules.pinImage(id, imageDigest);
-    return { ...request, imageDigest };
   }
 
   /** Returns the runs of a schedule that have not been removed, oldest first. */

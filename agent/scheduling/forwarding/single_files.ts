@@ -4,8 +4,6 @@ import { PutFileRequestSchema, SingleFileService } from "../../../proto/gen/hype
 import type { FileAccess, FilePart, FileUpload } from "../../../runtime/files/file_access.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Slots } from "../../../runtime/lib/locks.ts";
-import { mapError } from "../../../runtime/lib/streams.ts";
-import { explainOutdated } from "../../cluster/peer/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { clientOfCall, holderOf, type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
@@ -45,9 +43,7 @@ export class SingleFiles {
       signal,
       headers: onBehalfOf(by),
     });
-    for await (
-      const { size, data } of mapError(parts, explainOutdated(`read "${path}" of workload "${id}"`))
-    ) {
+    for await (const { size, data } of parts) {
       yield { sizeBytes: Number(size), data: data as Uint8Array<ArrayBuffer> };
     }
   }
@@ -63,11 +59,7 @@ export class SingleFiles {
         yield create(PutFileRequestSchema, { request: { case: "data", value } });
       }
     }
-    try {
-      await network.client(SingleFileService, nodeId).put(requests(), { signal, headers: onBehalfOf(by) });
-    } catch (error) {
-      throw explainOutdated(`write to "${path}" of workload "${id}"`)(error);
-    }
+    await network.client(SingleFileService, nodeId).put(requests(), { signal, headers: onBehalfOf(by) });
   }
 
   /** Returns the service for calls from other nodes. It covers only this node's workloads. */

@@ -18,7 +18,6 @@ import { Slots } from "../../../runtime/lib/locks.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
-import { explainOutdated } from "../../cluster/peer/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { redactSpec } from "../../spec/redaction.ts";
 import type { Placer } from "../placement/placer.ts";
@@ -340,9 +339,7 @@ export function clusterWorkloads(
     execSync(request, context) {
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.execSync({ ...request, id }, context);
-      return remote(nodeId).execSync({ ...request, id }, forwarded(context)).catch((error) => {
-        throw explainOutdated(`exec in workload "${id}"`)(error);
-      });
+      return remote(nodeId).execSync({ ...request, id }, forwarded(context));
     },
     async *attach(requests, context) {
       yield* session(requests, context, {

@@ -1,12 +1,6 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import {
-  Code,
-  ConnectError,
-  createContextValues,
-  type HandlerContext,
-  type ServiceImpl,
-} from "@connectrpc/connect";
+import { createContextValues, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
 import { LogService, ReadLogsRequestSchema } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import type { StreamLogsRequest } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerLog } from "../../../runtime/engine.ts";
@@ -30,7 +24,7 @@ type FakeLog = ContainerLog & { times: number[] };
 
 interface FakeNode {
   logs: FakeLog[];
-  fault?: "old" | "silent" | "stalls" | "grows";
+  fault?: "silent" | "stalls" | "grows";
 }
 
 function log(id: string, times: number[], fields: Partial<ContainerLog> = {}): FakeLog {
@@ -76,8 +70,8 @@ class Cluster {
     );
     const core = {
       nodes: () =>
-        nodes.map(([id, { logs, fault }]) => {
-          const tags = fault === "old" ? {} : logTag(logs, NOT_STOPPED);
+        nodes.map(([id, { logs }]) => {
+          const tags = logTag(logs, NOT_STOPPED);
           return { id, name: id, kind: "hypercore", life: "live", header: { tags } };
         }),
       nodeName: (id: string) => id,
@@ -110,8 +104,6 @@ class Cluster {
     return {
       list: async (request: Parameters<typeof listLocalLogs>[0], { timeoutMs }: { timeoutMs: number }) => {
         this.asked.push(nodeId);
-        const cause = new ConnectError("", Code.Unimplemented);
-        if (fault === "old") throw new RuntimeError("precondition", "Cannot list", { cause });
         if (fault !== "silent") return { logs: listLocalLogs(request, fake({ listLogs: () => logs })) };
         await sleep(timeoutMs);
         throw new RuntimeError("timeout", "Cannot list");
@@ -182,23 +174,20 @@ Deno.test("a node with the logs of too many applications to publish is always as
   ]);
 });
 
-Deno.test("nodes that are slow or run 0.1.0 are named, and do not hold up the others", async () => {
+Deno.test("slow nodes are named, and do not hold up the others", async () => {
   using time = new FakeTime();
   const read = new Cluster({
     n1: { logs: [log("a", [1, 9])] },
     n2: { logs: [log("b", [2])], fault: "silent" },
     n3: { logs: [log("c", [3, 4]), log("d", [5])], fault: "stalls" },
-    n4: { logs: [log("e", [6]), log("f", [7], RUNNING)], fault: "old" },
   }).read();
   await time.tick(LIST_LOGS_MS + NEXT_LINES_MS + 1_000);
   assert.deepEqual([...new Set(await read)], [
     "n2: the node did not answer in time",
-    "n4: the node runs version 0.1.0, which tells only the logs of current containers",
     "1",
     "3",
     "n3: the node did not answer in time",
     "5",
-    "7",
     "9",
   ]);
 });

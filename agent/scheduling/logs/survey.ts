@@ -1,10 +1,9 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { type NodeLog, NodeLogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { applicationOf } from "../../../runtime/io/log_owner.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
-import { lacksQuotas, TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
 import { mayHaveLogs } from "./log_tag.ts";
 import type { SelectedInstance, Selection } from "./selection.ts";
 import type { ListedLog, LogsOptions, Missing } from "./types.ts";
@@ -17,13 +16,12 @@ const CONCURRENT_LISTS = 32;
 /** Reasons for `MissingLogs`. */
 export const NODE_IS_DOWN = "the node is down";
 export const NODE_IS_SLOW = "the node did not answer in time";
-const NODE_IS_OLD = "the node runs version 0.1.0, which tells only the logs of current containers";
 
 type Options = Pick<LogsOptions, "nodeId" | "core" | "enrolled" | "network" | "engine"> & {
   signal: AbortSignal;
 };
 type Wanted = { applications: string[]; workloadIds: string[] };
-type Node = Pick<NodeSummary, "id" | "name" | "life" | "kind" | "header" | "member">;
+type Node = Pick<NodeSummary, "id" | "name" | "life" | "kind" | "header">;
 
 /** The selected logs of the nodes that have answered, oldest first, and the other nodes that may have some. */
 export interface Survey {
@@ -74,7 +72,7 @@ export function failureReason(error: unknown): string {
 function allNodes(others: readonly string[], { core, enrolled }: Options): Node[] {
   const nodes = new Map<string, Node>(core.nodes().map((node) => [node.id, node]));
   const named = others.map((id) => ({ id, name: core.nodeName(id) ?? id }));
-  const absent = { life: "failed", kind: "hypercore", header: undefined, member: undefined } as const;
+  const absent = { life: "failed", kind: "hypercore", header: undefined } as const;
   for (const { id, name } of [...enrolled.everyone, ...named]) {
     if (!nodes.has(id)) nodes.set(id, { id, name, ...absent });
   }
@@ -82,7 +80,7 @@ function allNodes(others: readonly string[], { core, enrolled }: Options): Node[
 }
 
 async function surveyNode(
-  { id: nodeId, name: node, life, member }: Node,
+  { id: nodeId, name: node, life }: Node,
   options: Options & { selection: Selection; here: readonly SelectedInstance[] },
 ): Promise<Survey> {
   const { selection, here, network, engine, signal } = options;
@@ -90,13 +88,7 @@ async function surveyNode(
     const names = [...new Set(here.filter(({ isCurrent }) => isCurrent).map(({ name }) => name))];
     return { logs: [], missing: [{ node, reason, names }] };
   };
-  const old = () => ({
-    logs: here.map(({ id, name }) => ({ id, nodeId, name, createdMs: 0 })),
-    missing: selection.hasPast ? [{ node, reason: NODE_IS_OLD, names: [] }] : [],
-  });
   if (life === "failed" || life === "left") return failure(NODE_IS_DOWN);
-  // Only version 0.1.0 lacks that tag. During an upgrade, this saves a call to each such node.
-  if (member !== undefined && lacksQuotas(member)) return old();
   const workloadIds = [...selection.workloadIds, ...here.map(({ id }) => id)];
   const wanted = { applications: selection.applications, workloadIds };
   try {
@@ -105,7 +97,7 @@ async function surveyNode(
       : (await network.client(NodeLogService, nodeId).list(wanted, { signal, timeoutMs: LIST_LOGS_MS })).logs;
     const logs = listed.flatMap(({ workloadId: id, createdMs, removedMs, ...owner }) => {
       const isRemoved = removedMs !== 0n;
-      // A container of version 0.1.0 gets its owner only some time after the agent's start.
+      // The cluster's state may know a current container under another name than its node's list.
       const name = selection.nameOf({ id, ...owner, isRemoved }) ??
         here.find((each) => each.id === id && !isRemoved)?.name;
       const times = { createdMs: Number(createdMs), removedMs: Number(removedMs) || undefined };
@@ -114,7 +106,6 @@ async function surveyNode(
     return { logs, missing: [] };
   } catch (error) {
     signal.throwIfAborted();
-    const isOld = ConnectError.from((error as Error).cause).code === Code.Unimplemented;
-    return isOld ? old() : failure(failureReason(error));
+    return failure(failureReason(error));
   }
 }

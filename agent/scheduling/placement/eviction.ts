@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -124,13 +123,13 @@ export class Evictions {
       else await network.peer(nodeId).syncRoutes({ nodeId: to }, { signal, timeoutMs: ANSWER_MS });
       return "applied";
     } catch (error) {
-      return isUnimplemented(error) ? "unsupported" : this.#noAnswer([nodeId, to], error);
+      return this.#noAnswer([nodeId, to], error);
     }
   }
 
   async #askForPresence(nodeId: string, id: string): Promise<Presence | NoAnswer> {
-    const { core, network, states, signal } = this.#options;
-    // The Go original and version 0.1.0 only publish their states.
+    const { core, network, signal } = this.#options;
+    // The Go original only publishes its state.
     if (!core.nodes().some((node) => node.id === nodeId && node.kind === "foreign")) {
       try {
         const { presence } = await network.peer(nodeId).checkInstance({ id }, {
@@ -139,7 +138,7 @@ export class Evictions {
         });
         return (["serving", "idle", "leaving"] as const).find((each) => each === presence) ?? "absent";
       } catch (error) {
-        if (!isUnimplemented(error) || !await states.refresh(nodeId)) return this.#noAnswer([nodeId], error);
+        return this.#noAnswer([nodeId], error);
       }
     }
     const found = core.find(id), instances = found.kind === "found" ? found.instances : [];
@@ -156,10 +155,6 @@ export class Evictions {
 function presenceOf(state: WorkloadState | undefined): Presence {
   if (state === undefined || state.status === "stopping") return "absent";
   return isServing(state) || state.status === "completed" ? "serving" : "idle";
-}
-
-function isUnimplemented(error: unknown): boolean {
-  return ConnectError.from((error as Error).cause).code === Code.Unimplemented;
 }
 
 async function converse<Answer, T>(

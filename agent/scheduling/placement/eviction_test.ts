@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { Code, ConnectError } from "@connectrpc/connect";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
@@ -9,10 +8,8 @@ import { GOSSIP_MARGIN_MS } from "./core/eviction.ts";
 import { Evictions, type EvictionsOptions, MAX_ASKED_NODES } from "./eviction.ts";
 
 const { signal } = new AbortController();
-const unimplemented = () =>
-  Promise.reject(new Error("no such call", { cause: new ConnectError("", Code.Unimplemented) }));
 
-Deno.test("only nodes of 0.1.0, and those beyond the limit, get a fixed time to learn a route", async () => {
+Deno.test("only nodes beyond the limit get a fixed time to learn a route", async () => {
   using time = new FakeTime();
   const outcome = async (length: number, answer: () => Promise<object>) => {
     let calls = 0;
@@ -31,16 +28,15 @@ Deno.test("only nodes of 0.1.0, and those beyond the limit, get a fixed time to 
     return [calls, Math.round(performance.now() - startMs) >= GOSSIP_MARGIN_MS];
   };
   assert.deepEqual(await outcome(3, () => Promise.resolve({})), [3, false]);
-  assert.deepEqual(await outcome(3, unimplemented), [3, true]);
   assert.deepEqual(await outcome(MAX_ASKED_NODES + 1, () => Promise.resolve({})), [MAX_ASKED_NODES, true]);
 });
 
-Deno.test("an instance ends in favor of one on a node of 0.1.0 only by a state that is fresh", async () => {
+Deno.test("an instance ends in favor of one on another node only if that node answers", async () => {
   using time = new FakeTime();
   let answers = false, stops = 0;
   const record = { request: create(VmSpawnRequestSchema), generation: 1, createdAtMs: 0, startedAtMs: 0 };
   const workload = { id: "web", phase: "running", record } as const;
-  const instances = [{ nodeId: "old", isLive: true, workload: { status: "running", health: "" } }];
+  const instances = [{ nodeId: "n2", isLive: true, workload: { status: "running", health: "" } }];
   const evictions = new Evictions(fake<EvictionsOptions>({
     core: {
       nodes: () => [],
@@ -49,12 +45,16 @@ Deno.test("an instance ends in favor of one on a node of 0.1.0 only by a state t
       find: () => ({ kind: "found", instances }),
     },
     manager: { find: () => workload, stop: () => Promise.resolve(void stops++) },
-    network: { peer: () => ({ checkInstance: unimplemented }) },
-    states: { refresh: () => Promise.resolve(answers) },
+    network: {
+      peer: () => ({
+        checkInstance: () =>
+          answers ? Promise.resolve({ presence: "serving" }) : Promise.reject(new Error("no answer")),
+      }),
+    },
     signal,
     log: silentLog,
   }));
-  const evict = () => time.run(evictions.evict({ id: "web", generation: 2n, remainingNodeId: "old" }));
+  const evict = () => time.run(evictions.evict({ id: "web", generation: 2n, remainingNodeId: "n2" }));
   await assert.rejects(evict(), /does not answer/);
   assert.deepEqual([stops, evictions.presenceOf("web")], [0, "serving"]);
   answers = true;

@@ -19,7 +19,7 @@ import {
   type NodeAttributes,
   parseConstraints,
 } from "../../cluster/state/constraints.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { isForeign } from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -318,8 +318,8 @@ export class OfferRanking {
       return `the workload is restricted to node "${request.node}"`;
     }
     if (candidate.cordoned) return "it is cordoned";
+    if (request.ttlSeconds > 0 && isForeign(candidate)) return "it would ignore the time to live";
     const broken = brokenConstraint(constraints, candidate);
-    if (broken === TAG.ttl) return "it must be upgraded for a time to live";
     if (broken !== undefined) return `constraint "${broken}" is not met`;
     const judgement = policy?.judge(request, candidate, undefined);
     return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;

@@ -46,6 +46,11 @@ Deno.test("the node with the most free memory is ranked first", () => {
   assert.deepEqual([placing.next(), placing.next(), placing.next()], ["b", "a", undefined]);
 });
 
+Deno.test("the Go original is not asked for a workload with a time to live", () => {
+  const nodes = [candidate("original", { tags: {} }), candidate("agent", { tags: { hc: "3" } })];
+  assert.deepEqual(placement(nodes, { ttlSeconds: 5 }).ask(), ["agent"]);
+});
+
 Deno.test("half of the responses suffice if one is an offer", () => {
   const placing = placement(["a", "b", "c", "d", "e"].map((id) => candidate(id)));
   assert.equal(placing.ask().length, 5);

@@ -32,7 +32,7 @@ import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import { withTtlConstraint } from "../../spec/ttl.ts";
+import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
@@ -149,7 +149,7 @@ export class Placer {
     if (isScheduled) checkPinnedImage(given);
     else checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
-    const request = withNetworkOwner(this.#withLoadedImage(withTtlConstraint(given)), this.#options.core);
+    const request = withNetworkOwner(this.#withLoadedImage(requireUnbegunTtl(given)), this.#options.core);
     const warnings = await this.#options.checkMounts(request, options.signal);
     const warned = (response: VmSpawnResponse) => ({
       ...response,

@@ -6,7 +6,7 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { PlacerOptions } from "./placer.ts";
 
-/** Time for the node's answer, milliseconds. It is long because a node of 0.1.0 creates the container first. */
+/** Time for the node's answer, milliseconds. */
 const ANSWER_MS = 60_000;
 
 /** A new replica whose predecessor must stop first. */

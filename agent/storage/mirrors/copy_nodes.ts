@@ -1,4 +1,4 @@
-import { type Client, Code, ConnectError } from "@connectrpc/connect";
+import type { Client } from "@connectrpc/connect";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -15,7 +15,7 @@ import { brokenConstraint, parseConstraints } from "../../cluster/state/constrai
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
-import { ignoresMinCopies, isBeingRemoved } from "../../cluster/state/core/tags.ts";
+import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -72,13 +72,6 @@ export class CopyNodes {
     return this.#options.core.nodes().some((node) => node.id === nodeId && isBeingRemoved(node));
   }
 
-  /** Returns the members, also unreachable ones, that must be upgraded before a volume can have `min_copies`. */
-  outdated(): { id: string; name: string }[] {
-    return this.#options.core.nodes().filter(({ id, member }) =>
-      ignoresMinCopies(member?.tags) && !this.isRevoked(id)
-    );
-  }
-
   client(nodeId: string): Client<typeof CopyService> {
     return this.#options.network.client(CopyService, nodeId);
   }
@@ -118,7 +111,7 @@ export class CopyNodes {
     throw new RuntimeError("precondition", `too few other nodes can store a copy${why}`);
   }
 
-  /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. Undefined for version 0.1.0. */
+  /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. */
   async room(
     { id, nodeId }: { id?: string; nodeId: string },
     signal: AbortSignal,
@@ -163,14 +156,8 @@ export class CopyNodes {
       },
       punch: async (request, signal) => void await client().punch({ copy, ...request }, { signal }),
       inspect: async (signal) => {
-        try {
-          const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
-          return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
-        } catch (error) {
-          // A node of version 0.1.0 cannot tell its stamp.
-          ignoreUnimplemented(error);
-          return { isUninterrupted: false, sizeBytes: 0 };
-        }
+        const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
+        return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
       },
       read: async (request, signal) => (await client().read({ copy, ...request }, { signal })).data,
       write: async ({ data, ...request }, signal) => {
@@ -184,9 +171,4 @@ export class CopyNodes {
       life === "live" && kind === "hypercore" && !this.isRevoked(id)
     );
   }
-}
-
-/** Throws the error of a call, unless the callee's version lacks that call. */
-function ignoreUnimplemented(error: unknown): undefined {
-  if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
 }

@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { MirrorReport } from "../../cluster/state/core/contract.ts";
@@ -35,7 +34,7 @@ export async function askMirrors(
   }));
   const idleTimesOf = (value: Register): IdleTime[] => {
     if (isGivenUp(value)) return [Infinity];
-    // A mount of version 0.1.0 may have no heartbeat, so its silence proves nothing.
+    // Before the first mount there is no heartbeat, so silence proves nothing.
     if (!value.mirroring!.lineage?.mountId) return [];
     return mirrorsInSync(value).flatMap(({ id }) => times.get(id) ?? []);
   };
@@ -66,8 +65,7 @@ async function askNode(
     return (await nodes.client(nodeId).getIdleTimes({ ids }, { signal, timeoutMs: ASK_MS })).idleMs;
   } catch (error) {
     log.debug("a mirror does not tell when it was last written", { node: nodeId, reason: reasonOf(error) });
-    const isOld = ConnectError.from((error as Error).cause).code === Code.Unimplemented;
-    return ids.map(() => isOld ? "unknown" : "unanswered");
+    return ids.map(() => "unanswered");
   }
 }
 

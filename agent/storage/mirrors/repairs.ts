@@ -2,7 +2,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { PeerError } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, isInSyncOn, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -222,11 +222,8 @@ export class Repairs {
       record.request.constraints
     );
     const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
-    const outdated = minCopiesOf(value) > 1 ? nodes.outdated().map(({ id }) => id) : [];
     return {
-      candidates: nodes.candidates(first, { constraints, groupNodes }).filter(({ id }) =>
-        !outdated.includes(id)
-      ),
+      candidates: nodes.candidates(first, { constraints, groupNodes }),
       gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
         { id },
       ) => id),

@@ -161,7 +161,7 @@ export class SettingsManager {
           wanted,
           // A request for one copy is not stored for a plain volume. The next start would take it for a new one, and undo this change.
           requested: before.requested || (asksForOne ? 1 : 0),
-          ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes), isSizeNamed: true }),
+          ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];
       })),
     );
@@ -198,7 +198,7 @@ export class SettingsManager {
       const others = nodes.candidates(name).filter(({ id }) => id !== nodeId);
       const fits = (count: number) =>
         nodes.choose(others, { count, neededBytes }).then(() => true, () => false);
-      const isPossible = nodes.outdated().length === 0 && await files.refusal(neededBytes) === undefined;
+      const isPossible = await files.refusal(neededBytes) === undefined;
       let count = isPossible ? minCopiesOf(known) : 1;
       while (!await fits(count - 1)) count--;
       if (count === minCopiesOf(known)) continue;
@@ -210,16 +210,11 @@ export class SettingsManager {
 
   /** Throws `precondition` if a volume with `wanted` copies cannot get this minimum. */
   #checkMinimum(name: string, { minCopies, wanted }: { minCopies: number; wanted: number }): void {
-    const { nodes, groups } = this.#context, action = "set min_copies of";
     if (minCopies > wanted) {
       throw refusal(name, {
-        action,
+        action: "set min_copies of",
         reason: `${minCopies} exceeds its number of copies, ${wanted}; raise that too`,
       });
-    }
-    const old = minCopies > minCopiesOf(groups.own(name)) ? nodes.outdated().at(0) : undefined;
-    if (old !== undefined) {
-      throw refusal(name, { action, reason: `node "${old.name}" would ignore it; upgrade all nodes first` });
     }
   }
 

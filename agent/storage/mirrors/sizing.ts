@@ -1,12 +1,11 @@
 import { formatSize } from "../../../runtime/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, growsByItself, mirrorsInSync, NO_LIMIT } from "../volumes/core/mirroring.ts";
+import { copiesOf, growsByItself, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
-import { firstSize, hasFormerDefault, isNearlyFull, nextSize } from "./core/growth.ts";
-import { recoveredSize } from "./core/mirror_settings.ts";
-import { amend, setOwnSize } from "./core/steps.ts";
+import { firstSize, isNearlyFull, nextSize } from "./core/growth.ts";
+import { setOwnSize } from "./core/steps.ts";
 import type { Repairs } from "./repairs.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
@@ -24,8 +23,7 @@ export class Sizing {
 
   /** Returns the size of the image that replaces a plain directory with this much data. */
   async firstSize(register: Register, dataBytes: number): Promise<number> {
-    const { sizeBytes, limitBytes } = register.mirroring!;
-    if (!growsByItself(register)) return limitBytes ? sizeBytes : recoveredSize(sizeBytes, dataBytes);
+    if (!growsByItself(register)) return register.mirroring!.sizeBytes;
     const planned = await this.#repairs.plannedNodes(dataBytes);
     const rooms = await Promise.all(planned.map(({ id }) => this.#room({ nodeId: id })));
     return firstSize(dataBytes, [await this.#context.files.freeBytes() + dataBytes, ...rooms]);
@@ -33,7 +31,6 @@ export class Sizing {
 
   /** Stores a larger size if that is due. Throws `unavailable` without a majority. */
   async review({ sizeBytes, level }: CopyUsage): Promise<void> {
-    await this.#liftFormerDefault();
     const { files, note } = this.#context, mount = this.#mount, { value } = mount;
     if (!growsByItself(value) || level === undefined) return;
     // The disk of a missing copy may be full, and a growth would void its dirty bitmap.
@@ -50,19 +47,6 @@ export class Sizing {
     if (next !== undefined && growsByItself(await mount.change(setOwnSize(mount.primary, next)))) {
       note(`volume "${mount.name}" grows to ${formatSize(next)}`);
     }
-  }
-
-  /** Lets a volume of version 0.1.0 grow, once no node would drop that setting. */
-  async #liftFormerDefault(): Promise<void> {
-    const { manager, nodes } = this.#context, mount = this.#mount;
-    const asked = manager.usersOf(mount.name).map(({ record: { request } }) =>
-      Number(request.mounts.find(({ source }) => source === mount.name)?.sizeBytes ?? 0)
-    );
-    const isDue = ({ mirroring }: Register) => mirroring !== undefined && hasFormerDefault(mirroring, asked);
-    if (!isDue(mount.value) || nodes.outdated().length > 0) return;
-    await mount.change((current) =>
-      isDue(current) ? amend(mount.primary, { limitBytes: NO_LIMIT })(current) : undefined
-    );
   }
 
   /** Returns undefined if the node does not tell. */

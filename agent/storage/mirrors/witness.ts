@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { AbortScope, SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { BRIEF_PROBES, LONG_PROBES, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
@@ -32,9 +31,7 @@ export async function askWitnesses(
     witnessesOf(register).map(async (nodeId) => {
       const verdict = await nodes.client(nodeId).judge({ register }, { signal: calls.signal }).then(
         ({ verdict }) => VERDICTS.find((each) => each === verdict),
-        (error): Verdict | undefined => {
-          // Version 0.1.0 can neither judge nor take over from a reachable holder.
-          if (ConnectError.from(error.cause).code === Code.Unimplemented) return "neither";
+        (error): undefined => {
           log.debug("a witness does not answer", { nodeId, reason: reasonOf(error) });
         },
       );

@@ -3,7 +3,7 @@ import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { minorityReason } from "../../cluster/state/core/rank.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { ignoresMinCopies, isBeingRemoved, TAG } from "../../cluster/state/core/tags.ts";
+import { isBeingRemoved, TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -13,7 +13,6 @@ import type { Voter } from "./core/register.ts";
 import { MAX_VOTERS } from "./core/voter_choice.ts";
 import type { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
-import { minCopiesOf } from "./core/mirroring.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;
@@ -70,11 +69,7 @@ export class VolumeMembers implements VolumeCluster {
   voters(): Voter[] {
     const { core, nodeId } = this.#options;
     const ids = new Map<string, string>();
-    const hasMinimum = this.registers.records.registers().some((each) =>
-      each.holder === nodeId && minCopiesOf(each) > 1
-    );
     for (const { id, isSelf, life, member } of core.nodes()) {
-      if (hasMinimum && ignoresMinCopies(member?.tags)) continue;
       const voterId = member?.tags[TAG.voter];
       if (!isSelf && life === "live" && voterId !== undefined && !this.isRevoked(id)) ids.set(id, voterId);
     }

@@ -35,9 +35,9 @@ export async function apps(
   const history = await readIncidents(api, { name: application, limit: INCIDENTS });
   await io.out(
     options.json
-      ? `${JSON.stringify({ ...appJson(found), incidents: history?.incidents.map(incidentJson) }, null, 2)}\n`
+      ? `${JSON.stringify({ ...appJson(found), incidents: history.incidents.map(incidentJson) }, null, 2)}\n`
       : details(found, Date.now()) +
-        (history ? `\n${incidentsText(history, { name: application, nowMs: Date.now() })}` : ""),
+        `\n${incidentsText(history, { name: application, nowMs: Date.now() })}`,
   );
   return exitCode.ok;
 }

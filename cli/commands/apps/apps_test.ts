@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { Code, ConnectError } from "@connectrpc/connect";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
 
@@ -187,29 +186,6 @@ Deno.test("restart takes applications, services, replicas and workloads", async 
     assert.equal((await runCli(["restart", name, "--api", api.address])).code, 0);
   }
   assert.deepEqual(calls, ["shop ", "shop web", "shop/web.2", "other"]);
-});
-
-Deno.test("logs of an agent of version 0.1.0 are those of the current replicas", async () => {
-  await using api = await serveFakeApi({
-    apps: { list: () => ({ applications: [SHOP] }) },
-    workloads: {
-      async *streamLogs({ id }) {
-        if (id === "w2") throw new ConnectError("no such id", Code.NotFound);
-        yield await Promise.resolve({
-          data: new TextEncoder().encode(`from ${id}\n`),
-          writtenMs: id === "d1" ? 2n : 1n,
-        });
-      },
-    },
-  });
-  const at = ["--api", api.address];
-  const all = await runCli(["logs", "shop", ...at]);
-  assert.deepEqual([all.out, all.code], ["shop/web.1 | from w1\nshop/db.1  | from d1\n", 0]);
-  assert.match(
-    all.err,
-    /^hypercore: Earlier lines on all nodes may be missing: the agent runs version 0.1.0/,
-  );
-  assert.equal((await runCli(["logs", "-f", "shop/db", ...at])).out, "shop/db.1 | from d1\n");
 });
 
 Deno.test("events of an application are those of its replicas and rollouts", async () => {

@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { isPartOf } from "../../../agent/spec/replica_name.ts";
 import { ClusterAdminService, type ClusterEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
@@ -78,16 +77,8 @@ async function followEvents(reading: Reading): Promise<void> {
 async function readPast(reading: Reading): Promise<ClusterEvent[]> {
   const { given, options: { since = 0, until = 0 }, api, io } = reading;
   const request = { names: [...given], sinceMs: BigInt(since), untilMs: BigInt(until), limit: PAST_EVENTS };
-  const { events, truncated } = await api.client(HistoryService).listEvents(request).catch((error) => {
-    if (ConnectError.from(error).code !== Code.Unimplemented) {
-      throw apiError("Cannot read past events", api, error);
-    }
-    throw new CommandError(
-      "Cannot read past events: this agent keeps none; upgrade it, or ask an upgraded node",
-      exitCode.failed,
-      { cause: error },
-    );
-  });
+  const { events, truncated } = await api.client(HistoryService).listEvents(request)
+    .catch(api.failure("Cannot read past events"));
   // A name with events is known, even if its workload is gone.
   if (events.length === 0) await requireKnown(reading, "find");
   if (truncated) {
@@ -126,7 +117,6 @@ async function concerns(
   names: WorkloadNames,
 ): Promise<boolean> {
   if (event.case === "workload") {
-    // Version 0.1.0 sends no names.
     const known = name || await names.of(event.value.id);
     return given.some((one) => one === event.value.id || isPartOf(known, one));
   }

@@ -71,9 +71,9 @@ export async function createJoinToken(
   return exitCode.ok;
 }
 
-/** Returns the value of `--join` for a new token. An agent of version 0.1.0 sends only one address. */
-export function joinText({ token, address, addresses }: CreateJoinTokenResponse): string {
-  return `${token}@${addresses.join(",") || address}`;
+/** Returns the value of `--join` for a new token. */
+export function joinText({ token, addresses }: CreateJoinTokenResponse): string {
+  return `${token}@${addresses.join(",")}`;
 }
 
 /** Runs `hypercore join-token list`. */

@@ -81,7 +81,6 @@ export async function install(
   const read = reader(machine);
   const settings = read(SETTINGS_PATH), agent = await readAgentSettings(read);
   const { join, advertiseAddr: address } = options;
-  // With the port, which version 0.1.0 needs.
   const advertiseAddr = address && formatHostPort({ port: agent.clusterPort, ...address });
   const entry = entryConfig(options), { dataDir } = agent;
   const flags = {

@@ -23,15 +23,8 @@ export async function volumeSet(
   using interrupt = untilInterrupted(io);
   await using _progress = showCopyProgress(api, io);
   const request = { name, copies, minCopies, sizeBytes };
-  const { names, minCopies: applied } = await api.client(MirrorService).set(request, interrupt.callOptions)
+  const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)
     .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));
-  if ((minCopies ?? 1) > (applied || 1)) {
-    throw new Error(
-      `Cannot set min_copies of volume "${
-        printable(name)
-      }": its node has ignored it; upgrade all nodes first`,
-    );
-  }
   await io.out(options.json ? `${JSON.stringify({ names })}\n` : formatLines(names));
   return exitCode.ok;
 }

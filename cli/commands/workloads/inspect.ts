@@ -34,7 +34,7 @@ export async function inspect(
   const name = answer.workload.sourceRequest?.replica ? workload.name : workload.id;
   const history = await readIncidents(api, { name, limit: INCIDENTS });
   if (!options.json) {
-    const past = history?.incidents.length ? `\n${incidentsText(history, { name, nowMs: Date.now() })}` : "";
+    const past = history.incidents.length ? `\n${incidentsText(history, { name, nowMs: Date.now() })}` : "";
     await io.out(formatAttributes(attributesOf(workload, answer)) + past);
     return exitCode.ok;
   }
@@ -43,7 +43,7 @@ export async function inspect(
   const limits = limitsOf(answer.workload.sourceRequest);
   const vm = answer.vm &&
     { provider: answer.vm.provider, accelerator: answer.vm.accelerator, kernel: answer.vm.kernel };
-  const incidents = history?.incidents.map(incidentJson);
+  const incidents = history.incidents.map(incidentJson);
   const all = { ...workload, limits, runtime, vm, address, pid, imageDigest, logPath, spec, incidents };
   await io.out(`${JSON.stringify(all, null, 2)}\n`);
   return exitCode.ok;

@@ -160,9 +160,6 @@ async function* readLogs(
       return;
     } catch (error) {
       const nowMs = performance.now(), { code } = ConnectError.from(error);
-      if (code === Code.Unimplemented && followingMs === undefined) {
-        return yield* (await import("./current_logs.ts")).readCurrentLogs(request, { api, signal });
-      }
       // A call that begins just before the agent is back has no token: see `connectApi`.
       const isEarly = failingSinceMs !== undefined && code === Code.Unauthenticated;
       failingSinceMs ??= nowMs;

@@ -135,7 +135,7 @@ export async function startWorkload(api: Api, request: SpawnMessage, io: Io): Pr
   return result;
 }
 
-/** Removes a workload whose time to live an agent has ignored. Throws {@linkcode CommandError}. */
+/** Removes a workload whose time to live the Go original has ignored. Throws {@linkcode CommandError}. */
 async function undoWithoutTtl(api: Api, { id }: VmSpawnResponse): Promise<never> {
   const reason = "the agent does not know --ttl; upgrade it";
   await api.client(ClusterService).stop({ id }, { timeoutMs: CALL_TIMEOUT_MS })

@@ -6,7 +6,6 @@ import type {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
-import { TTL_TAG } from "../../../agent/spec/ttl.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
@@ -119,8 +118,7 @@ export function spawnRequest(
     labels: labelsOf(options.label ?? []),
     runtime: runtimeOf(options, hac),
     node: options.node,
-    // Also here, because an agent of 0.1.0 would not add it.
-    constraints: options.ttl === undefined ? options.constraint : [...options.constraint ?? [], TTL_TAG],
+    constraints: options.constraint,
     spread: options.spread,
     requestId: options.requestId,
     args: [...args],

@@ -110,7 +110,7 @@ export class Ipv6Routing {
 
 /**
  * Returns the chains of an nft table of the family `ip6`. They masquerade containers, and keep the machine from routing for strangers, as
- * `routingChain` does for IPv4. The table is one of its own, so that it outlasts a rollback to 0.1.0, as the kernel's setting does.
+ * `routingChain` does for IPv4.
  */
 export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
   const ours = `"${INTERFACE_PREFIX}*"`, own = nftNetworks(subnet, ipv6Of);

@@ -67,7 +67,7 @@ for (const kind of TUNNEL_KINDS) {
     await t.step("peers are routed from the gateway, and nothing else is", async () => {
       assert.equal(await reaches(b, a), full);
       assert.match(await sh(a.machine, "ip route get 10.48.2.9"), /dev hc-tunnel src 10.48.1.1/);
-      // Version 0.1.0 made the whole pool unreachable.
+      // The next agent removes a route of its protocol that the plan lacks.
       await sh(a.machine, "ip route add unreachable 10.48.0.0/12 proto 104 metric 30001");
       await a.restart();
       await a.set();

@@ -89,7 +89,7 @@ export class StoreMember {
   readonly sync: RecordSync;
   /** Revisions that {@linkcode update} has written. */
   readonly #desired = new Map<string, AppRevision>();
-  #peer: { member: StoreMember; transfer: Transfer; isEarlier: boolean } | undefined;
+  #peer: { member: StoreMember; transfer: Transfer; isUnsplit: boolean } | undefined;
 
   private constructor(readonly records: RecordStore, readonly options: Required<StoreMemberOptions>) {
     const { nowMs, author: { nodeId } } = options, log = silentLog;
@@ -221,23 +221,23 @@ export class StoreMember {
     await this.apps.forget(name);
   }
 
-  /** Fetches the newer records of another member. With `isEarlier`, that one answers like version 0.1.0. */
-  async pull(member: StoreMember, { isEarlier = false } = {}): Promise<Transfer> {
+  /** Fetches the newer records of another member. With `isUnsplit`, that one lists whole buckets, for comparison. */
+  async pull(member: StoreMember, { isUnsplit = false } = {}): Promise<Transfer> {
     const transfer = { listedBytes: 0, largestBytes: 0, fetched: 0 };
-    this.#peer = { member, transfer, isEarlier };
+    this.#peer = { member, transfer, isUnsplit };
     await this.sync.fetch("other", new AbortController().signal);
     return transfer;
   }
 
   #client() {
-    const { member, transfer, isEarlier } = this.#peer!;
+    const { member, transfer, isUnsplit } = this.#peer!;
     const service = recordService(member.records, member.options.nowMs);
     return createClient(
       RecordService,
       createRouterTransport((router) =>
         router.service(RecordService, {
           async listVersions(request, context) {
-            const understood = isEarlier ? { ...request, maySplit: false, parts: [] } : request;
+            const understood = isUnsplit ? { ...request, maySplit: false, parts: [] } : request;
             const response = create(
               ListVersionsResponseSchema,
               await service.listVersions(understood, context),

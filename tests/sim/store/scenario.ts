@@ -52,8 +52,8 @@ export interface StoreReport {
   fileBytes: number;
   /** CPU time of a deployment with its rollout and collection, of reading the file at a start, and of a join on both sides. */
   cpuMs: { deploy: number; start: number; join: number };
-  /** What a member fetches: as a new one, after one deployment, after that from version 0.1.0, and after an expiry of tombstones. */
-  transfers: Record<"join" | "deploy" | "deployFromEarlier" | "expiry", Transfer>;
+  /** What a member fetches: as a new one, after one deployment, and after an expiry of tombstones. */
+  transfers: Record<"join" | "deploy" | "expiry", Transfer>;
 }
 
 /** Returns an application with these files in its first service. `version` is the tag of that service's image. */
@@ -210,9 +210,9 @@ class Run {
   /** Lets a new member join, and follow a deployment and an expiry of tombstones. */
   async follow(): Promise<{ transfers: StoreReport["transfers"]; joinMs: number }> {
     const { member } = this, follower = await this.open();
-    const pull = async (options?: { isEarlier: boolean }) => {
+    const pull = async () => {
       await follower.sync.tick();
-      const transfer = await follower.pull(member, options);
+      const transfer = await follower.pull(member);
       assert.equal(follower.records.table.digest, member.records.table.digest);
       assert.ok(transfer.largestBytes < PEER_LIMITS.messageBytes);
       return transfer;
@@ -220,10 +220,9 @@ class Run {
     let join!: Transfer;
     const joinMs = await cpuMsOf(async () => join = await pull());
     const deploy = await this.deploy().then(() => pull());
-    const deployFromEarlier = await this.deploy().then(() => pull({ isEarlier: true }));
     this.clock.nowMs += EXPIRY_STEP_MS;
     await member.sync.tick();
-    return { transfers: { join, deploy, deployFromEarlier, expiry: await pull() }, joinMs };
+    return { transfers: { join, deploy, expiry: await pull() }, joinMs };
   }
 
   /** Starts the member that was away. It brings back old revisions, which the next rollout removes, and nothing else. */

@@ -103,10 +103,10 @@ Deno.test("members compare only the parts of large buckets that differ", async (
     for (const { records } of [a, b]) records.table.apply({ kind: "record", record });
   }
   const listed = [];
-  for (const isEarlier of [false, true]) {
+  for (const isUnsplit of [false, true]) {
     b.records.synced();
     for (let i = 0; i < 20; i++) await a.records.put(`secret/${i}`, new Uint8Array());
-    const { fetched, listedBytes } = await b.pull(a, { isEarlier });
+    const { fetched, listedBytes } = await b.pull(a, { isUnsplit });
     assert.deepEqual([fetched, b.records.table.digest], [20, a.records.table.digest]);
     listed.push(listedBytes);
   }

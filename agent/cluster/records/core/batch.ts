@@ -69,20 +69,13 @@ export class Batch {
     return this.entries.flatMap((entry) => entry.kind === "lost" ? entry.lost : []);
   }
 
-  /**
-   * Returns why this node may not write a record with `bytes` of key and value, with the remedy; undefined if its quota has room.
-   * See {@linkcode levelOf} for `earlierMember`.
-   */
-  refusal(
-    key: string,
-    bytes: number,
-    { earlierMember, isRestored }: { earlierMember?: string; isRestored?: boolean } = {},
-  ): string | undefined {
+  /** Returns why this node may not write a record with `bytes` of key and value, with the remedy; undefined if its quota has room. */
+  refusal(key: string, bytes: number, { isRestored = false } = {}): string | undefined {
     const kind = kindOf(key), exists = this.get(key)?.value !== undefined;
     if (isRestored || ALWAYS_WRITTEN.has(kind) || (exists && ALWAYS_REPLACED.has(kind))) {
       return this.#mergeRefusal(key, bytes);
     }
-    return overflowOf(levelOf(quotaOf(key), { usage: this.#usage, earlierMember }), this.#growth(key, bytes));
+    return overflowOf(levelOf(quotaOf(key), this.#usage), this.#growth(key, bytes));
   }
 
   /** Adds a record that this node has written. It must be newer than the current revision. */

@@ -1,8 +1,6 @@
 import assert from "node:assert/strict";
 import { Batch } from "./batch.ts";
 import {
-  EARLIER_MAX_BYTES,
-  EARLIER_MAX_RECORDS,
   MAX_ANCESTORS,
   MAX_COUNTER_STEP,
   MAX_HISTORY,
@@ -136,27 +134,6 @@ Deno.test("a full quota still takes a revocation, a rollout and the removal of a
   }
   const batch = new Batch(own), keys = ["app/x", "app/new", "app-rollout/x", "member/new", "denied/x"];
   assert.deepEqual(keys.filter((key) => batch.refusal(key, 100) !== undefined), ["app/new", "member/new"]);
-});
-
-Deno.test("rule 8: beside a member of 0.1.0 its limits apply, with a reserve for secrets", () => {
-  const value = new Uint8Array(MAX_VALUE_BYTES);
-  const fillings = [[EARLIER_MAX_RECORDS, {}], [EARLIER_MAX_BYTES / MAX_VALUE_BYTES, { value }]] as const;
-  for (const [count, fields] of fillings) {
-    const { table: own, merge } = table();
-    const add = (kind: string, length: number) =>
-      merge(...Array.from({ length }, (_, i) => record(`${kind}/a/${i}`, 1, fields)));
-    const refused = (earlierMember?: string) =>
-      ["content", "app-revision", "secret", "request"].filter((kind) => {
-        const reason = new Batch(own).refusal(`${kind}/new`, 100, { earlierMember });
-        return reason?.includes('upgrade the nodes with version 0.1.0, such as "n2"');
-      });
-    add("content", count * 7 / 8);
-    assert.deepEqual(refused("n2"), ["content", "app-revision"]);
-    add("volume", count / 8);
-    assert.deepEqual(refused("n2"), ["content", "app-revision", "secret"]);
-    add("request", count);
-    assert.deepEqual([refused("n2").length, new Batch(own).refusal("content/new", 100)], [4, undefined]);
-  }
 });
 
 Deno.test("rule 8: the history is limited in revisions and bytes; the oldest are evicted", () => {

@@ -5,13 +5,6 @@ export const MAX_KEY_LENGTH = 256;
 /** Maximum size of a record's value, bytes. A larger one is refused. */
 export const MAX_VALUE_BYTES = 524_288;
 /**
- * Maximum number of records and tombstones in version 0.1.0, which counts only its requests apart. quotas.ts has today's
- * limits. While a member has that version, further keys are refused.
- */
-export const EARLIER_MAX_RECORDS = 16_384;
-/** Maximum total size of the keys and values of those records, bytes. Records beyond it are refused. */
-export const EARLIER_MAX_BYTES = 33_554_432;
-/**
  * Factor by which the limits of the quotas are higher for records from other members. Concurrently, or during a partition, two
  * nodes can each fill a quota, and the records of both must fit afterwards. Records beyond that are refused.
  */

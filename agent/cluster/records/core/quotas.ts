@@ -1,5 +1,3 @@
-import { EARLIER_MAX_BYTES, EARLIER_MAX_RECORDS } from "./limits.ts";
-
 const MIB = 1 << 20;
 
 /** Number of records, including tombstones, and the size of their keys and values. */
@@ -94,9 +92,6 @@ const BY_KIND = new Map<string, Quota>(
   QUOTA_NAMES.flatMap((quota) => QUOTAS[quota].kinds.map((kind) => [kind, quota] as const)),
 );
 
-/** Share of the limits of version 0.1.0 that revisions and contents may fill. The rest remains for secrets, certificates and members. */
-const EARLIER_APPLICATION_SHARE = 7 / 8;
-
 /** Returns the first part of a record's key, such as "secret". */
 export function kindOf(key: string): string {
   return key.slice(0, key.indexOf("/"));
@@ -117,28 +112,11 @@ export interface QuotaLevel {
   quota: Quota;
   used: Readonly<Usage>;
   limit: Amount;
-  /** Name of a member with version 0.1.0, whose smaller store reduces the limit; absent if there is none. */
-  earlierMember?: string;
 }
 
-/**
- * Returns the level of a quota. A member with version 0.1.0 has one limit for requests and one for all other records, and would
- * refuse what exceeds them by far. So these limits apply too, as long as `earlierMember` names one.
- */
-export function levelOf(
-  quota: Quota,
-  { usage, earlierMember }: { usage: Readonly<Record<Quota, Usage>>; earlierMember?: string },
-): QuotaLevel {
-  const used = usage[quota], { limit } = QUOTAS[quota];
-  if (earlierMember === undefined) return { quota, used, limit };
-  const others = quota === "requests"
-    ? []
-    : QUOTA_NAMES.filter((each) => each !== quota && each !== "requests");
-  const share = quota === "revisions" || quota === "contents" ? EARLIER_APPLICATION_SHARE : 1;
-  const left = (unit: keyof Amount, total: number) =>
-    Math.max(0, others.reduce((rest, each) => rest - usage[each][unit], share * total));
-  const reduced = { size: left("size", EARLIER_MAX_RECORDS), bytes: left("bytes", EARLIER_MAX_BYTES) };
-  return { quota, used, limit: reduced, earlierMember };
+/** Returns the level of a quota. */
+export function levelOf(quota: Quota, usage: Readonly<Record<Quota, Usage>>): QuotaLevel {
+  return { quota, used: usage[quota], limit: QUOTAS[quota].limit };
 }
 
 /** Returns why a quota has no room for `added`, with the remedy; undefined if it has. */
@@ -156,11 +134,8 @@ export function overflowOf(level: QuotaLevel, added: Amount): string | undefined
 }
 
 /** Returns what an operator can do if a quota lacks records or bytes. */
-export function remedyOf({ quota, used, earlierMember }: QuotaLevel, unit: keyof Amount): string {
+export function remedyOf({ quota, used }: QuotaLevel, unit: keyof Amount): string {
   const { remedy } = QUOTAS[quota];
-  if (earlierMember !== undefined) {
-    return `upgrade the nodes with version 0.1.0, such as "${earlierMember}", which have less room; or ${remedy}`;
-  }
   if (unit === "bytes" || used.tombstones === 0) return remedy;
   return `${remedy}; ${used.tombstones} of the records stand for removed ones, and expire within 30 days`;
 }

@@ -11,7 +11,6 @@ import { type ClusterEffect, deriveAgain, type StateVersion } from "./contract.t
 import {
   DELTA_REFILL_MS,
   EVENT_OVERHEAD_BYTES,
-  HEARTBEAT_FULL_RATE_NODES,
   HEARTBEAT_MS,
   HEARTBEATS_PER_DIGEST,
   MAX_DELTAS,
@@ -27,15 +26,9 @@ type Event = ClusterEffect & { kind: "event" };
 /** Tolerance for rounding errors in the fill level of the token bucket, in tokens. */
 const ROUNDING = 1e-6;
 
-/** Returns the interval at which version 0.1.0 gossips and expects heartbeats in a cluster of this size, milliseconds. */
-export function gossipedHeartbeatMs(nodes: number): number {
-  return HEARTBEAT_MS * Math.max(1, nodes / HEARTBEAT_FULL_RATE_NODES);
-}
-
 /**
  * Announces this node's state by gossip: state changes, and one heartbeat after the last of them, for nodes that missed it. A token
  * bucket limits the rate. Changes are sent immediately while the bucket has tokens; otherwise, they are coalesced into one later event.
- * Periodic heartbeats are gossiped only while a member needs them.
  */
 export class Announcer {
   readonly #own: OwnState;
@@ -46,8 +39,6 @@ export class Announcer {
   /** Time of the next heartbeat that follows a change or refutes a doubt. */
   #beatMs = Infinity;
   #refuteMs = -Infinity;
-  /** Time of the last event, and the share of the period after which the next one is due. */
-  #last = { atMs: 0, share: 1 };
   /** Number of heartbeats gossiped, including those that replace a state change too large for an event. */
   skipped = 0;
 
@@ -58,12 +49,11 @@ export class Announcer {
   /** Number of events sent since the last one that contained the digest. */
   #eventsSinceDigest = 0;
   readonly #isMixed: () => boolean;
-  readonly #periodMs: () => number;
   readonly #records: () => bigint;
 
   /**
    * `isMixed` reports whether events must be hidden from nodes that run the Go original. `records` returns the digest of this
-   * node's records. `periodMs` returns the interval of periodic heartbeats; infinity if no member needs them.
+   * node's records.
    */
   constructor(
     options: {
@@ -71,10 +61,8 @@ export class Announcer {
       random: Random;
       isMixed: () => boolean;
       records: () => bigint;
-      periodMs: () => number;
     },
   ) {
-    this.#periodMs = options.periodMs;
     this.#own = options.own;
     this.#records = options.records;
     this.#isMixed = options.isMixed;
@@ -138,7 +126,7 @@ export class Announcer {
     this.#refill(nowMs);
     const isBehind = !isSame(this.#announced, this.#own.at);
     const isNews = isBehind || this.#hasNewRecords;
-    if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#nextBeatMs) return [];
+    if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#beatMs) return [];
     const event = isBehind ? this.#deltaEvent(this.#own.since(this.#announced)) : undefined;
     if (event === undefined) this.skipped++;
     this.#tokens = Math.max(0, this.#tokens - 1);
@@ -149,7 +137,7 @@ export class Announcer {
   /** Returns when {@linkcode tick} must be called next, in milliseconds of the monotonic `SteadyClock`. */
   nextMs(): number {
     if (this.#own.at.version === 0n) return Infinity;
-    if (isSame(this.#announced, this.#own.at) && !this.#hasNewRecords) return this.#nextBeatMs;
+    if (isSame(this.#announced, this.#own.at) && !this.#hasNewRecords) return this.#beatMs;
     return this.#tokensAtMs + Math.max(0, 1 - this.#tokens) * DELTA_REFILL_MS;
   }
 
@@ -158,15 +146,10 @@ export class Announcer {
     this.#tokensAtMs = nowMs;
   }
 
-  get #nextBeatMs(): number {
-    return Math.min(this.#beatMs, this.#last.atMs + this.#last.share * this.#periodMs());
-  }
-
   #said({ nowMs, isNews }: { nowMs: number; isNews: boolean }): void {
     this.#announced = this.#own.at;
     this.#hasNewRecords = false;
     const share = 0.9 + 0.1 * this.#random.float();
-    this.#last = { atMs: nowMs, share };
     this.#beatMs = isNews ? nowMs + share * HEARTBEAT_MS : Infinity;
   }
 

@@ -2,20 +2,19 @@ import assert from "node:assert/strict";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { seededRandom } from "../../../../gossip/random.ts";
 import { HeartbeatSchema, StateUpdateSchema } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { Announcer, clusterEventSubject, gossipedHeartbeatMs } from "./announcer.ts";
+import { Announcer, clusterEventSubject } from "./announcer.ts";
 import { HEARTBEAT_MS, HEARTBEATS_PER_DIGEST, MAX_DELTAS, MAX_EVENT_BYTES, REFUTE_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
 import { GOSSIP } from "./tags.ts";
 import { local, spawnRequest, workload } from "./testing.ts";
 
-function announced(periodMs = () => Infinity) {
+function announced() {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
   const announcer = new Announcer({
     own,
     isMixed: () => false,
     random: seededRandom(1),
     records: () => 0n,
-    periodMs,
   });
   const change = (restarts: number, nowMs: number) => {
     const updates = own.update(local([workload("w", { restarts })]), { steadyMs: nowMs, wallMs: nowMs });
@@ -23,10 +22,6 @@ function announced(periodMs = () => Infinity) {
   };
   return { own, announcer, change };
 }
-
-Deno.test("the total rate of gossiped heartbeats is constant in large clusters", () => {
-  assert.deepEqual([1, 5, 50, 100, 1_000].map(gossipedHeartbeatMs), [5_000, 5_000, 5_000, 10_000, 100_000]);
-});
 
 Deno.test("rule 2b: a change is announced immediately, and one heartbeat follows it", () => {
   const { announcer, change } = announced();
@@ -39,19 +34,6 @@ Deno.test("rule 2b: a change is announced immediately, and one heartbeat follows
   const [beat] = announcer.tick(nextMs);
   assert.equal(beat.name, GOSSIP.heartbeat);
   assert.equal(fromBinary(HeartbeatSchema, beat.payload).version, 1n);
-  assert.equal(announcer.nextMs(), Infinity);
-});
-
-Deno.test("heartbeats are gossiped periodically only while a member needs them", () => {
-  let periodMs = Infinity;
-  const { announcer, change } = announced(() => periodMs);
-  change(0, 0);
-  announcer.tick(HEARTBEAT_MS);
-  assert.deepEqual(announcer.tick(60_000), []);
-  periodMs = 20_000;
-  assert.equal(announcer.tick(60_000)[0].name, GOSSIP.heartbeat);
-  assert.ok(announcer.nextMs() >= 78_000 && announcer.nextMs() <= 80_000);
-  periodMs = Infinity;
   assert.equal(announcer.nextMs(), Infinity);
 });
 
@@ -97,7 +79,6 @@ Deno.test("a small record is sent at once; large ones and bursts are announced b
     isMixed: () => false,
     random: seededRandom(1),
     records: () => digest,
-    periodMs: () => HEARTBEAT_MS,
   });
   announcer.changed(own.update(local([]), { steadyMs: 0, wallMs: 0 }), 0);
   const write = (bytes: number, nowMs: number) => {
@@ -124,11 +105,11 @@ Deno.test("heartbeats contain the records' digest after a change, and now and th
     isMixed: () => false,
     random: seededRandom(1),
     records: () => digest,
-    periodMs: () => HEARTBEAT_MS,
   });
   own.update(local([]), { steadyMs: 0, wallMs: 0 });
   const digests = Array.from({ length: 2 * HEARTBEATS_PER_DIGEST + 2 }, (_, i) => {
     if (i === HEARTBEATS_PER_DIGEST + 2) digest = 6n;
+    announcer.refute(i * 60_000);
     const [event] = announcer.tick(i * 60_000);
     return (i === 0
       ? fromBinary(StateUpdateSchema, event.payload)

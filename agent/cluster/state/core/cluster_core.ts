@@ -6,7 +6,7 @@ import {
   type StateUpdate,
   StateUpdateSchema,
 } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { Announcer, gossipedHeartbeatMs } from "./announcer.ts";
+import { Announcer } from "./announcer.ts";
 import { type ClusterCoreOptions, CoreContext } from "./context.ts";
 import {
   type ClusterEffect,
@@ -78,7 +78,6 @@ export class ClusterCore {
       random,
       isMixed: () => context.isMixed,
       records,
-      periodMs: () => context.ring.gossiping.length > 0 ? gossipedHeartbeatMs(context.size) : Infinity,
     });
     this.#stopped = new TombstoneWatch(context, (tombstone) => {
       this.#announce(own.bury(tombstone, context.wallMs));

@@ -7,11 +7,6 @@ export const WATCHERS = 3;
 /** Number of nodes that a node watches if all those that it usually watches are silent. It may be cut off from most of the cluster. */
 export const MAX_WATCHED = 64;
 /**
- * Number of nodes up to which the interval of gossiped heartbeats is constant, as in version 0.1.0. In larger clusters it grows
- * linearly with the number of nodes.
- */
-export const HEARTBEAT_FULL_RATE_NODES = 50;
-/**
  * Number of gossip events (heartbeats and state changes) after which a node announces the digest of its records again, even if the
  * digest has not changed.
  */

@@ -14,7 +14,7 @@ export interface MembershipChange {
   forgotten: NodeView[];
   /** Whether the ranking of the nodes that reschedule workloads may have changed. */
   isRankingChanged: boolean;
-  /** Whether nodes were added or removed, or have changed the way in which they send heartbeats. */
+  /** Whether nodes were added or removed, or have changed their kind. */
   isRingChanged: boolean;
 }
 
@@ -81,7 +81,6 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     if (member.id === selfId) continue;
     const before = table.get(member.id);
     const respawnBefore = before?.member.tags[TAG.respawn];
-    const watchersBefore = before?.member.tags[TAG.watchers];
     const kindBefore = before?.kind;
     const view = table.member(member, nowMs);
     if (view === undefined) {
@@ -109,7 +108,7 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     ) {
       change.isRankingChanged = true;
     }
-    if (kindBefore !== view.kind || watchersBefore !== member.tags[TAG.watchers]) change.isRingChanged = true;
+    if (kindBefore !== view.kind) change.isRingChanged = true;
     if (isMoved) context.touch(view);
   }
   return change;

@@ -145,10 +145,7 @@ export type ServingRevision =
   & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
   & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld">>;
 
-/**
- * Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count, because a controller
- * of 0.1.0 ends a rolling update without clearing them.
- */
+/** Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count. */
 export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: ServingRevision): Set<string> {
   const ids = new Set(phase === "done" ? servingIds : [...servingIds, ...addedIds]);
   return phase === "rolling" ? ids.difference(new Set(drainedIds)) : ids;

@@ -1,5 +1,4 @@
 import { FORMATS } from "../../../../runtime/lib/formats.ts";
-import { TTL_TAG } from "../../../spec/ttl.ts";
 
 /** Names of the agents' Serf tags. All members can read the values of the tags. */
 export const TAG = {
@@ -17,25 +16,13 @@ export const TAG = {
   certificates: "acme",
   /** Id of the node's store of votes on volumes. */
   voter: "vt",
-  /** "1" if the agent knows `min_copies`. Version 0.1.0 would ignore that field of a volume, and drop it. */
-  minCopies: "hc.min",
-  /** "1" if the agent routes the further subnets of other nodes. Version 0.1.0 knows only their first. */
-  furtherSubnets: "hc.sn",
-  /** "1" if the agent sends its heartbeats to its watchers. Version 0.1.0 gossips them, and expects that of all others. */
-  watchers: "hc.w",
-  /** "1" if the agent has a quota for each group of records. Version 0.1.0 has less room for all of them together. */
-  quotas: "hc.q",
-  /** "1" if the agent keeps a history of events and incidents, and passes it on. */
-  history: "hc.h",
-  /** "1" if the agent removes workloads after their time to live. */
-  ttl: TTL_TAG,
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
   removing: "hc.removing",
   /** The node's standing in the elections for the way in, as JSON. It too is only in the signed state. */
   entry: "hc.entry",
-  /** Whose logs the node has; see `agent/scheduling/logs/log_tag.ts`. Only in the signed state. Version 0.1.0 lacks it. */
+  /** Whose logs the node has; see `agent/scheduling/logs/log_tag.ts`. Only in the signed state. */
   logs: "hc.logs",
 } as const;
 
@@ -65,11 +52,6 @@ export const GOSSIP = {
 /** User events that Serf's push/pull need not repeat. Nodes find what they have missed by comparing digests, at lower cost. */
 export const TRANSIENT_EVENTS = [GOSSIP.stateDelta, GOSSIP.heartbeat, GOSSIP.doubt];
 
-/** Reports whether a member with these tags runs an agent that gossips all its heartbeats, and needs those of all others. */
-export function gossipsHeartbeats(tags: Readonly<Record<string, string>>): boolean {
-  return !isForeign({ tags }) && tags[TAG.watchers] === undefined;
-}
-
 /**
  * Reports whether a member runs the Go original or is a stock Serf agent. Such members support gossip queries, but not the calls
  * between Hypercore agents.
@@ -83,19 +65,4 @@ export function isBeingRemoved(
   { header }: { header?: { tags?: Readonly<Record<string, string>> } },
 ): boolean {
   return header?.tags?.[TAG.removing] !== undefined;
-}
-
-/** Reports whether a member with these tags runs an agent that does not know `min_copies`. */
-export function ignoresMinCopies(tags: Readonly<Record<string, string>> = {}): boolean {
-  return !isForeign({ tags }) && tags[TAG.minCopies] === undefined;
-}
-
-/** Reports whether a member with these tags runs an agent that knows only the first subnet of each node. */
-export function ignoresFurtherSubnets(tags: Readonly<Record<string, string>> = {}): boolean {
-  return !isForeign({ tags }) && tags[TAG.furtherSubnets] === undefined;
-}
-
-/** Reports whether a member runs an agent with the smaller record store of version 0.1.0. */
-export function lacksQuotas({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
-  return !isForeign({ tags }) && tags[TAG.quotas] === undefined;
 }

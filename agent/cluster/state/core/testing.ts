@@ -58,7 +58,7 @@ export function member(id: string, init: Partial<ClusterMember> = {}): ClusterMe
     name: `name-${id}`,
     status: "alive",
     address: { host: "10.0.0.1", port: 7946 },
-    tags: { [TAG.protocol]: PROTOCOL_VERSION, [TAG.id]: id, [TAG.respawn]: "1", [TAG.watchers]: "1" },
+    tags: { [TAG.protocol]: PROTOCOL_VERSION, [TAG.id]: id, [TAG.respawn]: "1" },
     ...init,
   };
 }

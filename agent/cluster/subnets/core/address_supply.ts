@@ -16,18 +16,12 @@ export interface SupplyFacts {
   pool: string;
   /** Number of free subnets of that size in the pool. */
   freeSubnets: number;
-  /** Name of a member whose agent would not route a further subnet; absent if there is none. */
-  outdatedNode?: string;
 }
 
 /** Returns the addresses that a node can have, and the way past the limit that it meets first. */
-export function addressSupply({ cidrs, pool, freeSubnets, outdatedNode }: SupplyFacts): AddressSupply {
+export function addressSupply({ cidrs, pool, freeSubnets }: SupplyFacts): AddressSupply {
   const allowed = MAX_FURTHER_SUBNETS + 1 - cidrs.length;
   const withFurther = (count: number) => addressCount(cidrs) + count * addressCount([cidrs[0]]);
-  if (allowed > 0 && outdatedNode !== undefined) {
-    const remedy = `upgrade node "${outdatedNode}", which could not reach a further subnet`;
-    return { max: withFurther(0), remedy };
-  }
   if (freeSubnets < allowed) {
     return {
       max: withFurther(freeSubnets),

@@ -11,13 +11,12 @@ Deno.test("the default subnets have an address for every workload that a node ad
   assert(supply({}).max >= MAX_WORKLOADS);
 });
 
-Deno.test("a node's addresses end with its subnets, the pool, or an outdated member", () => {
+Deno.test("a node's addresses end with its subnets or the pool", () => {
   const cidrs = Array.from({ length: MAX_FURTHER_SUBNETS + 1 }, (_, n) => `10.48.${n}.0/28`);
   const cases: [Partial<SupplyFacts>, number, RegExp][] = [
     [{ cidrs: cidrs.slice(0, 2) }, 17 * 13, /--subnet that is larger than 10.48.0.0\/28/],
-    [{ cidrs, freeSubnets: 0, outdatedNode: "n2" }, 17 * 13, /--subnet that/],
+    [{ cidrs, freeSubnets: 0 }, 17 * 13, /--subnet that/],
     [{ freeSubnets: 1 }, 2 * 253, /--subnet-pool that is larger than 10.48.0.0\/12/],
-    [{ outdatedNode: "n2" }, 253, /upgrade node "n2"/],
   ];
   for (const [facts, max, remedy] of cases) {
     assert.equal(supply(facts).max, max);

@@ -44,7 +44,7 @@ type Entry = AddressRange & { nodeId: string; claim: SubnetClaim; isFurther: boo
 /**
  * The claims of all nodes. Of two that overlap, the older one wins, and then that of the lower node id. So all nodes that know the
  * same claims agree on the holders, in whichever order they have learned of them. A first subnet wins over any further one, because
- * nodes of 0.1.0 know only the former.
+ * a node cannot work without it.
  */
 export class Claims {
   readonly #claims = new Map<string, Claim>();

@@ -15,12 +15,10 @@ export interface ClashOptions {
   nodeId: string;
   own: { cidr: string; virtualNetwork: string; routes: readonly string[] };
   nameOf: (nodeId: string) => string;
-  /** Name of a member whose agent does not route further subnets; absent if there is none. */
-  outdatedNode?: string;
 }
 
 /** Returns the clashes of a node's ranges and of the other nodes' subnets with its routes, and with the ranges of the oldest node. */
-export function findClashes(claims: Claims, { nodeId, own, nameOf, outdatedNode }: ClashOptions): Clash[] {
+export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOptions): Clash[] {
   const clashes: Clash[] = [];
   const furtherOf = (id: string) => claims.furtherOf(id).map(({ cidr }) => cidr);
   const routeInto = (cidr: string) => own.routes.find((route) => overlaps(cidr, route));
@@ -28,12 +26,6 @@ export function findClashes(claims: Claims, { nodeId, own, nameOf, outdatedNode 
     clashes.push({
       text: `has the subnet ${cidr}, which overlaps its route to ${routeInto(cidr)}`,
       remedy: "give it another --subnet",
-    });
-  }
-  if (outdatedNode !== undefined && furtherOf(nodeId).length > 0) {
-    clashes.push({
-      text: `has further subnets, whose workloads node "${outdatedNode}" cannot reach`,
-      remedy: "upgrade that node",
     });
   }
   const shared = routeInto(own.virtualNetwork);

@@ -43,7 +43,7 @@ export function examine(
     crashes: state.crashes,
     fault: kind === undefined ? "" : `${kind} ${state.restarts}`,
   };
-  // Version 0.1.0 counts no crashes, so a change of the status counts too.
+  // A change of the status counts too, because the Go original publishes no number of crashes.
   const isNew = known !== undefined && kind !== undefined && known.fault !== memory.fault;
   const crashes = Math.max(
     state.crashes - (known?.crashes ?? state.crashes),

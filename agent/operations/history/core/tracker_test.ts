@@ -52,7 +52,7 @@ Deno.test("a crash is noticed if only the next run is seen, and a restart on req
   ]);
 });
 
-Deno.test("crashes are counted on a node of 0.1.0, and not again after a restart", () => {
+Deno.test("crashes are counted by the status alone, and not again after a restart", () => {
   const witness = well().sees(10, { web: [crashed(0, { restarts: 0 })] }).sees(20, {
     web: [crashed(0, { restarts: 1 })],
   })

@@ -4,7 +4,6 @@
  * @module
  */
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
-import { ignoresMinCopies } from "../../../cluster/state/core/tags.ts";
 import { hasDiverged } from "../../../storage/mirrors/core/lineage.ts";
 import { copiesOf, KEPT_FILE, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../../../storage/volumes/core/register.ts";
@@ -69,7 +68,7 @@ export function minimumsToLower(
 /** Reports whether a node has a copy of a volume with `min_copies`, or could get one, as far as the snapshot tells. */
 export function canHaveCopy({ id, tags, refusesCopies }: NodeInfo, register: Register): boolean {
   return copiesOf(register).some(({ nodeId }) => nodeId === id) ||
-    !(refusesCopies || tags.copies === "no" || ignoresMinCopies(tags));
+    !(refusesCopies || tags.copies === "no");
 }
 
 /** Returns the stamp of a copy with which the volume can continue, or else the reason. */
@@ -80,7 +79,6 @@ function usableStamp(
   const node = snapshot.nodes.get(nodeId), stamp = node?.stamps?.get(id);
   if (node?.life !== "live") return "that node is unreachable";
   if (stamp?.isIncomplete) return "a catch-up has partly overwritten it";
-  // Version 0.1.0 drops the lineage, and does not mark the target of a catch-up.
   if (!stamp?.counter || register.mirroring!.lineage === undefined) {
     return "no stamp shows that it is complete";
   }

@@ -17,8 +17,8 @@ export type Presence = "serving" | "idle" | "leaving" | "absent";
 /** Outcome of a call that has failed. `down`: the node no longer counts as live. */
 export type NoAnswer = "silent" | "down";
 
-/** A node's answer to the request to update its routes. Version 0.1.0 answers `unsupported`. */
-export type RouteAnswer = "applied" | "unsupported" | NoAnswer;
+/** A node's answer to the request to update its routes. */
+export type RouteAnswer = "applied" | NoAnswer;
 
 /** A dialogue with one node. After `ask`, its driver calls that node and passes the answer. It passes a monotonic time after each step. */
 export type Dialogue<Answer, T> = Generator<
@@ -30,7 +30,6 @@ export type Dialogue<Answer, T> = Generator<
 /** Waits until a node routes to the remaining instance. Returns false if it counts as live, but has not confirmed that in time. */
 export function* awaitRoute(nowMs: number): Dialogue<RouteAnswer, boolean> {
   const answer = yield* askPatiently<RouteAnswer>(nowMs);
-  if (answer === "unsupported") yield { pauseMs: GOSSIP_MARGIN_MS };
   return answer !== "silent";
 }
 

@@ -6,8 +6,7 @@
  */
 import type { DiskLevel } from "../../../../runtime/disk_level.ts";
 import { MAX_COPY_BYTES, MIN_COPY_BYTES } from "../../../../runtime/mirror/contract.ts";
-import type { Mirroring } from "../../volumes/core/register.ts";
-import { FORMER_DEFAULT_BYTES, leastSize, wholeSize } from "./mirror_settings.ts";
+import { ASSUMED_BYTES, leastSize, wholeSize } from "./mirror_settings.ts";
 
 /** Free share of a volume below which it is nearly full. */
 const LOW_SHARE = 0.1;
@@ -18,7 +17,7 @@ const [STEP, URGENT_STEP] = [0.25, 0.05];
 
 /** Returns the size of a new volume. `rooms` has the space that each copy can take, bytes; undefined for a node that does not tell. */
 export function firstSize(dataBytes: number, rooms: readonly (number | undefined)[]): number {
-  const assumed = rooms.map((room) => room ?? Math.max(FORMER_DEFAULT_BYTES, 2 * dataBytes));
+  const assumed = rooms.map((room) => room ?? Math.max(ASSUMED_BYTES, 2 * dataBytes));
   return Math.max(MIN_COPY_BYTES, leastSize(dataBytes), possibleSize(dataBytes, assumed));
 }
 
@@ -39,14 +38,6 @@ export function nextSize(
 export function isNearlyFull({ free, total }: DiskLevel, capacityBytes = Infinity): boolean {
   const level = { free, total: { ...total, bytes: Math.min(total.bytes, capacityBytes) } };
   return isLow(level, "bytes") || isLow(level, "inodes");
-}
-
-/**
- * Reports whether a volume has the size that version 0.1.0 gave by default. That version did not record whether a size was asked for.
- * `asked` has the size that each mount of a workload gives; zero for none.
- */
-export function hasFormerDefault({ sizeBytes, limitBytes }: Mirroring, asked: readonly number[]): boolean {
-  return !limitBytes && sizeBytes === FORMER_DEFAULT_BYTES && Math.max(...asked) === 0;
 }
 
 function possibleSize(dataBytes: number, rooms: readonly number[]): number {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { firstValue } from "../../volumes/core/epochs.ts";
-import { capacityOf, PLAIN } from "../../volumes/core/mirroring.ts";
-import { firstSize, hasFormerDefault, nextSize } from "./growth.ts";
+import { capacityOf } from "../../volumes/core/mirroring.ts";
+import { firstSize, nextSize } from "./growth.ts";
 import { beginMirroring, setCopies, setOwnSize } from "./steps.ts";
 
 const GIB = 2 ** 30;
@@ -12,7 +12,7 @@ Deno.test("a volume without a size begins as large as its fullest disk allows", 
   assert.equal(first(0, 80, 54), 54);
   assert.equal(first(17, 80, 18), 20, "its data fits");
   assert.deepEqual([first(0, 9_000), first(500, 9_000), first(3_000, 9_000)], [1_024, 2_000, 8_192]);
-  assert.deepEqual([first(0, 80, undefined), first(7, 80, undefined)], [10, 14], "beside version 0.1.0");
+  assert.deepEqual([first(0, 80, undefined), first(7, 80, undefined)], [10, 14], "a node does not answer");
 });
 
 Deno.test("a volume grows in bytes and inodes while all disks have room", () => {
@@ -34,16 +34,4 @@ Deno.test("a size ends the growth of a volume, and never shrinks its file system
   assert.deepEqual(sizes.map(({ sizeBytes }) => sizeBytes), [5, 5, 7, 9]);
   assert.deepEqual(sizes.map(capacityOf), [5, 3, 7, 9]);
   assert.equal(setOwnSize(primary, 9)(set(5)(value)!), undefined);
-});
-
-Deno.test("a volume of 0.1.0 grows only if it has the default size by default", () => {
-  const old = { ...PLAIN, sizeBytes: 10 * GIB };
-  assert.deepEqual([[0], [], [0, 10 * GIB]].map((asked) => hasFormerDefault(old, asked)), [
-    true,
-    false,
-    false,
-  ]);
-  for (const given of [{ sizeBytes: GIB }, { limitBytes: 10 * GIB }]) {
-    assert.ok(!hasFormerDefault({ ...old, ...given }, [0]));
-  }
 });

@@ -7,17 +7,14 @@ import { formatSize } from "../../../../runtime/disk_level.ts";
 import { capacityOf, growsByItself } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
-/** Size that version 0.1.0 gives a mirrored volume by default, unless its data needs more. */
-export const FORMER_DEFAULT_BYTES = 10 * 2 ** 30;
+/** Size of a volume that was given none, while the free space of its nodes is unknown. */
+export const ASSUMED_BYTES = 10 * 2 ** 30;
 /** Share of a new file system that files can take. The rest is for its journal and its tables. */
 const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
 /** The configured number of copies and size of a volume. With a size of zero it grows by itself. */
-export interface MirrorSettings extends Pick<Mirroring, "wanted" | "requested" | "sizeBytes"> {
-  /** Whether an operator names the size, which may be the present one. */
-  isSizeNamed?: boolean;
-}
+export type MirrorSettings = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
 
 /** The setting `min_copies` of a volume. */
 export type Minimum = Required<Pick<Mirroring, "minCopies" | "requestedMin">>;
@@ -84,7 +81,7 @@ export function changedMinimums(group: readonly GroupVolume[], requested: number
 }
 
 /**
- * Reports whether a volume may have lost its mirror settings in a recovery, because the backups of version 0.1.0 have none. Its workload
+ * Reports whether a volume was restored without mirror settings, as from a backup that is older than they are. Its workload
  * then asks for them again, and must start even if the copies are not possible yet.
  */
 export function mayHaveLostSettings(register: Register | undefined): boolean {

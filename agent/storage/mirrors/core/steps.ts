@@ -18,7 +18,7 @@ import {
 } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
-import { FORMER_DEFAULT_BYTES, type MirrorSettings } from "./mirror_settings.ts";
+import { ASSUMED_BYTES, type MirrorSettings } from "./mirror_settings.ts";
 
 /** The primary of a mirrored volume: the node that mounts it (the register's `holder`), and that node's copy. */
 export type Primary = Pick<Register, "holder" | "copyId">;
@@ -39,17 +39,15 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
 /** Stores the number of copies and the size. More copies do not bring back a `minCopies` that fewer had lowered. */
 export function setCopies(
   primary: Primary,
-  { wanted, requested, sizeBytes: given, isSizeNamed }: MirrorSettings,
+  { wanted, requested, sizeBytes: given }: MirrorSettings,
 ): Update {
   return (current) => {
     const present = isMirrored(current) ? current.mirroring!.sizeBytes : 0;
-    // Version 0.1.0 did not record whether a size was asked for. That stays open, so that `hasFormerDefault` can decide it.
-    const isUndecided = given > 0 && given === present && !current.mirroring!.limitBytes && !isSizeNamed;
-    const limitBytes = isUndecided ? 0 : given || NO_LIMIT;
-    // The conversion replaces the former default, unless version 0.1.0 performs it.
+    const limitBytes = given || NO_LIMIT;
+    // The conversion replaces the assumed size.
     const sizes = wanted === 1
       ? { sizeBytes: 0, limitBytes: 0 }
-      : { sizeBytes: Math.max(present, given) || FORMER_DEFAULT_BYTES, limitBytes };
+      : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };
     const minCopies = current.mirroring?.minCopies ? minCopiesOf(current) : 0;
     return amend(primary, { wanted, requested, ...sizes, minCopies })(current);
   };

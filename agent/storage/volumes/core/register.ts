@@ -84,10 +84,7 @@ export interface Mirroring {
   requestedMin?: number;
   /** Size that its file system should have. */
   sizeBytes: number;
-  /**
-   * Size that it was given, or `NO_LIMIT`. Less than `sizeBytes` if it had grown before. Zero or absent after version 0.1.0 has stored
-   * the value; the limit is then `sizeBytes`.
-   */
+  /** Size that it was given, or `NO_LIMIT`. Less than `sizeBytes` if it had grown before. Zero or absent with a single copy. */
   limitBytes?: number;
   /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
   copies: MirrorCopy[];
@@ -102,7 +99,7 @@ export interface Mirroring {
   isNearlyFull: boolean;
   /** Whether the holder has mounted the file system read-only, because it cannot be repaired unattended. */
   isDamaged: boolean;
-  /** Absent before the first mount. A node of version 0.1.0 drops it; it then begins anew at the next mount. */
+  /** Absent before the first mount. */
   lineage?: Lineage;
 }
 

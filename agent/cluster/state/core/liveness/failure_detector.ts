@@ -1,11 +1,9 @@
-import { gossipedHeartbeatMs } from "../announcer.ts";
 import type { CoreContext } from "../context.ts";
 import type { MachineProbe } from "../contract.ts";
 import {
   BROKEN_LINK_MS,
   DOUBT_AFTER_MS,
   FETCH_TIMEOUT_MS,
-  HEARTBEAT_FULL_RATE_NODES,
   HEARTBEAT_LATE_MS,
   HEARTBEAT_MS,
   MACHINE_PROBE_MS,
@@ -17,7 +15,6 @@ import {
   WATCHERS,
 } from "../limits.ts";
 import type { NodeView } from "../state_table.ts";
-import { gossipsHeartbeats } from "../tags.ts";
 
 /** Time by which a heartbeat may be late before its sender is asked for another one, milliseconds. */
 const ASK_LATE_MS = 100;
@@ -42,8 +39,8 @@ export interface FailureDetectorOptions {
 /** A live node from which this one expects to hear. Times are monotonic milliseconds. */
 interface Watch {
   view: NodeView;
-  /** `watcher`: this node tells all others of its doubts. `own`: it judges only for itself, as about version 0.1.0. `once`: the watch ends when the node is heard. */
-  role: "watcher" | "own" | "once";
+  /** `watcher`: this node tells all others of its doubts. `once`: the watch ends when the node is heard. */
+  role: "watcher" | "once";
   /** Start of the node's silence. */
   sinceMs: number;
   /** What happens next if the node stays silent, and when. */
@@ -153,8 +150,7 @@ export class FailureDetector {
   /** Handles the report of another node that it reaches a node that this one does not. */
   reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
-    // Version 0.1.0 refutes no doubts, and gossips its heartbeats anyway.
-    if (nowMs < (this.#stale.get(view) ?? Infinity) || gossipsHeartbeats(view.member.tags)) return;
+    if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
     // The link between the two may be broken. The refutation then arrives through other nodes.
     this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);
     this.#gossipDoubt(view.id, 0);
@@ -192,18 +188,17 @@ export class FailureDetector {
   #choose(): void {
     const { ring } = this.#context;
     this.#mustChoose = false;
-    const roles = new Map<NodeView, Watch["role"]>();
+    const watched = new Set<NodeView>();
     let [silent, trusted] = [0, 0];
     for (const view of ring.predecessors()) {
       if (trusted >= (silent < WATCHERS ? WATCHERS : MAX_WATCHED)) break;
-      if (view.life === "live") roles.set(view, "watcher");
+      if (view.life === "live") watched.add(view);
       if (view.life === "live" && !this.#watches.get(view.id)?.isDoubted) trusted++;
       else if (trusted === 0) silent++;
     }
-    for (const view of ring.gossiping) if (view.life === "live") roles.set(view, "own");
-    for (const [view, role] of roles) (this.#watches.get(view.id) ?? this.#add(view, role)).role = role;
+    for (const view of watched) (this.#watches.get(view.id) ?? this.#add(view, "watcher")).role = "watcher";
     for (const [id, watch] of this.#watches) {
-      if (roles.has(watch.view) || watch.role === "once") continue;
+      if (watched.has(watch.view) || watch.role === "once") continue;
       if (watch.isDoubted) watch.role = "once";
       else this.#watches.delete(id);
     }
@@ -232,11 +227,11 @@ export class FailureDetector {
 
   /** Expects the next heartbeat within one interval after `sinceMs`. */
   #expect(watch: Watch, sinceMs: number): void {
-    const periodMs = this.#periodMs(watch), wasNext = watch.stepMs <= this.#nextMs;
+    const wasNext = watch.stepMs <= this.#nextMs;
     watch.sinceMs = sinceMs;
     watch.step = "ask";
-    watch.stepMs = sinceMs + periodMs + ASK_LATE_MS;
-    watch.lookMs = sinceMs + (MISSED_HEARTBEATS - 1) * periodMs;
+    watch.stepMs = sinceMs + HEARTBEAT_MS + ASK_LATE_MS;
+    watch.lookMs = sinceMs + DOUBT_AGENT_MS;
     watch.probe = undefined;
     watch.isDoubted = false;
     // Saves a wake-up for each heartbeat that is on time.
@@ -251,19 +246,14 @@ export class FailureDetector {
     }
   }
 
-  #periodMs({ view }: Watch): number {
-    return gossipsHeartbeats(view.member.tags) ? gossipedHeartbeatMs(this.#context.size) : HEARTBEAT_MS;
-  }
-
   /** Asks a silent node for a heartbeat, or probes its machine. Adds the ids of the nodes to ask to `asked`. */
   #step(watch: Watch, asked: string[]): void {
-    const { nowMs, table } = this.#context, { id, member } = watch.view;
-    const isGossiping = gossipsHeartbeats(member.tags);
+    const { nowMs } = this.#context, { id } = watch.view;
     if (watch.step === "ask") {
       // While this node was stalled, it could not have heard the other one.
       watch.lookMs += nowMs - watch.stepMs;
       watch.sinceMs += nowMs - watch.stepMs;
-      if (!isGossiping) asked.push(id);
+      asked.push(id);
       watch.step = "probe";
       watch.stepMs = nowMs + HEARTBEAT_LATE_MS - ASK_LATE_MS;
       return;
@@ -273,9 +263,7 @@ export class FailureDetector {
     }
     const withinMs = watch.step === "probe" ? DOUBT_AFTER_MS : MACHINE_PROBE_MS - DOUBT_AFTER_MS;
     watch.step = "ask";
-    watch.stepMs = nowMs + this.#periodMs(watch) + ASK_LATE_MS;
-    // In large clusters, gossiped heartbeats are often late.
-    if (isGossiping && table.nodes.size >= HEARTBEAT_FULL_RATE_NODES) return;
+    watch.stepMs = nowMs + HEARTBEAT_MS + ASK_LATE_MS;
     watch.probe = { nodeId: id, withinMs, endMs: nowMs + withinMs };
     this.#probeEnds.push(watch.probe.endMs);
     this.#context.emit({ kind: "probe-machine", ...watch.probe });
@@ -285,7 +273,7 @@ export class FailureDetector {
   #look(watch: Watch): void {
     const { nowMs } = this.#context;
     this.#report(watch);
-    const staleMs = watch.sinceMs + MISSED_HEARTBEATS * this.#periodMs(watch);
+    const staleMs = watch.sinceMs + MISSED_HEARTBEATS * HEARTBEAT_MS;
     const hasFailed = this.#options.isUnresponsive(watch.view.id) || nowMs > staleMs + FETCH_TIMEOUT_MS;
     watch.lookMs = Math.max(nowMs + LOOK_MS, staleMs);
     if (hasFailed && nowMs >= staleMs) this.#markStale(watch.view, nowMs + STALE_AGENT_MS);

@@ -1,14 +1,10 @@
 import assert from "node:assert/strict";
-import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import {
-  DirectMessageSchema,
-  DoubtSchema,
-  HeartbeatSchema,
-} from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { create, toBinary } from "@bufbuild/protobuf";
+import { DoubtSchema } from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ClusterCore } from "../cluster_core.ts";
 import type { ClusterEffect } from "../contract.ts";
 import { HEARTBEAT_MS, MAX_DOUBTS, MAX_MACHINE_PROBES, MAX_WATCHED, WATCHERS } from "../limits.ts";
-import { GOSSIP, TAG } from "../tags.ts";
+import { GOSSIP } from "../tags.ts";
 import { Bench, core, local, member, START_MS, workload } from "../testing.ts";
 
 const ids = (count: number) => Array.from({ length: count }, (_, i) => `n${String(i).padStart(3, "0")}`);
@@ -97,47 +93,6 @@ Deno.test("rule 8: the number of machines that are probed at a time is limited",
   const probes = (effects: ClusterEffect[]) => effects.filter(({ kind }) => kind === "probe-machine").length;
   const first = ids(MAX_MACHINE_PROBES + 11).flatMap((id) => self.userEvent(nowMs, GOSSIP.doubt, doubt(id)));
   assert.deepEqual([probes(first), probes(self.tick(nowMs + 1_300))], [MAX_MACHINE_PROBES, 10]);
-});
-
-Deno.test("all nodes gossip heartbeats and watch a member of 0.1.0 until it is upgraded", () => {
-  const bench = settled(6), { [TAG.watchers]: _, ...tags } = member("old").tags;
-  const beat = toBinary(HeartbeatSchema, create(HeartbeatSchema, { nodeId: "old" }));
-  const lives = () => new Set(bench.cores.values().map((each) => each.lifeOf("old")));
-  const gossips = () => {
-    const { eventBytes } = bench;
-    for (const [id, each] of bench.cores) bench.feed(id, each.userEvent(bench.nowMs, GOSSIP.heartbeat, beat));
-    bench.advance(HEARTBEAT_MS);
-    return bench.eventBytes > eventBytes;
-  };
-  bench.members.set("old", member("old", { tags }));
-  bench.shareMembers();
-  for (let i = 0; i < 6; i++) assert(gossips());
-  assert.deepEqual(lives(), new Set(["live"]));
-  bench.advance(3 * HEARTBEAT_MS);
-  assert.deepEqual(lives(), new Set(["stale"]));
-  bench.feed("old", bench.add("old").localChanged(bench.nowMs, local([])));
-  bench.advance(3 * HEARTBEAT_MS);
-  bench.cores.delete("old");
-  assert.deepEqual([lives(), gossips()], [new Set(["live"]), false]);
-});
-
-Deno.test("a member of 0.1.0 is not doubted, because it cannot refute that", () => {
-  const self = deaf(3), { [TAG.watchers]: _, ...tags } = member("old").tags;
-  self.members(START_MS, [...ids(3).map((id) => member(id)), member("old", { tags })]);
-  const live = toBinary(
-    DirectMessageSchema,
-    create(DirectMessageSchema, { heartbeat: { nodeId: "n001" }, live: [{ nodeId: "old" }] }),
-  );
-  const effects: ClusterEffect[] = [];
-  for (let nowMs = START_MS; nowMs < START_MS + 70_000; nowMs += 1_000) {
-    effects.push(...self.direct(nowMs, live));
-  }
-  const doubted = effects.flatMap((effect) =>
-    effect.kind === "event" && effect.name === GOSSIP.doubt
-      ? fromBinary(DoubtSchema, effect.payload).nodeId
-      : []
-  );
-  assert.deepEqual([self.lifeOf("old"), doubted.includes("old")], ["stale", false]);
 });
 
 function isCheck({ effect: { kind } }: { effect: ClusterEffect }): boolean {

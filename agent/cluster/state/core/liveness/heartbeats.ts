@@ -11,7 +11,6 @@ import {
 } from "../limits.ts";
 import { type NodeView, versionOf } from "../state_table.ts";
 import type { StateTracker } from "../state_tracker.ts";
-import { gossipsHeartbeats } from "../tags.ts";
 import { bucketOf, BUCKETS } from "./version_summary.ts";
 
 /** Room for the nodes in one reply to a comparison, and the most that one of them needs beside its id; bytes. */
@@ -60,7 +59,7 @@ export class Heartbeats {
     if (extra.life === "live") receivers.add(extra);
     const heartbeat = { ...own.heartbeat(), records: this.#options.records() };
     this.#send(Array.from(receivers, ({ id }) => id), { heartbeat, summary: table.summary.total(heartbeat) });
-    this.ask(this.#options.detector.stale().filter(takesDirect).map(({ id }) => id));
+    this.ask(this.#options.detector.stale().map(({ id }) => id));
   }
 
   nextMs(): number {
@@ -118,7 +117,7 @@ export class Heartbeats {
 
   /** Asks the next live nodes that were not heard from after `sinceMs`. Must be repeated until enough have replied. */
   #callRoll(sinceMs: number): void {
-    const { nowMs, size, ring: { others, gossiping } } = this.#context;
+    const { nowMs, size, ring: { others } } = this.#context;
     if (nowMs - this.#roll.atMs < QUORUM_LOOK_MS) return;
     const isRepeated = nowMs - this.#roll.atMs < HEARTBEAT_MS;
     const isMissing = ({ life, heardMs }: NodeView) => life === "live" && heardMs <= sinceMs;
@@ -130,9 +129,7 @@ export class Heartbeats {
     }
     this.#roll = { atMs: nowMs, next };
     this.ask(asked);
-    if (size > MAX_ROLL_CALL_FETCHES) return;
-    for (const { id } of gossiping.filter(isMissing)) this.#context.refresh(id);
-    if (isRepeated) asked.forEach(this.#context.refresh);
+    if (isRepeated && size <= MAX_ROLL_CALL_FETCHES) asked.forEach(this.#context.refresh);
   }
 
   #send(
@@ -145,10 +142,6 @@ export class Heartbeats {
     const message = create(DirectMessageSchema, { heartbeat: own.heartbeat(), ...content });
     this.#context.emit({ kind: "direct", nodeIds, payload: toBinary(DirectMessageSchema, message) });
   }
-}
-
-function takesDirect({ member }: NodeView): boolean {
-  return !gossipsHeartbeats(member.tags);
 }
 
 /** Splits nodes into groups that each fit into a reply. */

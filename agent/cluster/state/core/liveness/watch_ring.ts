@@ -1,6 +1,5 @@
 import { WATCHERS } from "../limits.ts";
 import type { NodeView, StateTable } from "../state_table.ts";
-import { gossipsHeartbeats } from "../tags.ts";
 
 /**
  * Decides who watches whom. The nodes form a ring in the order of their ids, which are random, and each is watched by the next
@@ -9,7 +8,7 @@ import { gossipsHeartbeats } from "../tags.ts";
 export class WatchRing {
   readonly #selfId: string;
   readonly #table: StateTable;
-  #sorted: { ring: NodeView[]; gossiping: NodeView[] } | undefined;
+  #sorted: NodeView[] | undefined;
 
   constructor({ selfId, table }: { selfId: string; table: StateTable }) {
     this.#selfId = selfId;
@@ -18,15 +17,10 @@ export class WatchRing {
 
   /** The other nodes of the ring, reachable or not. The first follows this node, and the last precedes it. */
   get others(): readonly NodeView[] {
-    return this.#sort().ring;
+    return this.#sorted ??= this.#sort();
   }
 
-  /** Agents of version 0.1.0 that have neither failed nor left. They are outside the ring, and all nodes watch them. */
-  get gossiping(): readonly NodeView[] {
-    return this.#sort().gossiping.filter(({ member }) => member.status === "alive");
-  }
-
-  /** Must be called after nodes were added or removed, or have changed their version. */
+  /** Must be called after nodes were added or removed, or have changed their kind. */
   changed(): void {
     this.#sorted = undefined;
   }
@@ -42,14 +36,10 @@ export class WatchRing {
     for (let i = others.length - 1; i >= 0; i--) if (others[i].member.status === "alive") yield others[i];
   }
 
-  #sort() {
-    if (this.#sorted !== undefined) return this.#sorted;
-    const ring: NodeView[] = [], gossiping: NodeView[] = [];
-    for (const view of this.#table.nodes.values()) {
-      if (view.kind === "hypercore") (gossipsHeartbeats(view.member.tags) ? gossiping : ring).push(view);
-    }
+  #sort(): NodeView[] {
+    const ring = this.#table.nodes.values().filter(({ kind }) => kind === "hypercore").toArray();
     ring.sort((a, b) => a.id < b.id ? -1 : 1);
     const next = Math.max(0, ring.findIndex(({ id }) => id > this.#selfId));
-    return this.#sorted = { ring: [...ring.slice(next), ...ring.slice(0, next)], gossiping };
+    return [...ring.slice(next), ...ring.slice(0, next)];
   }
 }
