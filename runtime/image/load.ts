@@ -146,15 +146,18 @@ class Load {
       );
     }
     const isSent = ({ digest }: Descriptor) => this.#files.values().some((file) => file.digest === digest);
-    const requireUsable = (blob: Descriptor) => {
-      if (knownLayers?.has(blob.digest) === false && !isSent(blob)) throw lacksBlob(image, blob.digest);
+    const requireBlob = async (blob: Descriptor) => {
+      if (isSent(blob)) return;
+      if (knownLayers?.has(blob.digest) === false) throw lacksBlob(image, blob.digest);
+      await this.#complete(blob, image);
     };
     const source = {
       document: (descriptor: Descriptor) => this.#document(descriptor, image),
       config: async ({ config }: Manifest) => {
-        requireUsable(config);
+        await requireBlob(config);
         return await this.#read(config.digest, MAX_CONFIG_BYTES);
       },
+      isSparse: true,
     };
     const selected = await selectImage(top, { image, host, source });
     if (knownLayers !== undefined && selected.indexes.length > 0) {
@@ -162,10 +165,7 @@ class Load {
       return await this.#register(selected.manifest, { image, onName, knownLayers });
     }
     const { parsed } = selected.manifest;
-    for (const blob of [parsed.config, ...parsed.layers]) {
-      requireUsable(blob);
-      if (!isSent(blob)) await this.#complete(blob, image);
-    }
+    for (const blob of [parsed.config, ...parsed.layers]) await requireBlob(blob);
     const config = checkConfig(await source.config(parsed), { image, host, selected });
     for (const layer of layersToUnpack(parsed, config)) {
       const isTrusted = knownLayers === undefined ||

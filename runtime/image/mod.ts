@@ -207,7 +207,7 @@ export class ImageStore implements AsyncDisposable {
     return { ...await this.#pullVersion(reference, digest, options), name };
   }
 
-  /** Returns the digest that a tag refers to in its registry. Throws `unavailable` if that does not answer in time. */
+  /** Returns the digest that a reference has in its registry. Throws `unavailable` if that does not answer in time. */
   async resolve(text: string, signal?: AbortSignal): Promise<string> {
     const reference = parseReference(text);
     using deadline = new AbortScope([signal], { timeoutMs: RESOLVE_MS, ignoresStalls: true });
@@ -433,7 +433,7 @@ export class ImageStore implements AsyncDisposable {
     const readConfig = ({ config }: Manifest) =>
       readContent(client, config.digest, { maxBytes: MAX_CONFIG_BYTES, signal });
     try {
-      const source = { document, config: readConfig };
+      const source = { document, config: readConfig, isSparse: true };
       const selected = await selectImage(await document(target!), { image, host, source });
       const { parsed: manifest, bytes } = selected.manifest;
       const config = checkConfig(await readConfig(manifest), { image, host, selected });

@@ -158,16 +158,25 @@ class Pull {
     const { host, now } = this.context;
     const { name } = this.request.reference;
     const top = await this.#source.top();
-    const selected = await selectImage(top, {
-      image: name,
-      host,
-      source: {
-        document: ({ digest }) => this.#source.document(digest),
-        config: async ({ config }) => {
-          await this.#fetch(config, new BlobProgress(config.digest, config.size, { now }));
-          return await this.#readConfig(config);
+    const select = (from: { onlyMembers: boolean }) =>
+      selectImage(top, {
+        image: name,
+        host,
+        source: {
+          document: ({ digest }) => this.#source.document(digest, from),
+          config: async ({ config }) => {
+            await this.#source.findPart(config.digest, from);
+            await this.#fetch(config, new BlobProgress(config.digest, config.size, { now }));
+            return await this.#readConfig(config);
+          },
+          isSparse: from.onlyMembers,
         },
-      },
+      });
+    // The variant that other nodes have comes first. A loaded index can list others, which no registry has either.
+    const onlyMembers = this.#source.isFromMembers(top.digest);
+    const selected = await select({ onlyMembers }).catch((error) => {
+      if (!onlyMembers || this.request.signal.aborted) throw error;
+      return select({ onlyMembers: false });
     });
     return { top: top.digest, image: { name, ...selected } };
   }
@@ -233,7 +242,8 @@ class ImageSource {
   readonly #image: { reference: Reference; signal: AbortSignal };
   /** Digests of the blobs that were read at least partially from another node. */
   readonly #fromMembers = new Set<string>();
-  #members: MemberBlobs | undefined;
+  /** Results of the searches among other nodes, the latest last. Each knows only the blobs that it was made for. */
+  readonly #searches: MemberBlobs[] = [];
   #hasRegistryFailed = false;
   /** Registry endpoint that returned the most recently read manifest or index. */
   #endpoint: Endpoint | undefined;
@@ -248,22 +258,43 @@ class ImageSource {
    * node has the image in the same repository.
    */
   async top(): Promise<Document> {
-    const { reference: { digest, tag }, signal } = this.#image;
+    const { digest, tag } = this.#image.reference;
     if (digest === undefined) return await this.#fromRegistry(tag!);
-    this.#members = await this.#options.members?.find(digest, [digest], { isStarting: false, signal });
+    await this.findPart(digest, { onlyMembers: false });
     const repository = repositoryOf(this.#image.reference);
     return await this.#documentOfMembers(digest, repository) ?? await this.#fromRegistry(digest);
   }
 
-  /** Returns a manifest or index by its digest. */
-  async document(digest: string): Promise<Document> {
+  /** Returns a manifest or index by its digest. Throws like {@linkcode findPart}. */
+  async document(digest: string, from: { onlyMembers: boolean }): Promise<Document> {
+    await this.findPart(digest, from);
     return await this.#documentOfMembers(digest) ?? await this.#fromRegistry(digest);
+  }
+
+  /**
+   * Finds other nodes that have an index, manifest or configuration, if the reference has a digest. With `onlyMembers`, throws
+   * `not-found` if there is none.
+   */
+  async findPart(digest: string, { onlyMembers }: { onlyMembers: boolean }): Promise<void> {
+    const { digest: top, name } = this.#image.reference;
+    if (top !== undefined) await this.#search(top, [digest], { isStarting: false });
+    if (onlyMembers && !await this.#members?.has(digest)) {
+      throw new RuntimeError("not-found", `Cannot pull image "${name}": no reachable node has ${digest}`);
+    }
   }
 
   /** Finds other nodes that can provide blobs of the image. `top` is the digest of the image's index or manifest. */
   async findBlobs(top: string, digests: readonly string[]): Promise<void> {
-    const { signal } = this.#image;
-    this.#members = await this.#options.members?.find(top, digests, { isStarting: true, signal });
+    await this.#search(top, digests, { isStarting: true });
+  }
+
+  async #search(top: string, digests: readonly string[], options: { isStarting: boolean }): Promise<void> {
+    const found = await this.#options.members?.find(top, digests, { ...options, signal: this.#image.signal });
+    if (found !== undefined) this.#searches.push(found);
+  }
+
+  get #members(): MemberBlobs | undefined {
+    return this.#searches.at(-1);
   }
 
   /**
@@ -308,7 +339,7 @@ class ImageSource {
   }
 
   get isRetryable(): boolean {
-    return this.#hasRegistryFailed && (this.#members?.isIncomplete ?? false);
+    return this.#hasRegistryFailed && this.#searches.some(({ isIncomplete }) => isIncomplete);
   }
 
   /** Reports whether a blob was read at least partially from another node. */
@@ -325,6 +356,7 @@ class ImageSource {
     for await (const chunk of this.#members?.read(digest, range) ?? []) {
       chunks.push(chunk as Uint8Array<ArrayBuffer>);
       if (`sha256:${hash.update(chunk).copy().digest("hex")}` !== digest) continue;
+      this.#fromMembers.add(digest);
       const bytes = new Uint8Array(await new Blob(chunks).arrayBuffer());
       return { bytes, digest, mediaType: manifestType(bytes, "", name) };
     }

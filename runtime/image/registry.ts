@@ -122,15 +122,16 @@ export class RegistryClient implements Disposable {
   }
 
   /**
-   * Returns the digest to which a tag refers. Asks with HEAD, which registries do not count as a pull, and fetches the manifest if the
+   * Returns the digest that a reference has there. Asks with HEAD, which registries do not count as a pull, and fetches the manifest if the
    * answers name no digest. Throws `unavailable` without retries if no endpoint responds.
    */
   async resolve(reference: Reference, signal?: AbortSignal): Promise<string> {
     const request = { method: "HEAD", headers: MANIFEST_HEADERS, signal };
+    const target = reference.digest ?? reference.tag!;
     let silence: TransientError | undefined;
     for (const endpoint of endpointsOf(reference, this.#options)) {
       try {
-        using exchange = await this.#get(reference, endpoint, `manifests/${reference.tag}`, request);
+        using exchange = await this.#get(reference, endpoint, `manifests/${target}`, request);
         const digest = exchange.response.headers.get("docker-content-digest") ?? "";
         if (isDigest(digest)) return digest;
       } catch (error) {
@@ -141,7 +142,7 @@ export class RegistryClient implements Disposable {
         }
         // If the refusal is not only about the method, the GET below reports it.
       }
-      return (await this.manifest(reference, reference.tag!, { signal })).digest;
+      return (await this.manifest(reference, target, { signal })).digest;
     }
     throw new RuntimeError(
       "unavailable",

@@ -76,11 +76,15 @@ class Save {
     await this.#addBlob({ digest, size: bytes.length }, () => [bytes]);
     if (!INDEX_TYPES.includes(mediaType)) {
       const { config, layers } = parseManifest(bytes, name);
+      // An archive can have left the manifest of a platform without its blobs.
+      if (depth > 0 && !await this.#has(config.digest)) return false;
       for (const blob of [config, ...layers]) await this.#addBlob(blob, () => this.#verified(blob));
       return true;
     }
     let hasManifest = false;
     for (const entry of depth < MAX_INDEX_DEPTH ? parseIndex(bytes, name) : []) {
+      // Attestations are garbage once an image is loaded, and could vanish while they are read.
+      if (entry.platform?.os === "unknown") continue;
       const inner = await this.#document(entry.digest);
       if (inner !== undefined && await this.#addTree(inner, depth + 1)) hasManifest = true;
     }
@@ -128,6 +132,15 @@ class Save {
       yield chunk;
     }
     if (`sha256:${hash.digest("hex")}` !== blob.digest) throw this.#missing(blob.digest);
+  }
+
+  /** Reports whether this node or another one has a blob. */
+  async #has(digest: string): Promise<boolean> {
+    const { blobs, members } = this.context;
+    const { signal } = this.image;
+    if ((await blobs.present([digest], signal)).length > 0) return true;
+    const found = await members?.find(this.image.digest, [digest], { isStarting: false, signal });
+    return await found?.has(digest) ?? false;
   }
 
   /** Yields a blob from this node or others. Ends early if none has it. */

@@ -20,6 +20,8 @@ export const MAX_DOCUMENTS = 16;
 export interface DocumentSource {
   document(descriptor: Descriptor): Promise<Document>;
   config(manifest: Manifest): Promise<Uint8Array>;
+  /** Whether it may have a manifest without its blobs. Docker and containerd export those of platforms that they have not pulled. */
+  isSparse?: boolean;
 }
 
 /** Result of {@linkcode selectImage}: an image's manifest for the host's platform, and the indexes that lead to it. */
@@ -36,7 +38,7 @@ export interface SelectedImage {
 
 /**
  * Selects the image for the host's platform. Tries the entries of an index in this order: those for a suitable platform, those
- * without a platform, artifacts. Skips an entry that is not an image, or whose configuration is for another platform. If all
+ * without a platform, artifacts. Skips an entry that is absent or not an image, or whose configuration is for another platform. If all
  * entries fail, throws the first error. If the index has entries for other platforms only, throws `not-found` with these platforms.
  */
 export async function selectImage(
@@ -63,6 +65,7 @@ class Selection {
     if (!INDEX_TYPES.includes(document.mediaType)) {
       const parsed = parseManifest(document.bytes, image);
       if (depth > 0 && !isPlatformKnown) await this.#requireSuitable(parsed);
+      else if (depth > 0 && source.isSparse) await source.config(parsed);
       return { indexes: [], manifest: { ...document, parsed }, isPlatformKnown };
     }
     if (depth >= MAX_INDEX_DEPTH) {

@@ -78,7 +78,7 @@ export interface ImageMembers {
   find(image: string, digests: readonly string[], options: FindOptions): Promise<MemberBlobs>;
 }
 
-/** Blobs of an image on other nodes. */
+/** Blobs of an image on other nodes, of those that {@linkcode ImageMembers.find} was asked for. */
 export interface MemberBlobs {
   /** Whether a node has failed to answer or to send so far. It may only be busy. */
   readonly isIncomplete: boolean;

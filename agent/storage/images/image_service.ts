@@ -37,12 +37,12 @@ export function imageService(
     });
   };
   return {
-    async *pull({ imageRef }, context: HandlerContext) {
+    async *pull({ imageRef, requiresRegistry }, context: HandlerContext) {
       using _slot = transfers.take(slotHolder(context));
       const { signal } = context;
       const ref = parseImage(imageRef);
       const events = streamProgress(async ({ onPull }) => {
-        const image = await images.pull(ref, { signal, onProgress: onPull });
+        const image = await images.pull(ref, { requiresRegistry, signal, onProgress: onPull });
         recordName(image, context);
         return image;
       });

@@ -31,7 +31,7 @@ export interface Images {
     ref: string,
     options: Pick<EnsureOptions, "digest" | "signatures" | "signal" | "onProgress">,
   ): Promise<unknown>;
-  /** Returns the digest that a tag refers to in its registry. */
+  /** Returns the digest that a reference has in its registry. */
   resolve(ref: string, signal?: AbortSignal): Promise<string>;
   list(signal?: AbortSignal): Promise<Image[]>;
   /** Like {@linkcode list}, but much cheaper on a node with many images. */

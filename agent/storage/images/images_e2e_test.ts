@@ -5,11 +5,24 @@ import { silentLog } from "../../../runtime/lib/log.ts";
 import { ImageBench } from "../../../runtime/image/testing.ts";
 import type { PeerAddress } from "../../cluster/peer/mod.ts";
 import { startPeer, type TestPeer } from "../../cluster/peer/testing.ts";
-import { buildImage, concat, ociLayoutTar } from "../../../tests/support/images.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import {
+  blobPath,
+  blobsOf,
+  buildImage,
+  concat,
+  HOST_PLATFORM,
+  jsonBlob,
+  ociLayoutTar,
+  type TestBlob,
+  type TestImage,
+  writeTar,
+} from "../../../tests/support/images.ts";
 import { randomBytes } from "../../../tests/support/random.ts";
 import { startRegistry, type TestRegistry } from "../../../tests/support/registry.ts";
 import { blobService, Fetchers } from "./blob_service.ts";
 import { MemberImages } from "./member_images.ts";
+import { SharedImages, type SharedImagesOptions } from "./shared_images.ts";
 
 const LAYER_BYTES = 4 << 20;
 /** Longer than any pause of a busy machine. */
@@ -91,6 +104,33 @@ Deno.test("members share images", async (t) => {
       /no reachable node has/,
     );
   });
+  for (const [kind, { top, blobs }] of Object.entries(exportedIndexes())) {
+    await t.step(`a loaded index ${kind} reaches other members and backups`, async () => {
+      const [first, second, third] = nodes.map(({ bench }) => bench.store), { digest } = top;
+      // Nothing listens there, so a pull that asks the registry fails.
+      const name = "127.0.0.1:1/test/index:1", { signal } = new AbortController();
+      const archive = writeTar({
+        ...Object.fromEntries([top, ...blobs].map(({ digest, bytes }) => [blobPath(digest), { bytes }])),
+        "index.json": { bytes: indexOf([top]).bytes },
+      });
+      await first.load(ReadableStream.from([archive]), { name });
+      const saved = await Array.fromAsync(third.save(digest, { name, signal }));
+      assert.deepEqual((await second.ensure(name, { digest })).config, (await first.ensure(name)).config);
+      assert.equal((await third.load(ReadableStream.from(saved)))[0].digest, digest);
+    });
+  }
+  await t.step("a pull that requires the registry fails if only members have the image", async () => {
+    const images = nodes[1].bench.store, wanted = `${front.host}/test/web@${IMAGE.manifest.digest}`;
+    const shared = new SharedImages(fake<SharedImagesOptions>({
+      images: { resolve: images.resolve.bind(images), pull: images.pull.bind(images) },
+      imageRecords: { get: () => undefined },
+    }));
+    const options = { requiresRegistry: true, signal: new AbortController().signal, onProgress() {} };
+    await shared.pull(wanted, options);
+    front.isAway = true;
+    await assert.rejects(shared.pull(wanted, options), { code: "not-found" });
+    front.isAway = false;
+  });
   await t.step("what members have lost or damaged comes from the registry", async () => {
     await remove(nodes[2]);
     for (const { bench } of nodes.slice(0, 2)) {
@@ -108,6 +148,33 @@ Deno.test("members share images", async (t) => {
     assert.deepEqual(front.requests.toSorted(), IMAGE.layers.map(({ digest }) => digest).sort());
   });
 });
+
+/** Returns indexes as engines export them, each with the other blobs of its archive. They share no blob. */
+function exportedIndexes(): Record<string, { top: TestBlob; blobs: TestBlob[] }> {
+  const [attested, attestation, nested, sparse, absent, hollow] = Array.from(
+    { length: 6 },
+    (_, i) => buildImage({ layers: [{ file: { content: `${i}` } }], config: { Cmd: [`/${i}`] } }),
+  );
+  const entry = ({ manifest }: TestImage, platform = HOST_PLATFORM) => ({ ...manifest, platform });
+  const inner = indexOf([nested.manifest]);
+  return {
+    "with an attestation": {
+      top: indexOf([entry(attested), entry(attestation, { os: "unknown", architecture: "unknown" })]),
+      blobs: [attested, attestation].flatMap(blobsOf),
+    },
+    "of an index without platforms": { top: indexOf([inner]), blobs: [inner, ...blobsOf(nested)] },
+    "with absent variants": {
+      top: indexOf([entry(absent), entry(hollow), entry(sparse)]),
+      blobs: [hollow.manifest, ...blobsOf(sparse)],
+    },
+  };
+}
+
+function indexOf(entries: readonly TestBlob[]): TestBlob {
+  const mediaType = "application/vnd.oci.image.index.v1+json";
+  const manifests = entries.map(({ bytes: _, ...descriptor }) => descriptor);
+  return jsonBlob(mediaType, { schemaVersion: 2, mediaType, manifests });
+}
 
 /** A node's images and connections, without its other parts. */
 interface TestNode {

@@ -29,9 +29,14 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
 
   /**
    * Pulls the registry's version of an image. If that fails, pulls the version that was last loaded from an archive on any node.
+   * `requiresRegistry` is as in `PullImageRequest`.
    */
-  async pull(reference: string, options: Parameters<Images["pull"]>[1]): Promise<Image> {
+  async pull(
+    reference: string,
+    { requiresRegistry, ...options }: Parameters<Images["pull"]>[1] & { requiresRegistry?: boolean },
+  ): Promise<Image> {
     const { images, imageRecords } = this.#options;
+    if (requiresRegistry) await images.resolve(reference, options.signal);
     const loaded = imageRecords.get(reference);
     try {
       const image = await images.pull(reference, options);

@@ -80,8 +80,10 @@ export async function takeImage(
   const { api, interrupt, io } = options, { signal } = interrupt;
   if (version !== undefined) {
     await io.err(formatLines([`pulling ${version}`]));
+    // Docker's containerd image store gives local builds a digest too, which nodes may still have from an earlier attempt.
+    const request = { imageRef: version, requiresRegistry: version !== imageRef };
     try {
-      await Array.fromAsync(api.client(ImageService).pull({ imageRef: version }, interrupt.callOptions));
+      await Array.fromAsync(api.client(ImageService).pull(request, interrupt.callOptions));
       return parseImageName(version)!.name;
     } catch (error) {
       const action = `Cannot pull "${version}"`;
