@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import type { Mirrors } from "../../agent/storage/mirrors/mod.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import { clientOf, NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
@@ -38,28 +40,54 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   await using shop = new MirroredShop();
   const downloaded = Promise.withResolvers<void>(), digests = new Map<string, string>();
+  const full = new Set<string>();
   const { holder, mirror, voter } = await shop.start(undefined, (node) => ({
     images: {
       ...NO_IMAGES,
       blobs: { present: () => Promise.resolve([]), open: () => assert.fail() },
-      ensure: async (_ref, { digest }) =>
-        digest && await downloaded.promise.then(() => digests.set(node, digest)),
+      async ensure(_ref, { digest }) {
+        if (full.has(node)) throw new RuntimeError("exhausted", "the disk is full");
+        if (digest) await downloaded.promise.then(() => digests.set(node, digest));
+      },
       names: () => Promise.resolve(digests.has(node) ? [{ name: "db:1", digest: digests.get(node)! }] : []),
     },
   }));
   const mirrors = clientOf(voter, MirrorService);
   const rows = ["1 before", "2 on the mirror"], sizeBytes = 16n << 20n;
 
-  await step("the mirror downloads the image, and check warns until then", async () => {
+  const awaitCopies = async () =>
+    (await clientOf(voter, AppService).awaitCopies({ application: "shop" })).problems.join();
+
+  await step("a mirror that cannot get the image fails a deploy, and takes no volume", async () => {
+    full.add(mirror.name);
+    assert.match(await awaitCopies(), new RegExp(`^node "${mirror.name}" lacks image "db:1".*disk is full$`));
+    const [{ nodeId: lostNodeId, workload: { id, sourceRequest } }] = holder.running.cluster.core.list();
+    const start = mirror.running.placement.local.start({ ...sourceRequest!, health: undefined }, {
+      id,
+      generation: 2,
+      lostNodeId,
+    });
+    await assert.rejects(start, /the disk is full/);
+    assert.ok(shop.runsOn(holder));
+    full.clear();
+  });
+
+  await step("a deploy waits until the mirror has the image, and check warns until then", async () => {
     const check = async () => {
       const { findings: [{ status, text }] } = await clientOf(voter, LossService).check({
         application: "shop",
       });
       return `${status}: ${text}`;
     };
-    assert.match(await check(), /^warning: .* only if the registry answers: no other node has its image/);
+    const waited = awaitCopies().then((problems) => [problems, digests.has(mirror.name)]);
+    digests.set(voter.name, holder.running.cluster.core.list()[0].workload.sourceRequest!.imageDigest);
+    assert.match(
+      await check(),
+      /^warning: .* only if a download succeeds: no node with a mirror has its image/,
+    );
+    digests.delete(voter.name);
     downloaded.resolve();
-    await until("the mirror has the image", () => digests.has(mirror.name));
+    assert.deepEqual(await waited, ["", true]);
     assert.match(await check(), /^ok: .* db returns automatically$/);
     assert.ok(!digests.has(voter.name));
   });

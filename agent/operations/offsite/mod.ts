@@ -127,6 +127,7 @@ export function openOffsite(
     schedules,
     imageRecords,
     images,
+    network,
     placer,
     newId,
     scheduleClock,

@@ -21,6 +21,7 @@ import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withBackup } from "./coordinator.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
+import { awaitImages, type AwaitImagesOptions } from "../../storage/images/await_images.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
 import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
@@ -35,11 +36,13 @@ export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOpt
   dir: string;
   apps: AppStore;
   urls: Pick<AppUrls, "of">;
-  core: Pick<ClusterCore, "list" | "find">;
+  core: Pick<ClusterCore, "list" | "find" | "nodes" | "unreachable">;
+  images: SavedImagesOptions["images"] & AwaitImagesOptions["images"];
+  network: AwaitImagesOptions["network"];
   records: Pick<Records, "list" | "put">;
   offsiteRecords: OffsiteRecords;
   volumes: Pick<NodeVolumes, "restores" | "copies">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "registers">;
   placer: Pick<Placer, "place">;
   /** Clock by which backups become due, milliseconds since the epoch. */
   scheduleClock: () => number;
@@ -76,7 +79,7 @@ export class Recovery {
   }
 
   /**
-   * Recovers, and waits until the applications run or have failed, and the possible mirrors are in sync.
+   * Recovers, and waits until the applications run or have failed, and the possible mirrors are in sync and have the images.
    * Nothing changes before all data is on this node's disk. After a
    * later error, or a crash, another call continues. Throws `precondition` if the cluster is not empty, `not-found` without a matching
    * backup, `exhausted` if the disk is too small, and the errors of the target.
@@ -88,6 +91,7 @@ export class Recovery {
     for (const name of applications) await this.#follow(name, { outcome, onStep, signal });
     const { mirrors } = this.#options.volumes.copies;
     outcome.warnings.push(...await mirrors?.awaitCopies(Object.keys(outcome.volumesAtMs), signal) ?? []);
+    outcome.warnings.push(...await awaitImages(this.#options.core.list(), { ...this.#options, signal }));
     return outcome;
   }
 

@@ -3,26 +3,27 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { awaitImages, type AwaitImagesOptions } from "../../storage/images/await_images.ts";
 import { copiesOf, mirrorsInSync } from "../../storage/volumes/core/mirroring.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 
-export interface FirstCopiesOptions {
-  nodeId: string;
+export interface FirstCopiesOptions extends AwaitImagesOptions {
   store: Pick<AppStore, "releases">;
-  core: Pick<ClusterCore, "unreachable" | "replicas">;
+  core: Pick<ClusterCore, "nodes" | "unreachable" | "replicas">;
   appVolumes: Pick<AppVolumes, "used">;
-  volumeRecords: Pick<VolumeRecords, "get">;
+  volumeRecords: Pick<VolumeRecords, "get" | "registers">;
   volumes: Pick<NodeVolumes, "copies">;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  network: Pick<PeerNetwork, "client">;
+  network: Pick<PeerNetwork, "client" | "peer">;
 }
 
 /**
- * Waits until each volume of an application that is to be mirrored has a mirror in sync. Returns a sentence for each that cannot get
- * one now. Does not wait for a volume that has lost a copy with its node: a deployment must be possible during an outage.
+ * Waits until each volume of an application that is to be mirrored has a mirror in sync, and until other nodes have the images
+ * for a failover. Returns a sentence for each volume or image for which that is not possible now. Does not wait for a volume that has
+ * lost a copy with its node: a deployment must be possible during an outage.
  */
 export async function awaitFirstCopies(
   application: string,
@@ -51,5 +52,6 @@ export async function awaitFirstCopies(
     return (await network.client(CopyService, nodeId).awaitSync({ volumes: names }, call)).problems;
   }));
   if (holders.size > 0) await catchUp();
-  return problems.flat();
+  const lackingImages = await awaitImages(core.replicas(application), { ...options, nodeId: selfId, signal });
+  return [...problems.flat(), ...lackingImages];
 }

@@ -271,7 +271,18 @@ export function openApps(options: AppsOptions): Apps {
       newId,
     }),
     rollouts,
-    copies: { nodeId, store, core, appVolumes, volumeRecords, volumes, recordSync, network },
+    copies: {
+      nodeId,
+      store,
+      core,
+      appVolumes,
+      volumeRecords,
+      volumes,
+      images,
+      imageRecords,
+      recordSync,
+      network,
+    },
   });
   const describe: RecordKinds[string] = ({ name }) => ({
     subject: `app/${name.split("/")[0]}`,

@@ -23,12 +23,14 @@ import type { DurableState } from "../../cluster/state/durable.ts";
 import type { Entry } from "../../network/entry/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { hasData, namedNode } from "../../spec/folders.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import { workloadState } from "../../workloads/convert.ts";
 import type { WorkloadRecord } from "../../workloads/labels.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
+import { withoutVolumes } from "./volume_nodes.ts";
 import { MORE_WORKLOADS } from "./workload_counts.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 
@@ -256,6 +258,7 @@ export class LocalNode {
     await using lease = dataFrom === undefined
       ? undefined
       : await this.#options.receiver.receive(wanted, { ...options, generation, from: dataFrom });
+    if (lostNodeId !== undefined) await this.#pullBeforeTakeover(wanted, options);
     await using restored = lostNodeId === undefined
       ? undefined
       : await this.#options.volumeFailover.takeOver(request, { lostNodeId, signal: options.signal });
@@ -269,6 +272,17 @@ export class LocalNode {
     });
     restored?.keep();
     return { ...this.#answer(id), tookVolumes: lease !== undefined };
+  }
+
+  /** A node that took volumes and then got no image would keep their workload down, even after the failed node has returned. */
+  async #pullBeforeTakeover(
+    request: VmSpawnRequest,
+    { signal, onPull: onProgress }: LocalStart,
+  ): Promise<void> {
+    const { manager, images } = this.#options, { imageRef, imageDigest } = request;
+    if (requestedVolumes(request).length === 0) return;
+    const signatures = await manager.requiredSignatures(withoutVolumes(request));
+    await images.ensure(imageRef, { digest: imageDigest || undefined, signatures, signal, onProgress });
   }
 
   /**

@@ -1,6 +1,6 @@
 /**
  * Images in the cluster: which nodes have one, and how it gets from there to here.
- * Nodes pull from each other (member_images.ts, blob_service.ts), keep spare copies for failovers (spare_images.ts), and delete
+ * Nodes pull from each other (member_images.ts, blob_service.ts), keep spare copies for failovers (spare_images.ts, await_images.ts), and delete
  * the unused ones (image_garbage.ts).
  */
 

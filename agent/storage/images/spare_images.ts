@@ -120,23 +120,13 @@ export class SpareImages {
     return needed;
   }
 
-  /** Returns this node's share of the loaded images, by `versionName`. Only nodes with the architecture of an image can store it. */
+  /** Returns this node's share of the loaded images, by `versionName`. */
   #own(): Map<string, Needed> {
     const { nodeId: selfId, core } = this.#options;
     const needed = this.#needed();
     if (needed.size === 0) return needed;
-    const nodes = core.nodes().filter(({ kind }) => kind === "hypercore");
-    const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
-    const own = architectures.get(selfId);
-    const holders = new Rendezvous(
-      nodes.filter((node) => node.life === "live" && architectureOf(node) === own).map(({ id }) => id),
-    );
-    return new Map(
-      [...needed].filter(([, { digest, nodeId }]) =>
-        (architectures.get(nodeId) ?? own) === own &&
-        holders.first(`image/${digest}`, IMAGE_HOLDERS).includes(selfId)
-      ),
-    );
+    const keepers = keepersOf(core.nodes());
+    return new Map([...needed].filter(([, image]) => keepers(image, selfId).includes(selfId)));
   }
 
   /** Returns the loaded images of all workloads and schedules that can start without their node, by `versionName`. */
@@ -170,6 +160,24 @@ export class SpareImages {
     }
     return needed;
   }
+}
+
+/**
+ * Returns a function that gives the ids of the live nodes that keep a loaded image. Only those with the architecture of the node that
+ * runs it can store it. If that node is unknown, the architecture of the node `fallbackId` is assumed.
+ */
+export function keepersOf(
+  all: readonly NodeSummary[],
+): (image: Pick<Needed, "digest" | "nodeId">, fallbackId?: string) => string[] {
+  const nodes = all.filter(({ kind }) => kind === "hypercore");
+  const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
+  const live = Map.groupBy(nodes.filter(({ life }) => life === "live"), architectureOf);
+  const rankings = new Map(
+    Array.from(live, ([architecture, able]) => [architecture, new Rendezvous(able.map(({ id }) => id))]),
+  );
+  return ({ digest, nodeId }, fallbackId = nodeId) =>
+    rankings.get(architectures.get(nodeId) ?? architectures.get(fallbackId))
+      ?.first(`image/${digest}`, IMAGE_HOLDERS) ?? [];
 }
 
 /** Reports whether a workload can start elsewhere after its node has failed: by itself, or when its volumes are restored. */

@@ -150,7 +150,7 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
   if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
   if (lacksFiles) return `${cause}, ${who} may return without some files${lossText(named)}: ${why}`;
-  if (reason !== undefined) return `${cause}, ${who} return${s} only if the registry answers: ${reason}`;
+  if (reason !== undefined) return `${cause}, ${who} return${s} only if a download succeeds: ${reason}`;
   const afterMs = named.reduce((most, { afterMs = 0 }) => Math.max(most, afterMs), 0);
   const after = afterMs === 0 ? "" : ` after ${durationText(afterMs)}`;
   return `${cause}, ${who} return${s} automatically${after}${lossText(named)}`;

@@ -46,7 +46,7 @@ export interface Obstacle {
   remedy: string;
 }
 
-/** The consequence of a node's death for a workload. One that `returns` has a `reason` if it needs its registry for that, or lacks files then. */
+/** The consequence of a node's death for a workload. One that `returns` has a `reason` if it must download its image, or lacks files then. */
 export interface Fate extends Partial<Obstacle> {
   workload: WorkloadInfo;
   /** Id of the node that dies. */
@@ -147,7 +147,7 @@ export class Forecast {
         nodeId,
         outcome: "returns",
         afterMs: failover.failsOver ? failover.afterMs : undefined,
-        ...this.#lackOfFiles(workload) ?? this.#needOfRegistry(workload),
+        ...this.#lackOfFiles(workload) ?? this.#needOfDownload(workload),
       };
     }
     const newest = volumes.map((volume) => Math.max(0, ...backupTimes(volume, new Set([nodeId]))));
@@ -214,9 +214,13 @@ export class Forecast {
   }
 
   /** Returns why the failover of a mirrored workload would have to pull its image; undefined if it would not. */
-  #needOfRegistry(workload: WorkloadInfo): Obstacle | undefined {
-    return this.#isImageElsewhere(workload) ? undefined : {
-      reason: `no other node has its image ${workload.request.imageRef} yet`,
+  #needOfDownload({ nodeId, request, volumes }: WorkloadInfo): Obstacle | undefined {
+    const isReady = this.#live.some(({ id, probe }) =>
+      id !== nodeId && probe?.imageDigests.includes(request.imageDigest) &&
+      volumes.every(({ register }) => isInSyncOn(register, id))
+    );
+    return isReady ? undefined : {
+      reason: `no node with a mirror has its image ${request.imageRef} yet`,
       remedy: "the nodes with copies of its volumes download its image; if they fail, their logs say why",
     };
   }

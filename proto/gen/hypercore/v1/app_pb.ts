@@ -314,7 +314,7 @@ export const AwaitCopiesRequestSchema: GenMessage<AwaitCopiesRequest> = /*@__PUR
  */
 export type AwaitCopiesResponse = Message<"hypercore.v1.AwaitCopiesResponse"> & {
   /**
-   * A sentence for each volume without a second copy.
+   * A sentence for each volume without a second copy, and for each image that a node cannot get.
    *
    * @generated from field: repeated string problems = 1;
    */
@@ -2175,7 +2175,8 @@ export const AppService: GenService<{
     output: typeof CancelCopyResponseSchema;
   },
   /**
-   * Waits until each volume of an application that is to be mirrored has a second copy in sync, or cannot get one now.
+   * Waits until each volume of an application that is to be mirrored has a second copy in sync, and the live nodes with copies have
+   * the images, or until that has failed.
    *
    * @generated from rpc hypercore.v1.AppService.AwaitCopies
    */

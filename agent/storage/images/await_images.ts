@@ -1,0 +1,75 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import { failoverOf } from "../../spec/failover.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { copiesOf } from "../volumes/core/mirroring.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { type ImageRecords, versionName } from "./image_records.ts";
+import type { Images } from "./images.ts";
+import { keepersOf } from "./spare_images.ts";
+
+export interface AwaitImagesOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes" | "unreachable">;
+  images: Pick<Images, "ensure">;
+  imageRecords: Pick<ImageRecords, "get">;
+  volumeRecords: Pick<VolumeRecords, "registers">;
+  network: Pick<PeerNetwork, "peer">;
+}
+
+/**
+ * Brings the images of workloads to the nodes that need them for a failover, as `SpareImages` does in the background: to each live node
+ * with a copy of their volumes or, for a loaded image without such copies, to at least one other node. Returns a sentence for each image
+ * that a node cannot get. Throws only if `signal` aborts.
+ */
+export async function awaitImages(
+  instances: readonly ListedInstance[],
+  options: AwaitImagesOptions & { signal: AbortSignal },
+): Promise<string[]> {
+  const { core, imageRecords, volumeRecords } = options, nodes = core.nodes();
+  const downloads = new Map<string, Promise<string | undefined>>();
+  const problems = await Promise.all(instances.map(async ({ nodeId, isLive, workload }) => {
+    const request = workload.sourceRequest;
+    if (!isLive || !request?.imageDigest) return [];
+    const { imageRef, imageDigest } = request;
+    const copies = requestedVolumes(request).flatMap((name) => volumeRecords.registers(name)).flatMap(
+      copiesOf,
+    );
+    // The published state may not tell yet that the volumes are mirrored.
+    const isMirrored = copies.length > 0;
+    if (!failoverOf(workload, { isMirrored }).failsOver) return [];
+    if (!isMirrored && imageRecords.get(imageRef) === undefined) return [];
+    const ids = isMirrored
+      ? copies.map((copy) => copy.nodeId)
+      : keepersOf(nodes)({ digest: imageDigest, nodeId });
+    const others = nodes.filter(({ id, life }) => id !== nodeId && life === "live" && ids.includes(id));
+    const failures = await Promise.all(others.map((node) => {
+      const key = `${node.id} ${versionName(imageRef, imageDigest)}`;
+      if (!downloads.has(key)) downloads.set(key, download({ imageRef, imageDigest }, { ...options, node }));
+      return downloads.get(key);
+    }));
+    return isMirrored || !failures.includes(undefined) ? failures : [];
+  }));
+  return [...new Set(problems.flat())].filter((problem) => problem !== undefined);
+}
+
+/** Has a node download an image. Returns the reason if it cannot, unless the node has failed meanwhile. */
+async function download(
+  image: { imageRef: string; imageDigest: string },
+  options: AwaitImagesOptions & { node: { id: string; name: string }; signal: AbortSignal },
+): Promise<string | undefined> {
+  const { nodeId, core, images, network, node, signal } = options;
+  try {
+    if (node.id === nodeId) await images.ensure(image.imageRef, { digest: image.imageDigest, signal });
+    else await network.peer(node.id).fetchImage(image, { signal, timeoutMs: NO_TIMEOUT });
+  } catch (error) {
+    signal.throwIfAborted();
+    if (core.unreachable([node.id]).length > 0) return undefined;
+    return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to get it: ${
+      reasonOf(error)
+    }`;
+  }
+}
