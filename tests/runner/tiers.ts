@@ -44,6 +44,7 @@ export const LONG_TASKS = [
   "tutorials",
   "updates",
   "upgrades",
+  "wordpress",
 ] as const satisfies (keyof typeof config.tasks)[];
 
 /** Files that are named like those of the gate, but run only in a long task. */

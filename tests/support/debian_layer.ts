@@ -23,6 +23,12 @@ export async function debianLayer(options: DebianLayerOptions): Promise<Uint8Arr
   ]);
 }
 
+/** Returns the tar of a layer with Debian packages and their dependencies, which need not be installed. Their scripts have not run. */
+export async function packagesLayer(...packages: string[]): Promise<Uint8Array<ArrayBuffer>> {
+  const script = new URL("../../tools/debian-root.sh", import.meta.url).pathname;
+  return await Deno.readFile(new TextDecoder().decode(await output(script, packages)).trim());
+}
+
 async function output(program: string, args: readonly string[]): Promise<Uint8Array<ArrayBuffer>> {
   const { code, stdout, stderr } = await new Deno.Command(program, { args: [...args] }).output();
   if (code === 0) return stdout;

@@ -1,10 +1,11 @@
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { containerdConfig } from "../../runtime/containerd/private_containerd.ts";
+import { parseReference } from "../../runtime/image/reference.ts";
 import type { CommandResult } from "../../runtime/lib/command.ts";
 import { sweepContainerd } from "./containerd.ts";
 import type { TestHost } from "./host.ts";
-import { dockerArchiveTar, type TestImage } from "./images.ts";
+import { dockerArchiveTar, ociLayoutTar, type TestImage, type TestIndex } from "./images.ts";
 import { TestLan } from "./lan.ts";
 import { makeStateDir } from "./state_dir.ts";
 import { DEADLINE_MS, until } from "./until.ts";
@@ -98,10 +99,13 @@ export class TestDocker implements AsyncDisposable {
     return stdout;
   }
 
-  /** Loads an image under a name. */
-  async load(image: TestImage, name: string): Promise<void> {
+  /** Loads an image under a name. An index needs the containerd image store. */
+  async load(image: TestImage | TestIndex, name: string): Promise<void> {
     const file = `${this.dir}/image-${crypto.randomUUID()}.tar`;
-    await Deno.writeFile(file, dockerArchiveTar([{ image, names: [name] }]));
+    const archive = image.kind === "index"
+      ? ociLayoutTar([{ image, name: parseReference(name).name }])
+      : dockerArchiveTar([{ image, names: [name] }]);
+    await Deno.writeFile(file, archive);
     await this.ok("load", "--input", file);
     await Deno.remove(file);
   }

@@ -1,9 +1,7 @@
 import { debianLayer } from "../../support/debian_layer.ts";
 import { busyboxImage, type TestImage } from "../../support/images.ts";
 import { postgresImage, PROGRAMS } from "../../support/postgres.ts";
-
-/** The folder of the machine in which the site keeps its uploads. */
-export const UPLOADS = "/srv/site/uploads";
+import { UPLOADS, WEB_USER } from "./machines.ts";
 
 /** A Compose file as its author wrote it for Docker. */
 export const COMPOSE = `
@@ -63,6 +61,3 @@ export async function siteImages(): Promise<Record<string, TestImage>> {
   });
   return { "site-web:1": web, "postgres:17": await postgresImage() };
 }
-
-/** User id of the web server. */
-export const WEB_USER = 33;
