@@ -36,7 +36,9 @@ export function planText(plan: MovePlan): string {
 
 function imageLine({ imageRef, image, services, version, isBuilt }: TakenImage): string {
   const users = services.map(({ name }) => name).join(", "), size = formatBytes(image.Size);
-  if (version !== undefined) return `= pulls the version of ${imageRef} that Docker has (${users}; ${size})`;
+  if (version !== undefined) {
+    return `= pulls or copies the version of ${imageRef} that Docker has (${users}; ${size})`;
+  }
   return isBuilt
     ? `! copies the image that Docker has built (${users}; ${size})`
     : `! copies Docker's image ${imageRef}, under that name for all applications (${users}; ${size})`;
