@@ -44,6 +44,7 @@ jobs:
           tutorials,
           updates,
           upgrades,
+          wordpress,
         ]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
