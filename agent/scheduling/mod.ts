@@ -184,7 +184,14 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     signedCalls,
     log,
   }));
-  const paths = new PathGuard({ store: apps, volumeRecords, core, schedules, network });
+  const paths: PathGuard = new PathGuard({
+    store: apps,
+    volumeRecords,
+    core,
+    schedules,
+    network,
+    folderUses: () => placement.folders.uses(),
+  });
   const placement = stack.add(openPlacement({
     config,
     identity,

@@ -166,6 +166,19 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     }
   });
 
+  await step({
+    name: "a project whose own folder is renamed does not start on the original",
+    ignore: !Deno.statSync(dir).birthtime?.getTime(),
+    async fn() {
+      define("shop", "./rows:/data");
+      Deno.renameSync(`${dir}/shop`, `${dir}/store`);
+      assert.match(await cli("up", { ...refused, project: "store" }), /shop\.data .* add -p shop,/);
+      await cli("up -p shop --mount-data db:/data=keep", { project: "store" });
+      assert.equal(sourcesOf("shop"), "shop.data");
+      Deno.renameSync(`${dir}/store`, `${dir}/shop`);
+    },
+  });
+
   await step("a token with a scope learns no other owner, and blocks no path", async () => {
     const [token] = (await cli("token create ci --role operate --scope blog --image db")).split("\n");
     const ci = { project: "blog", token }, text = await cli("up --yes", { ...ci, ...refused });
@@ -207,6 +220,7 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
   });
 
   await step("the guard ends with the volume", async () => {
+    await cli("down");
     await cli("volume remove shop.data");
     define("shop", `${dir}/shop/rows:/data`);
     await cli("up --yes");

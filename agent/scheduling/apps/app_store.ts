@@ -414,7 +414,12 @@ export class AppStore
 
   /** Returns the stored folders of all applications, by their names. */
   allFolders(): Map<string, AppFolders> {
-    return new Map(this.#records.list(FOLDERS).map(({ key }) => [ownerOf(key), this.folders(ownerOf(key))]));
+    return new Map(
+      this.#records.list(FOLDERS).flatMap((record) => {
+        const folders = this.#records.read(record, (value) => fromBinary(AppFoldersSchema, value));
+        return folders === undefined ? [] : [[ownerOf(record.key), folders]];
+      }),
+    );
   }
 
   /** Stores them if they have changed. */

@@ -68,7 +68,7 @@ export function checkChoices(
 export function locationOf(path: string, project?: Pick<ComposeApplication, "folder">): Location {
   const real = realPath(path);
   const projectPath = project && (relative(project.folder, real) || ".");
-  return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath });
+  return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath, fileId: fileIdOf(real) });
 }
 
 /** Sends the edits of a renamed folder to the volume that it keeps. Other paths have no common ancestor with their volumes. */
@@ -91,6 +91,12 @@ function redirectEdits(
     Infinity,
   );
   project.notes = [...project.notes, { kind: "action", text }];
+}
+
+/** Returns no id without a time of creation, because file systems reuse inode numbers. */
+function fileIdOf(path: string): string {
+  const stat = existsSync(path) ? Deno.statSync(path) : undefined, createdAtMs = stat?.birthtime?.getTime();
+  return createdAtMs ? `${stat!.ino}@${createdAtMs}` : "";
 }
 
 /** Resolves the symbolic links of a path, as far as it exists and can be read. */

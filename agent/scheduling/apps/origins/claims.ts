@@ -44,6 +44,7 @@ export function claimsOf(application: string, { origins, volumes }: AppFolders):
  * in common. `application` is the one that mounts it; its checkouts all stand for one project.
  */
 export function depthIn(claim: Claim, place: Place & { application?: string }): number | undefined {
+  if (claim.fileId && claim.fileId === place.fileId && claim.host === place.host) return 0;
   const isSameProject = claim.application === place.application && claim.projectPath && place.projectPath;
   if (!isSameProject && (claim.path === "" || !isSameMachine(claim, place))) return undefined;
   const [outer, path] = [claim, place].map((each) =>

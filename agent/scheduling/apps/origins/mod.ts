@@ -12,7 +12,6 @@ import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { entryFor, mountName, type MountPlace, sourceKey } from "../../../spec/mount_sources.ts";
 import { isPublicPath, isWithin, requestedVolumes } from "../../../spec/mounts.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
-import type { FolderRecords } from "../../placement/folder_records.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { claimsOf, type Place } from "./claims.ts";
@@ -34,7 +33,6 @@ export interface DataGuardOptions {
   nodeName: string;
   store: Pick<AppStore, "releases">;
   volumeRecords: Pick<VolumeRecords, "holders">;
-  folders: Pick<FolderRecords, "uses">;
   paths: PathGuard;
 }
 
@@ -123,9 +121,7 @@ export class DataGuard {
           ownerText(claim, scope)
         }`,
     );
-    const remedy = refused.values().every((claim) => claim.application === application)
-      ? "mount that volume's folder as before, from the same project folder"
-      : "put the services that share it into one Compose file";
+    const [[use, claim]] = refused, remedy = remedyFor(use, { claim, application, scope });
     throw refusal(
       action,
       "precondition",
@@ -137,12 +133,15 @@ export class DataGuard {
 
   /** Returns the mounts that get the files of a path: directly, as a copy, or as edits. */
   #usesOf({ application, services, sources }: Proposal): Use[] {
-    const { paths, folders } = this.#options,
-      homes = folders.uses().filter(({ owner }) => owner === application);
+    const { paths } = this.#options;
+
     return services.flatMap((service) =>
       placedMounts([service]).flatMap((use): Use[] => {
         const { type, source, subpath } = use.mount;
-        const onNode = (path: string) => ({ path, node: paths.nodeOf(service.template!, { path, homes }) });
+        const onNode = (path: string) => ({
+          path,
+          node: paths.nodeOf(service.template!, { path, owner: application }),
+        });
         if (type === "bind") {
           return isPublicPath(source) ? [] : [{ ...use, place: onNode(posix.resolve("/", source)) }];
         }
@@ -203,6 +202,22 @@ export class DataGuard {
     }
     return [...warnings];
   }
+}
+
+/** Returns how a mount gets the current data of a claim. */
+function remedyFor(
+  { place }: Use,
+  { claim, application, scope }: Pick<Proposal, "application" | "scope"> & { claim: Overlap },
+): string {
+  if (claim.application === application) {
+    return "mount that volume's folder as before, from the same project folder";
+  }
+  const isSameProject =
+    [place, claim].every(({ projectPath }) => projectPath && !projectPath.startsWith("..")) &&
+    claim.depth === 0;
+  return isSameProject && scope?.covers(claim.application) !== false
+    ? `if this is that project, add -p ${claim.application}, which replaces its services by these`
+    : "put the services that share it into one Compose file";
 }
 
 /** Returns the claim whose data a mount would miss; undefined if none. `claims` contain its place, the innermost first. */

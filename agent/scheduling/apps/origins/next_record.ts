@@ -38,10 +38,10 @@ export function acceptedSources(
     if (!isValid) throw refusal(action, "invalid", reason);
   };
   const accepted = (location: Location | undefined): Location => {
-    const { path = "", projectPath, host, node } = location ?? {};
+    const { path = "", projectPath, host, node, fileId } = location ?? {};
     require(
       posix.resolve("/", path) === path &&
-        [path, projectPath, host, node].every((text) => text!.length <= MAX_PATH),
+        [path, projectPath, host, node, fileId].every((text) => text!.length <= MAX_PATH),
       `the location "${path.slice(0, 256)}" needs a normalized path`,
     );
     return { ...location!, node: node || (isOnNode ? nodeName : ""), isScoped: scope !== undefined };

@@ -21,7 +21,7 @@ export const ORIGIN_FIELDS: FieldRules = [
   }),
   rules(origin.LocalMountSchema, { ...all("free", "service target"), location: "nested" }),
   rules(origin.LocationSchema, {
-    ...all("free", "path host projectPath"),
+    ...all("free", "path host projectPath fileId"),
     ...all("refused", "node isScoped"),
   }),
   rules(origin.MountChoiceSchema, all("free", "service target keeps replaced")),

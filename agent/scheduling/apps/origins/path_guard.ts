@@ -13,13 +13,15 @@ import { CALL_WAIT_MS } from "../../placement/offers.ts";
 import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
-import type { FolderUse } from "../../placement/folder_choice.ts";
+import { type FolderUse, folderUser } from "../../placement/folder_choice.ts";
 import { type Claim, claimsOf, depthIn, type Place } from "./claims.ts";
 
 export interface PathGuardOptions extends AppFoldersOptions {
   store: AppFoldersOptions["store"] & Pick<AppStore, "allFolders">;
   core: Pick<ClusterCore, "nodes" | "list">;
   schedules: Pick<ScheduleRecords, "list">;
+  /** Returns the nodes on which pinned folders were used. */
+  folderUses: () => readonly FolderUse[];
   network: Pick<PeerNetwork, "peer">;
 }
 
@@ -48,7 +50,7 @@ export class PathGuard {
    */
   async check(request: VmSpawnRequest, signal?: AbortSignal): Promise<string[]> {
     this.requireComplete(requestedVolumes(request));
-    const places = this.#bindsOf(request);
+    const places = this.#bindsOf(request, folderUser(request).owner);
     return (await this.overlaps(places, { signal })).flatMap((overlaps, at) => {
       const { path } = places[at], claim = overlaps.find(({ depth, isScoped }) => depth >= 0 && !isScoped);
       if (claim === undefined) return outdatedWarning(path, { overlaps });
@@ -110,31 +112,32 @@ export class PathGuard {
         }));
       });
     const scheduled = schedules.list().flatMap(({ id, request }) =>
-      this.#bindsOf(request).map((bind) => ({ ...bind, name: `the schedule ${request.name || id}` }))
+      this.#bindsOf(request, id).map((bind) => ({ ...bind, name: `the schedule ${request.name || id}` }))
     );
     const users: PathUser[] = [...running, ...scheduled];
     return (await this.#compare(users, { claims, signal }))
       .flatMap((found, at) => found.slice(0, 1).map((claim) => ({ user: users[at], claim })));
   }
 
-  /** Returns the name of the node whose `path` a request means; empty if it can be any. `homes` are where its owner has used folders. */
+  /** Returns the name of the node whose `path` a request means; empty if it can be any. `owner` is that of its `FolderUser`. */
   nodeOf(
     request: VmSpawnRequest,
-    { path, homes = [] }: { path: string; homes?: readonly FolderUse[] },
+    { path, owner }: { path: string; owner: string },
   ): string {
     const named = namedNode(request);
     if (named !== undefined) return this.#options.core.nodes().find(({ id }) => id === named)?.name ?? named;
+    const homes = owner === "" ? [] : this.#options.folderUses().filter((use) => use.owner === owner);
     const nodes = new Set(
       homes.filter(({ paths }) => commonFolder(paths, [path])).map(({ nodeName }) => nodeName),
     );
     return nodes.size === 1 ? [...nodes][0] : "";
   }
 
-  #bindsOf(request: VmSpawnRequest) {
+  #bindsOf(request: VmSpawnRequest, owner = "") {
     return request.mounts.filter(({ type, source }) => type === "bind" && !isPublicPath(source)).map(
       (mount) => {
         const path = posix.resolve("/", mount.source);
-        return { path, node: this.nodeOf(request, { path }), isWriting: !mount.readOnly };
+        return { path, node: this.nodeOf(request, { path, owner }), isWriting: !mount.readOnly };
       },
     );
   }

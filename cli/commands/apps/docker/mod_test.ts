@@ -5,7 +5,7 @@ import { runCli } from "../../../testing/run_cli.ts";
 const COMPOSE = 'services: {db: {image: db, volumes: ["data:/data"]}}\nvolumes: {data: }';
 
 /** A project `my_shop`, an agent that accepts everything, and a `docker` whose engine fails with `problem`. */
-async function setUp(problem: string, compose = COMPOSE) {
+async function setUp(problem: string, compose = COMPOSE, present: string[] = []) {
   const stack = new AsyncDisposableStack(), dir = await Deno.makeTempDir();
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   await Deno.mkdir(`${dir}/my_shop`);
@@ -15,7 +15,7 @@ async function setUp(problem: string, compose = COMPOSE) {
   await Deno.writeTextFile(`${dir}/docker`, script, { mode: 0o755 });
   const { address } = stack.use(
     await serveFakeApi({
-      volumes: { list: () => ({}) },
+      volumes: { list: () => ({ volumes: present.map((name) => ({ name, node: "n1" })) }) },
       apps: {
         async *deploy() {
           yield await Promise.resolve({ event: { case: "outcome" as const, value: {} } });
@@ -45,6 +45,15 @@ Deno.test("a first deployment finds the volumes of a stopped Docker on its disk"
   );
   assert.match((await shop.up("--dry-run")).err, /^warning: Docker does not answer, and has data/m);
   assert.equal((await shop.up("--no-from-docker")).code, 0);
+});
+
+Deno.test("a deployment that has only some of Docker's volumes does not start", async () => {
+  const compose = 'services: {db: {image: db, volumes: ["a:/a", "b:/b"]}}\nvolumes: {a: {}, b: {}}';
+  await using shop = await setUp("Cannot connect to the Docker daemon", compose, ["my-shop_a"]);
+  for (const name of ["a", "b"]) await Deno.mkdir(`${shop.dir}/volumes/my_shop_${name}`, { recursive: true });
+  const { code, err } = await shop.up("--yes");
+  assert.match(err, /the cluster lacks my-shop_b; after "hypercore volume remove" for my-shop_a,/);
+  assert.equal(code, 2);
 });
 
 Deno.test("a user who may not ask Docker gets a warning, and no move", async () => {

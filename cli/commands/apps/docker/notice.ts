@@ -33,7 +33,11 @@ interface Finding {
  */
 export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
   const { project: { application }, options, isDryRun, action, api, io } = deployment;
-  if (await findApplication(api, application.name) !== undefined) return;
+  const state = await findApplication(api, application.name);
+  // A client that dies during the rollout cannot undo its move.
+  const isFailedMove = state?.status === "failed" &&
+    deployment.known.folders?.origins.some(({ kind }) => kind === "docker");
+  if (state !== undefined && !isFailedMove) return;
   // The agent refuses it then.
   if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
@@ -42,6 +46,7 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   });
   const finding = found && await comparedWithCluster(found, deployment);
   if (finding === undefined) return;
+  if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
   const text = printable(finding.text, Infinity),
     ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
   if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
