@@ -76,7 +76,12 @@ function withObstacle(
   if (target === undefined) return route;
   const usable = all.filter((each) => each.target === target && each.obstacle === undefined);
   const port = usable.find((each) => each.port !== undefined)?.port ?? declaredPort(target);
+  const mayOnlyRedirect = route.redirectsToHttps && route.isTls === undefined && !route.restriction &&
+    all.some((other) => other.isTls && restricts(other, target));
   const obstacle = obstacleOf(target, owner) ?? route.obstacle ??
+    (mayOnlyRedirect
+      ? "without tls it may only redirect, and the service is restricted for HTTPS"
+      : undefined) ??
     ((route.port ?? port) === port ? undefined : "all routes of a service must use the same port");
   return { ...route, port, obstacle };
 }

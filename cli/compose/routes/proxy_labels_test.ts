@@ -285,6 +285,13 @@ Deno.test("a service that labels restrict in any way gets no open name", async (
     }],
     [{ labels: { ...guard("web"), ...router("y", "Host(`b.test`)", { service: "elsewhere" }) } }],
     [{ labels: { ...guard("web"), ...redirect } }],
+    [{
+      labels: {
+        ...guard("web"),
+        ...redirect,
+        ...prefixed("traefik.http.routers", { "x.tls": true, "http.entrypoints": "" }),
+      },
+    }],
     [{ labels: router("x", "HostRegexp(`.+`) && ClientIP(`::1`)") }],
     [{ labels: router("x", "ClientIP(") }],
     [{ labels: { ...HOST, ...router("x", "Method(`PUT`)", { service: "noop@internal" }) } }],

@@ -81,7 +81,7 @@ function routerRoutes(name: string, own: Labelled, file: File): LabelRoute[] {
     (isNowhere === true && !redirectsToHttps && rule.redirects.length === 0);
   const hidden = entryPoints.length === 0 ? `the entry point ${all[0]} may be private` : undefined;
   return termsOf(router.get("rule")).map(({ condition, obstacle: invalid, mayMatch, ...place }) => ({
-    ...{ label, isTls, mayMatch, ...backend },
+    ...{ label, isTls, redirectsToHttps, mayMatch, ...backend },
     rule: { ...rule, ...place, isRefused: isNowhere === true },
     obstacle: untranslated ?? hidden ?? invalid ?? unreachable,
     restriction: isGuarded ? "protection" : (hidden ?? condition) === undefined ? undefined : "condition",
