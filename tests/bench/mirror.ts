@@ -32,7 +32,9 @@ const RATES = {
   pg8: { title: "`pgbench -N`, 8 clients, per s", measure: transactions(8) },
   pgfiles: {
     title: "`pgbench -N`, 1 client, while files are closed, per s",
-    measure: transactions(1, { beside: "while :; do echo >upload; usleep 500000; done" }),
+    measure: transactions(1, {
+      beside: "while kill -0 $! 2>/dev/null; do echo >upload; usleep 500000; done",
+    }),
   },
   scattered: { title: "scattered pages, per s", measure: scatteredPages },
   write: { title: "sequential writes, MiB/s", measure: sequentialWrites },
@@ -183,15 +185,15 @@ async function longestInsert(place: Place): Promise<number> {
   return Math.max(...output.matchAll(/^Time: ([\d.]+)/gm).map(([, ms]) => Number(ms))) / 1_000;
 }
 
-/** `beside` is a script that runs meanwhile. */
+/** `beside` is a script that runs meanwhile, and has the pid of pgbench in `$!`. */
 function transactions(
   clients: number,
-  { beside = "exec sleep 600" } = {},
+  { beside = ":" } = {},
 ): (place: Place) => Promise<number> {
   return async (place) => {
     // What is left to flush must not fall into the turn of another place.
-    const output = await place.sh(`(${beside}) >/dev/null 2>&1 & trap "kill $!" EXIT
-      pgbench -n -N -c ${clients} -T ${PGBENCH_SECONDS}; ${place.isMirrored ? "busybox sync -f ." : ""}`);
+    const output = await place.sh(`pgbench -n -N -c ${clients} -T ${PGBENCH_SECONDS} &
+      ${beside}; wait $!; ${place.isMirrored ? "busybox sync -f ." : ""}`);
     return Number(/^tps = (\S+)/m.exec(output)?.[1]);
   };
 }
