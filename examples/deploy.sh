@@ -43,28 +43,23 @@ image() {
   rm -r "$work/root"
 }
 
-# Prints the packages of this machine's version of Python.
-python_packages() {
-  local name
-  name=$(basename "$(realpath /usr/bin/python3)")
-  echo python3-minimal "$name-minimal" "lib$name-minimal" "lib$name-stdlib"
-}
-
 example=${1-}
 [ -f "$root/examples/$example/compose.yaml" ] || die "usage: examples/deploy.sh guestbook|queue|site [FLAG…]"
 shift
 "$root/tools/setup.sh" "$example"
+python=$(basename "$(realpath /usr/bin/python3)")
+python_packages=(python3-minimal "$python-minimal" "lib$python-minimal" "lib$python-stdlib")
 case $example in
   guestbook)
     install -D -m 755 "$root/examples/guestbook/start-postgres.sh" "$work/root/bin/start-postgres"
     version=$(ls -v /usr/lib/postgresql | tail -n 1)
     image postgres '{"Entrypoint":["/bin/start-postgres"],"StopSignal":"SIGINT","Env":["PATH=/usr/lib/postgresql/'"$version"'/bin:/usr/bin:/bin"]}' \
       "postgresql-$version" "postgresql-client-$version"
-    image python-postgres '{"Cmd":["python3"]}' $(python_packages) python3-psycopg2
+    image python-postgres '{"Cmd":["python3"]}' "${python_packages[@]}" python3-psycopg2
     ;;
   queue)
     image redis '{"Cmd":["redis-server"]}' redis-server redis-tools
-    image python-redis '{"Cmd":["python3"]}' $(python_packages) python3-{redis,async-timeout,deprecated,packaging,wrapt}
+    image python-redis '{"Cmd":["python3"]}' "${python_packages[@]}" python3-{redis,async-timeout,deprecated,packaging,wrapt}
     ;;
   site)
     mkdir -p "$work/root/var/lib/nginx"

@@ -91,6 +91,7 @@ check_directory() {
 make_node() {
   local node=$1 ns
   ns=$(netns "$node")
+  # shellcheck disable=SC2174 # the parent exists
   mkdir -p -m 711 "$data/n$node"
   if [ ! -e "/run/netns/$ns" ]; then
     ip netns add "$ns"
@@ -205,6 +206,7 @@ start() {
   local node victim image entry
   work=$(mktemp -d) # not local, because the trap runs after this function
   trap 'rm -rf "$work"' EXIT
+  # shellcheck disable=SC2174 # the parents get the usual mode
   mkdir -p -m 711 "$data"
 
   say "three nodes (files and logs in $data)"

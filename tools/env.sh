@@ -1,4 +1,5 @@
 # Sourced by the other scripts: sets the repository root, pinned versions, and a PATH that prefers .tools.
+# shellcheck shell=bash disable=SC2034 # those scripts use the variables
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 deno_version=2.9.6
 # The bundler of that version of Deno, and its folder in Deno's cache.

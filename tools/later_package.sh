@@ -1,4 +1,5 @@
 # Sourced by scripts that run programs of later Debian suites, for tests with several versions.
+# shellcheck shell=bash
 
 # A mirror of Debian's packages; by default this machine's, which has the later suites too.
 mirror=${DEBIAN_MIRROR:-$(apt-get indextargets --no-release-info --format '$(IDENTIFIER) $(RELEASE) $(REPO_URI)' | sed -n 's/^Packages [a-z]* //p' | head -n 1)}

@@ -14,7 +14,7 @@ import { readIfThere } from "./lost_processes.ts";
  *
  * It also ends the mirrored volumes that keep waiting after their lease, because their processes would not die.
  */
-const WATCHDOG = `${IS_RENEWED}${END_WAITING_VOLUMES}
+const WATCHDOG = /* sh */ `${IS_RENEWED}${END_WAITING_VOLUMES}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
   now=\${now%.*} expired=

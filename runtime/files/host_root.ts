@@ -109,9 +109,9 @@ function refuseMountPoint(directory: ForeignFile, name: string): void {
  * leave the container's root. Requires a new mount namespace. $0 is the umask.
  */
 const CONFINE =
-  'mount --bind /usr /usr && mount -o remount,bind,ro /usr && umask "$0" && exec nsenter --root=/usr "$@"';
+  /* sh */ 'mount --bind /usr /usr && mount -o remount,bind,ro /usr && umask "$0" && exec nsenter --root=/usr "$@"';
 /** Shell script that runs a command in the cgroup $0, as the process that the kernel kills first if that lacks memory. */
-const CHARGE = 'echo 1000 >/proc/self/oom_score_adj && echo $$ >"$0/cgroup.procs" && exec "$@"';
+const CHARGE = /* sh */ 'echo 1000 >/proc/self/oom_score_adj && echo $$ >"$0/cgroup.procs" && exec "$@"';
 /**
  * Capability bounding set of `tar`. With these capabilities, `tar` can access all files of the container, but cannot create devices
  * or exceed a quota.

@@ -17,7 +17,7 @@ const CLEAN_UP_MS = 30_000;
  * Shell script that replaces the file $1 by its input, which must have $3 bytes. $2 is the name of the draft, and $4 the owner of a
  * new file. It runs with GNU's programs and with BusyBox, and reports the reason of a failure as its last line.
  */
-const REPLACE = `file=./$1 draft=./$2 size=$3 owner=$4 mode=644
+const REPLACE = /* sh */ `file=./$1 draft=./$2 size=$3 owner=$4 mode=644
 refuse() { echo "$1" >&2; exit 1; }
 [ ! -L "$file" ] || refuse "it is a symbolic link; name its target"
 if [ -e "$file" ]; then

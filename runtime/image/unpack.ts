@@ -184,7 +184,8 @@ async function withFiles(
 }
 
 /** Shell script that hashes the names of everything in the directory $1, and the sizes and times of regular files. */
-const FINGERPRINT = `find "$1" -type f -printf '%P %s %T@\\0' -o -printf '%P %y\\0' | sort -z | sha256sum`;
+const FINGERPRINT =
+  /* sh */ `find "$1" -type f -printf '%P %s %T@\\0' -o -printf '%P %y\\0' | sort -z | sha256sum`;
 
 /**
  * Returns the directory with the files of a snapshot's topmost layer. Returns undefined if the snapshotter has no such directories, or

@@ -13,7 +13,7 @@ const PARALLEL_SYNCS = 16;
 /** Maximum length of a path, as in the kernel, bytes. */
 const MAX_PATH_BYTES = 4_095;
 /** Shell script that prints type and path of the first $2 regular files and directories in $1, and "!" if it cannot list them. */
-const LIST = `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
+const LIST = /* sh */ `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
 const ALLOCATE_TIMEOUT_MS = 5 * 60_000;
 
 export interface AtomicWriteOptions {

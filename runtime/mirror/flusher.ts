@@ -14,7 +14,7 @@ const FLUSH_MS = 2_000;
  * - It keeps no file of the volume open, which would prevent the unmount. After that the directory is gone, so no other disk is flushed.
  * - Nothing writes to the pipe `errors`, so reading it is a sleep.
  */
-const SCRIPT = `
+const SCRIPT = /* bash */ `
 echo $$ >ready
 exec 2>/dev/null 4<>errors
 due=yes

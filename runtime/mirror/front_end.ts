@@ -34,7 +34,7 @@ const PROBE_MS = 10_000;
 /** Default of {@linkcode CopyContext.frontHangMs}. Long, because a false alarm restarts the workloads. */
 const HANG_MS = 60_000;
 /** Asks for the size of the file $0 until the kernel has cached $1. It ignores an answer if a write has completed meanwhile. */
-const REFRESH_SIZE = `until [ "$(stat --cached=always --format=%s -- "$0")" = "$1" ]; do
+const REFRESH_SIZE = /* sh */ `until [ "$(stat --cached=always --format=%s -- "$0")" = "$1" ]; do
   stat --cached=never -- "$0" >/dev/null || exit
 done`;
 

@@ -13,7 +13,7 @@ import { bootId, Daemon } from "./daemon.ts";
  * - The record is overwritten in place, which needs no free space.
  * - Nothing writes to the pipe `errors`, so reading it is a sleep.
  */
-const SCRIPT = `
+const SCRIPT = /* bash */ `
 echo $$ >ready
 exec 2>/dev/null 3<"$1" 4<>errors
 [ -s /proc/self/fd/3 ] || exit

@@ -12,7 +12,7 @@ import type { Image } from "./image.ts";
  * - The pause is what a writer of 1 GB/s needs to reach the floor, from 0.1 to 5 s; below the floor it is 0.2 s.
  * - A measurement takes two processes, so it is made only every 5 s while the export writes less than 1 MiB.
  */
-const SCRIPT = `
+const SCRIPT = /* bash */ `
 exec 2>/dev/null 3<>../errors 4<>errors
 before=$(stat -c %b -- "$1")
 measure() {

@@ -11,7 +11,7 @@ const NAMESPACED_SYSCTL =
 
 /** Sets the parameter $0 to $1. control.sh reports the file `reason`, because crun does not say why a hook has failed. */
 const SET_SYSCTL =
-  '/bin/sysctl -qw "$0=$1" 2>/dev/null || { echo "the kernel of the guest refuses the sysctl $0=$1" >/run/main/reason; exit 1; }';
+  /* sh */ '/bin/sysctl -qw "$0=$1" 2>/dev/null || { echo "the kernel of the guest refuses the sysctl $0=$1" >/run/main/reason; exit 1; }';
 
 /** The parts of a guest's OCI spec that privileges change. */
 interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {

@@ -14,6 +14,7 @@
 # SIGKILL would end the VMM with what the guest has yet to write. The agent instead writes to the file `kill`, and sends another signal.
 #
 # The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
+# shellcheck disable=SC2154 # the agent writes /state/settings
 set -u
 # Sets guest (its address), boot_seconds, sync_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
 # For suspend.sh, sets can_suspend (empty if not), vmm_user, max_files and resolv_conf.
@@ -47,6 +48,7 @@ forward() {
 forward_signals() {
   local number
   for number in {1..8} {10..16} 18 {20..31} {34..64}; do
+    # shellcheck disable=SC2064 # the values of this turn are meant
     trap "forward $1 $number &" "$number"
   done
 }
@@ -107,6 +109,7 @@ run_machine() {
   echo $! >/run/vmm.pid
   {
     wait -n
+    # shellcheck disable=SC2046 # each word is a pid
     kill -9 $(jobs -p)
     wait $!
   } 2>/dev/null

@@ -3,6 +3,7 @@
 #
 # The agent writes the events `suspend ORDER ROOM_MIB` and `resume ORDER`, and reads `ORDER STATE [REASON]` from /state/suspension.
 # STATE is busy, suspended, awake (with the reason why it was not suspended) or lost (with the reason why it cannot resume).
+# shellcheck shell=bash disable=SC2154 # supervisor.sh sets the other variables
 
 # /ram is a tmpfs with the files `memory` and `devices`. /key is a ramfs, which is never swapped.
 readonly FILE=/suspended/memory.age KEY=/key/identity MAX_QMP_LINE=4096
@@ -61,7 +62,8 @@ hash_mounts() {
 
 # The next virtiofsd opens all files again by their paths. A deleted file of the image still has its link in a lower layer.
 has_deleted_file() {
-  local open=/proc/$(</run/virtiofsd.pid)/fd
+  local open
+  open=/proc/$(</run/virtiofsd.pid)/fd
   [[ $(find -L "$open" -maxdepth 1 -links 0 -print -quit && find "$open" -lname '/share/rootfs/* (deleted)' -print -quit) ]]
 } 2>/dev/null
 

@@ -14,7 +14,7 @@ const LIST = find(String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
 /** Extracts the standard input. What exists keeps its owner, and a directory its mode, because services often set those. */
-const RECEIVE = `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE}
+const RECEIVE = /* sh */ `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE} || exit
 tar --extract --preserve-permissions --same-owner --numeric-owner --ignore-zeros --file=-
 find . ! -type l -exec sh -ec 'for p; do
   if [ -e "../$p" ]; then chown --reference="../$p" "$p"; fi
@@ -22,7 +22,7 @@ find . ! -type l -exec sh -ec 'for p; do
 done' sh {} +`;
 
 /** Deletes the files and empty directories of the standard input, and links the received files into place. */
-const APPLY = String.raw`xargs -0r sh -c 'find "$@" -maxdepth 0 \( ! -type d -o -empty \) -delete' sh
+const APPLY = /* sh */ String.raw`xargs -0r sh -c 'find "$@" -maxdepth 0 \( ! -type d -o -empty \) -delete' sh
 cp --archive --link --remove-destination ${STAGE}/. .`;
 
 interface PathOptions {

@@ -29,9 +29,8 @@ const COMPARED_BYTES = 1 << 20;
  *
  * mount(8) of util-linux 2.39 and later must use mount(2), because fsconfig(2) limits each option to 255 bytes.
  */
-const COPY =
-  'cd -- "$1" && LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && ' +
-  'cp -aT -- "$3" "$4"';
+const COPY = /* sh */ `cd -- "$1" &&
+  LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && cp -aT -- "$3" "$4"`;
 
 export interface FillOptions {
   /** Directories of the image's layers, topmost first. */

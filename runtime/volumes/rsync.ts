@@ -30,7 +30,7 @@ const RECEIVER = [
  * standard input and output of the script {@linkcode RECEIVE}.
  */
 const RELAY = "sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3'";
-const RECEIVE = 'exec 3<&0 4>&1 </dev/null >/dev/null; exec rsync "$@"';
+const RECEIVE = /* sh */ 'exec 3<&0 4>&1 </dev/null >/dev/null; exec rsync "$@"';
 
 /**
  * Exit codes of rsync if files changed during the transfer: some could not be read (23), or have vanished (24). If those had several

@@ -20,7 +20,7 @@ const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap,+mknod"
  * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
  * A failure has the exit code 125, which none of the programs uses.
  */
-const ENTER = `trap 'exit 125' EXIT; set -e
+const ENTER = /* sh */ `trap 'exit 125' EXIT; set -e
 mount -nci -t tmpfs -o nosuid,nodev,noexec,mode=755,size=${ROOT_SIZE} sandbox /sys
 if [ "$1" = . ]; then mkdir /sys${OPENED_DIRECTORY}; mount -nci -o "$2,nosuid,nodev,noexec" . /sys${OPENED_DIRECTORY}; shift 2; fi
 cd /sys

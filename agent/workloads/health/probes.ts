@@ -15,8 +15,9 @@ export const MAX_CHECK_OUTPUT = 4_096;
 /** Control character that precedes the id and exit code of each request in the shell's output. */
 const RECORD_SEPARATOR = "\x1e";
 /** Shell loop that answers each line `ID` or `ID run` with the id and an exit code. For the latter, it runs the command in its arguments. */
-const LOOP = `while read -r check_id check_verb; do case $check_verb in run) "$@" </dev/null 2>&1;; esac; ` +
-  `echo "${RECORD_SEPARATOR}$check_id $?"; done`;
+const LOOP =
+  /* sh */ `while read -r check_id check_verb; do case $check_verb in run) "$@" </dev/null 2>&1;; esac; ` +
+    `echo "${RECORD_SEPARATOR}$check_id $?"; done`;
 
 /** Checks the health of one container. */
 export interface Probe extends Partial<AsyncDisposable> {

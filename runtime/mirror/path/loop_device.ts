@@ -29,7 +29,7 @@ const CANDIDATES = 4;
  * would ask each loop device for its file, and so wait for any other volume that hangs. The kernel defers the detachment until the
  * last unmount. Zeroing the inode tables would only fill the sparse files.
  */
-const MOUNT_SCRIPT = `at=$1 mode=$2 options=$3 loop=; shift 3
+const MOUNT_SCRIPT = /* sh */ `at=$1 mode=$2 options=$3 loop=; shift 3
 for wanted; do
   [ -n "$loop" ] || [ "$mode" = buffered ] || loop=$(losetup --show --direct-io=on "$wanted" -- "$0" 2>/dev/null)
 done

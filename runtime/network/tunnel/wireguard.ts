@@ -14,7 +14,7 @@ const SESSION_S = 180;
 /** Size of the headers of IPv6, UDP and WireGuard, the unit of its padding, and its usual MTU, bytes. */
 const OVERHEAD = 80, PADDING = 16, USUAL_MTU = 1_420;
 /** Enters the cgroups whose `cgroup.procs` are the arguments, and starts the daemon for the interface `$0` in its own session. */
-const START = 'for procs; do echo $$ >"$procs" || exit; done; exec setsid --wait wireguard-go "$0"';
+const START = /* sh */ 'for procs; do echo $$ >"$procs" || exit; done; exec setsid --wait wireguard-go "$0"';
 
 export interface WireGuardOptions {
   commands: Commands;

@@ -30,16 +30,19 @@ find_groups() {
 }
 
 # usage SECONDS: prints the container's memory without cached files in bytes, its processes and its out-of-memory kills. Corrects the clock.
+# shellcheck disable=SC2164 # the container's cgroup may be gone
 usage() {
   error=$((EPOCHSECONDS - $1))
   [ "${error#-}" -le 1 ] || date -s "@$1" >/dev/null
   cd /sys/fs/cgroup/workload
+  # shellcheck disable=SC2046 # each word is a field
   set -- $(grep -h -e '^[0-9]' -e '^inactive_file ' -e '^active_file ' -e '^oom_kill ' memory.current pids.current memory.stat memory.events)
   echo "$(($1 > $4 + $6 ? $1 - $4 - $6 : 0)) $2 $8"
 }
 
 # freeze: stops the container's processes, and writes its caches. Then waits for `thaw SECONDS MICROSECONDS`, before which the guest may
 # be suspended, or for the end of the connection.
+# shellcheck disable=SC2164 # the supervisor needs an answer also if the cgroup is gone
 freeze() {
   cd /sys/fs/cgroup/workload
   echo 1 >cgroup.freeze

@@ -39,6 +39,7 @@ cd "$FOLDER"
 if [ ! -e $FILE ]; then
   rm -f $FILE.new
   # Other files must not be hidden.
+  # shellcheck disable=SC2010 # any other name counts
   [ -z "$(ls -A | grep -vx lost+found)" ] || exit 0
   create
 fi

@@ -3,6 +3,7 @@
 dir=/run/$1
 
 # crun 1.8 does not pass on the size of its terminal.
+# shellcheck disable=SC2120 # the trap sets the arguments
 follow_terminal() {
   trap 'set -- $(stty -F /dev/tty size); stty -F "/proc/$(cat "$dir/pid")/fd/0" rows "$1" cols "$2"' WINCH
   sleep 999999999 &

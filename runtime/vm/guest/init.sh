@@ -1,5 +1,6 @@
 #!/bin/sh -e
 # PID 1 of a guest. The variables vm_* come from the kernel's command line; see ../drivers.ts.
+# shellcheck disable=SC2154 # the kernel sets vm_*
 
 # crun's pivot_root fails on the initramfs itself, but not on a bind mount of it.
 if [ "${1-}" != moved ]; then

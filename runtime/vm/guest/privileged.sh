@@ -1,5 +1,6 @@
 #!/bin/sh -e
 # Gives a privileged guest its kernel's modules and devices. init.sh runs it; vm_modules is the disk of ../modules_disk.ts.
+# shellcheck disable=SC2154 # the kernel sets vm_*
 
 mkdir /lib/modules
 mount -t ext4 -o ro "/dev/$vm_modules" /lib/modules
