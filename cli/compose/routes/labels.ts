@@ -29,6 +29,8 @@ export interface LabelRoute {
   hasPriority?: boolean;
   /** Whether it takes requests by HTTPS; absent if that depends on the proxy's configuration files. */
   isTls?: boolean;
+  /** Whether any of the entry points that it names is known to be public; absent if it names none. */
+  hasPublicEntryPoint?: boolean;
   /** Whether it serves no request by plain HTTP. */
   redirectsToHttps?: boolean;
   /** Whether it only redirects from HTTP to HTTPS, as the nodes do by themselves. */

@@ -58,11 +58,8 @@ function onEachHost(route: LabelRoute, all: readonly LabelRoute[]): LabelRoute[]
   const copies = [...Map.groupBy(all, (each) => each.rule.domain)].filter(([domain, others]) => {
     if (domain === "" || domain === rule.domain) return false;
     if (rule.domain === "" && others.some((other) => other.target === target)) return true;
-    // A router for all hosts of the HTTP port usually redirects, by a middleware of a configuration file.
-    const isBeside = (other: LabelRoute) =>
-      route.isTls === false && other.isTls === true && !isProtected(rule);
-    return isForHost(route, domain) && !others.every(isBeside) &&
-      !others.some((other) => !other.obstacle && covers(other.rule, rule) && !overrides(route, other));
+    return isForHost(route, domain) && !isOnOtherPort(route, others) &&
+      !others.some((other) => takesAllRequests(other, route));
   }).map(([domain]) => ({
     ...route,
     rule: { ...rule, domain },
@@ -70,6 +67,25 @@ function onEachHost(route: LabelRoute, all: readonly LabelRoute[]): LabelRoute[]
     target: undefined,
   }));
   return [...own, ...copies];
+}
+
+/** Reports whether clients reach all these routes of a domain at another port than that of a protected one. */
+function isOnOtherPort(guard: LabelRoute, routes: readonly LabelRoute[]): boolean {
+  if (guard.hasPublicEntryPoint === false) {
+    return routes.every(({ hasPublicEntryPoint, obstacle }) => hasPublicEntryPoint || obstacle !== undefined);
+  }
+  // A router for all hosts of the HTTP port usually redirects, by a middleware of a configuration file.
+  return guard.isTls === false && !isProtected(guard.rule) &&
+    routes.every(({ target, rule }) =>
+      routes.some((twin) => twin.isTls && twin.target === target && claimOf(twin.rule) === claimOf(rule))
+    );
+}
+
+/** Reports whether a route leaves none of its domain's requests to a protected one for several hosts, such as a fallback with error pages. */
+function takesAllRequests(route: LabelRoute, guard: LabelRoute): boolean {
+  if (route.obstacle !== undefined || !covers(route.rule, guard.rule)) return false;
+  return !overrides(guard, route) ||
+    (!guard.isTls && !isProtected(guard.rule) && guard.priority < route.priority);
 }
 
 function isForHost({ rule, mayMatch }: LabelRoute, domain: string): boolean {

@@ -248,6 +248,48 @@ Deno.test("no other service gets a request that a router protects, by whatever r
   );
 });
 
+Deno.test("a router for several hosts leaves a site the requests that it has in Traefik", async () => {
+  const http = { entrypoints: "web" }, https = { entrypoints: "websecure" };
+  const everyHost = (options: object) =>
+    router("x", "HostRegexp(`.+`)", { middlewares: "a@file", ...options });
+  const dashboard = (entrypoints: string) =>
+    router("x", "PathPrefix(`/api`)", { entrypoints, service: "api@internal", middlewares: "auth" });
+  const cases: [site: object, other: object, isOpen: boolean][] = [
+    [router("site", A), dashboard("traefik"), true],
+    [router("site", A, https), dashboard("admin"), true],
+    [router("site", A), dashboard("admin"), false],
+    [router("site", A, https), dashboard("admin,websecure"), false],
+    [router("site", A), router("x", "HostRegexp(`^.+\\.a\\.test$`)", { middlewares: "auth" }), true],
+    [router("site", A), everyHost({ entrypoints: "web,websecure", priority: 1 }), true],
+    [router("site", A, http), everyHost({ priority: 1 }), true],
+    [router("site", A, http), everyHost({ priority: 1, tls: true }), false],
+    [{ ...router("site", A, https), ...router("plain", A, http) }, everyHost(http), true],
+    [router("site", A, http), everyHost(http), false],
+  ];
+  for (const [site, other, isOpen] of cases) {
+    const { domains } = await read({ labels: site }, { labels: { ...AUTH, ...other } });
+    assert.deepEqual(domains, isOpen ? ["a.test"] : [], JSON.stringify([site, other]));
+  }
+});
+
+Deno.test("a router without entry points serves HTTPS if an entry point adds TLS", async () => {
+  const traefik = (tls: boolean) => ({
+    image: "traefik",
+    profiles: ["traefik"],
+    command: `--entrypoints.websecure.http.tls=${tls}`,
+  });
+  const isHookOpen = async (options: object, other?: object) => {
+    const site = router("site", A, { middlewares: "auth", ...options });
+    const { routes } = await read({
+      labels: { ...AUTH, ...site, ...router("hook", `${A} && Path("/hook")`) },
+    }, other);
+    return routes.includes("web a.test/hook exact");
+  };
+  assert(await isHookOpen({ entrypoints: "websecure" }));
+  assert(await isHookOpen({ tls: true }, traefik(true)));
+  assert(!await isHookOpen({ tls: true }, traefik(false)));
+});
+
 Deno.test("a pattern of hosts is ruled out only by the plain labels at its ends", () => {
   const matches = (pattern: string) => mayMatchHost(pattern, "shop.example.org");
   for (

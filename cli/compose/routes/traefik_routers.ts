@@ -24,6 +24,8 @@ const ROUTERS = "traefik.http.routers.", SERVICES = "traefik.http.services.";
 /** Options of a router that are translated or make no difference. */
 const KNOWN_OPTION =
   /^(rule|rulesyntax|entrypoints|middlewares|service|priority|tls|tls\.(certresolver|domains.*)|observability\..*)$/;
+/** The entry point that Traefik itself creates for its dashboard, on port 8080. */
+const DASHBOARD_ENTRY_POINT = "traefik";
 /** Labels of Traefik 1 that restrict clients. */
 const OLD_PROTECTION = /^traefik\.([^.]+\.)?frontend\.(auth|whitelist)/;
 /** Labels of TCP routers, which can restrict clients in these ways. */
@@ -38,6 +40,8 @@ interface Labelled {
 interface File {
   services: readonly Labelled[];
   settings: TraefikSettings;
+  /** Whether a router without `entrypoints` and `tls` is known to take requests by HTTPS. */
+  isTlsByDefault: boolean;
 }
 
 /** Options of a router, by their names below it. */
@@ -54,11 +58,10 @@ export function traefikRoutes(services: readonly ReadService[], proxies: readonl
     ...services.map((read) => ({ labels: labelsOf(read.section), read })),
     ...proxies.map((section) => ({ labels: labelsOf(section) })),
   ].filter(isEnabled);
+  const file = { services: enabled, settings, isTlsByDefault: isTlsByDefault(enabled, settings) };
   return enabled.flatMap((own) => [
-    ...namesBelow(own.labels, ROUTERS).flatMap((name) =>
-      routerRoutes(name, own, { services: enabled, settings })
-    ),
-    ...otherRestrictions(own, { services: enabled, settings }),
+    ...namesBelow(own.labels, ROUTERS).flatMap((name) => routerRoutes(name, own, file)),
+    ...otherRestrictions(own, file),
   ]);
 }
 
@@ -66,22 +69,24 @@ function routerRoutes(name: string, own: Labelled, file: File): LabelRoute[] {
   const prefix = `${ROUTERS}${name}.`, router = optionsBelow(own.labels, prefix);
   const label = own.labels.get(`${prefix}rule`) ??
     [...own.labels].find(([key]) => key.startsWith(prefix))![1];
-  const named = listOf(router.get("entrypoints")?.toLowerCase());
+  const named = entryPointsOf(router);
   const all = named.length > 0 ? named : file.settings.entryPoints;
   const entryPoints = all.filter((each) => file.settings.isPublic(each));
   const { obstacle: unreachable, isNowhere, ...backend } = backendOf(router, own, file);
   const { rule, redirectsToHttps, obstacle: untranslated } = effectOf(router, entryPoints, file);
-  const hasTls = [...router].some(([key, value]) =>
-    key.startsWith("tls.") || (key === "tls" && isTrue(value))
-  );
-  const schemes = named.length > 0 ? named.map((each) => file.settings.isTls(each)) : [undefined];
-  const isTls = hasTls || schemes.includes(true) || (schemes.includes(undefined) ? undefined : false);
+  const schemes = named.length > 0
+    ? named.map((each) => file.settings.isTls(each))
+    : [file.isTlsByDefault || undefined];
+  const isTls = hasTls(router) || schemes.includes(true) || (schemes.includes(undefined) ? undefined : false);
   const stated = Number(router.get("priority")) || undefined;
   const isGuarded = untranslated !== undefined || isProtected(rule) ||
     (isNowhere === true && !redirectsToHttps && rule.redirects.length === 0);
   const hidden = entryPoints.length === 0 ? `the entry point ${all[0]} may be private` : undefined;
+  const isOnDashboardPort = hidden !== undefined && named.join() === DASHBOARD_ENTRY_POINT;
   return termsOf(router.get("rule")).map(({ condition, obstacle: invalid, mayMatch, ...place }) => ({
-    ...{ label, isTls, redirectsToHttps, mayMatch, ...backend },
+    ...{ label, isTls, redirectsToHttps, ...backend },
+    mayMatch: isOnDashboardPort ? undefined : mayMatch,
+    hasPublicEntryPoint: named.length > 0 ? hidden === undefined : undefined,
     rule: { ...rule, ...place, isRefused: isNowhere === true },
     obstacle: untranslated ?? hidden ?? invalid ?? unreachable,
     restriction: isGuarded ? "protection" : (hidden ?? condition) === undefined ? undefined : "condition",
@@ -206,6 +211,24 @@ function otherRestrictions({ labels, read: target }: Labelled, file: File): Labe
   return found.flatMap(([label, obstacle, restriction]) =>
     label ? { label, target, rule: openRule(""), obstacle, restriction, priority: Infinity } : []
   );
+}
+
+/** Reports whether a public entry point adds TLS to its routers: by its flags, or evidently, because a router for HTTPS relies on that. */
+function isTlsByDefault(services: readonly Labelled[], settings: TraefikSettings): boolean {
+  const routers = services.flatMap(({ labels }) =>
+    namesBelow(labels, ROUTERS).map((name) => optionsBelow(labels, `${ROUTERS}${name}.`))
+  );
+  const reliedOn = routers.filter((router) => !hasTls(router)).flatMap(entryPointsOf);
+  return settings.entryPoints.filter((each) => settings.isPublic(each))
+    .some((each) => settings.addsTls(each) || (settings.isTls(each) && reliedOn.includes(each)));
+}
+
+function hasTls(router: Router): boolean {
+  return [...router].some(([key, value]) => key.startsWith("tls.") || (key === "tls" && isTrue(value)));
+}
+
+function entryPointsOf(router: Router): string[] {
+  return listOf(router.get("entrypoints")?.toLowerCase());
 }
 
 function namesBelow(labels: Labels, prefix: string): string[] {

@@ -97,8 +97,9 @@ export function mayMatchHost(pattern: string, domain: string): boolean {
   const hasAlternatives = pattern.replaceAll(/\([^()]*\)|\{[^{}]*\}/g, "").includes("|");
   if (hasAlternatives || domain.startsWith("*")) return true;
   const text = pattern.toLowerCase().replaceAll("\\.", ".");
-  const ends = [/^\^?((?:[\w-]+\.)*)/, /((?:\.[\w-]+)*)\$?$/].map((end) => end.exec(text)![1]);
-  return ends.flatMap((end) => end.split(".")).every((label) => domain.includes(label));
+  const [start, end] = [/^\^?((?:[\w-]+\.)*)/, /((?:\.[\w-]+)*)\$?$/].map((part) => part.exec(text)![1]);
+  // A dot may stand for any character. That after the start may be optional, but that before the end rules out the parent domain.
+  return [start.slice(0, -1), end].every((part) => new RegExp(part).test(domain));
 }
 
 /** Reports whether all paths of `b` are paths of `a`. */

@@ -67,10 +67,15 @@ export class TraefikSettings {
       mappings.some(({ published }) => ["80", "443"].includes(published));
   }
 
+  /** Reports whether an entry point is set to use TLS for routers that do not ask for it. */
+  addsTls(entryPoint: string): boolean {
+    const prefix = `entrypoints.${entryPoint}.http.tls`;
+    return this.#values.entries().some(([key, value]) => key.startsWith(prefix) && value !== "false");
+  }
+
   /** Reports whether all routers of an entry point take requests by HTTPS; undefined if that is unknown. */
   isTls(entryPoint: string): boolean | undefined {
-    const hasTls = this.#values.keys().some((key) => key.startsWith(`entrypoints.${entryPoint}.http.tls`));
-    if (hasTls || /(?<!in|un)secure|https/.test(entryPoint)) return true;
+    if (this.addsTls(entryPoint) || /(?<!in|un)secure|https/.test(entryPoint)) return true;
     const address = this.#values.get(`entrypoints.${entryPoint}.address`) ?? "";
     return PUBLIC_ENTRY_POINTS.includes(entryPoint) || /:80(\/tcp)?$/.test(address) ? false : undefined;
   }
