@@ -3,6 +3,9 @@ import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts"
 import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } from "../routing/forwarded.ts";
 import type { ClusterAddresses } from "../types.ts";
 
+/** Maximum number of subnets for which an address stands. One that more share, such as a floating one, stands for their whole pool. */
+export const MAX_ADDRESS_SUBNETS = 64;
+
 /** A client from which a request may come. */
 export interface PossibleClient {
   address: string;
@@ -24,12 +27,17 @@ export class Clients {
   constructor(trusted: readonly string[], cluster?: ClusterAddresses) {
     const { own = [], nodes = [], pools = [] } = cluster ?? {};
     this.#own = new Set(own.map(canonical));
+    // Requests are compared with each of these networks, so their number must not grow with the cluster.
+    const isPooled = trustedProxies(pools);
+    const unpooled = nodes.flatMap(({ subnets }) => subnets).filter((each) => !isPooled(each.split("/")[0]));
+    const workloads = [...pools, ...unpooled], allSubnets = workloads.filter((each) => !each.includes(":"));
     for (const { addresses, subnets } of nodes) {
       for (const address of new Set(addresses.map(canonical))) {
-        this.#subnets.set(address, [...this.#subnets.get(address) ?? [], ...subnets]);
+        const known = this.#subnets.get(address) ?? [];
+        const isCommon = known === allSubnets || known.length + subnets.length > MAX_ADDRESS_SUBNETS;
+        this.#subnets.set(address, isCommon ? allSubnets : [...known, ...subnets]);
       }
     }
-    const workloads = nodes.flatMap(({ subnets }) => subnets).concat(pools);
     this.#isTrusted = trustedProxies(trusted);
     this.#isWorkload = trustedProxies(trusted.length > 0 ? workloads : []);
     this.#trustedWorkloads = trusted.filter((network) => containsNetwork(workloads, network));

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Clients, containsNetwork } from "./clients.ts";
+import { Clients, containsNetwork, MAX_ADDRESS_SUBNETS } from "./clients.ts";
 
 const OWN = "10.0.0.1", OTHER = "10.0.0.2", FLOATING = "10.0.0.9", BALANCER = "10.0.0.100";
 const WORKLOAD = "10.48.1.5", OFFICE = "198.51.100.7", POOL = "10.48.0.0/12";
@@ -44,6 +44,18 @@ Deno.test("a workload speaks for a client only if workloads are trusted on purpo
     assert.deepEqual(needed(address, { reports: OFFICE, trusted: [POOL, address] }), [OFFICE]);
   }
   assert.deepEqual(needed(OWN, { reports: OFFICE }), [OFFICE]);
+});
+
+Deno.test("an address of many nodes stands for the pool, and for the subnets outside it", () => {
+  const pooled = Array.from({ length: 2 * MAX_ADDRESS_SUBNETS }, (_, at) => `10.48.${at}.0/24`);
+  const nodes = [...pooled, "10.9.0.0/24"].map((subnet) => ({ addresses: [FLOATING], subnets: [subnet] }));
+  const clients = new Clients(["10.0.0.0/8"], { ...CLUSTER, nodes });
+  assert.deepEqual(clients.of(new Map(), { address: FLOATING, hostPort: 80 })[0].subnets, [
+    POOL,
+    "10.9.0.0/24",
+  ]);
+  const claimed = clients.of(new Map([["x-forwarded-for", OFFICE]]), { address: "10.9.0.5", hostPort: 80 });
+  assert.deepEqual(claimed.map(({ address }) => address), [OFFICE, "10.9.0.5"]);
 });
 
 Deno.test("a list contains a subnet only as a whole", () => {
