@@ -44,6 +44,8 @@ export class MemberAddresses implements AsyncDisposable {
   readonly #options: MemberAddressesOptions;
   readonly #stack = new DisposableStack();
   readonly #runs = new SharedRuns(() => this.#update());
+  /** Each change of a member reads the records of all, so each is parsed only once. */
+  readonly #parsed = new WeakMap<StoredRecord, ParsedAddresses>();
   #own: readonly string[];
   #mayWrite = false;
 
@@ -79,17 +81,17 @@ export class MemberAddresses implements AsyncDisposable {
     const { nodeId, networks, proxy, subnets, records, enrolled } = this.#options, own = this.#own;
     const others = records.list(PREFIX).flatMap((record) => {
       const id = record.key.slice(PREFIX.length);
-      return id !== nodeId && enrolled.isMember(id) ? { id, addresses: addressesIn(record) } : [];
+      return id !== nodeId && enrolled.isMember(id) ? { id, ...this.#parse(record) } : [];
     });
-    const all = [{ id: nodeId, addresses: own }, ...others], { pool } = subnets;
+    const all = [{ id: nodeId, ...parseAddresses(own) }, ...others], { pool } = subnets;
     const nodes = all.map(({ id, addresses }) => {
       const known = subnets.allOf(id);
-      return { addresses: addresses.map(withoutLength), subnets: known.length > 0 ? known : [pool] };
+      return { addresses, subnets: known.length > 0 ? known : [pool] };
     });
     const key = PREFIX + nodeId, text = own.slice(0, MAX_MEMBER_ADDRESSES).join(" ");
     const isStale = this.#mayWrite && addressesIn(records.get(key)).join(" ") !== text;
     await Promise.all([
-      networks.setClusterNetworks(all.flatMap(({ addresses }) => publicNetworks(addresses))),
+      networks.setClusterNetworks(all.flatMap((each) => each.publicNetworks)),
       proxy.setClusterAddresses({
         own: own.filter((each) => each.includes("/")).map(withoutLength),
         nodes,
@@ -98,6 +100,21 @@ export class MemberAddresses implements AsyncDisposable {
       isStale && (text === "" ? records.remove(key) : records.put(key, new TextEncoder().encode(text))),
     ]);
   }
+
+  #parse(record: StoredRecord): ParsedAddresses {
+    if (!this.#parsed.has(record)) this.#parsed.set(record, parseAddresses(addressesIn(record)));
+    return this.#parsed.get(record)!;
+  }
+}
+
+/** A node's addresses without prefix lengths, and their {@linkcode publicNetworks}. */
+interface ParsedAddresses {
+  addresses: readonly string[];
+  publicNetworks: readonly string[];
+}
+
+function parseAddresses(texts: readonly string[]): ParsedAddresses {
+  return { addresses: texts.map(withoutLength), publicNetworks: publicNetworks(texts) };
 }
 
 /** Returns the networks of those addresses that are public, canonical and sorted. An IPv6 address stands at least for its link. */
