@@ -145,6 +145,16 @@ Deno.test("rule 7d: a protected path never leads to the open service", async (te
     );
     await officeGets(503, "a.test/desk");
   });
+  await test.step("after a failed first deploy, until its application is removed", async () => {
+    const web = service("web", { path: "/wiki", allow: [OFFICE] }, { node: "n2", imageRef: "web:2" });
+    assert.match(await deploy("wiki", web), /not found/);
+    await officeGets(503, "a.test/wiki");
+    assert.equal(await problemOf(apps.remove({ application: "wiki" })), "");
+    await until(
+      "the path is free",
+      async () => await parts.proxy.ask("a.test/wiki", STRANGER) === "shop/web",
+    );
+  });
   await test.step("without the service's node", async () => {
     await untilRecordsAgree(nodes);
     await n2[Symbol.asyncDispose]();
