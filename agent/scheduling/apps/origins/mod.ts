@@ -217,7 +217,7 @@ function remedyFor(
     claim.depth === 0;
   return isSameProject && scope?.covers(claim.application) !== false
     ? `if this is that project, add -p ${claim.application}, which replaces its services by these`
-    : "put the services that share it into one Compose file";
+    : "move the service into the Compose file of that application";
 }
 
 /** Returns the claim whose data a mount would miss; undefined if none. `claims` contain its place, the innermost first. */
