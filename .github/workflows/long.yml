@@ -16,6 +16,7 @@ jobs:
       matrix:
         name: [
           clusters,
+          conversion,
           cycles,
           docker,
           entry,

@@ -18,6 +18,26 @@ Deno.test("a new data directory gets a version, which later builds accept", asyn
   await checkDataFormat(dir.path, FORMATS.data + 1);
 });
 
+Deno.test("a data directory of 0.2.0 is not changed until the operator converts it", async () => {
+  using dir = temporaryDirectory();
+  const dataDir = dir.path, cli = (line: string) => runCli([...line.split(" "), "--data-dir", dataDir]);
+  const convert =
+    `agent --convert-data --state-dir ${dataDir}/state --containerd-ns ${crypto.randomUUID()} ` +
+    `--containerd-socket ${dataDir}/absent/socket`;
+  assert.match((await cli(convert)).err, /no agent has used it/);
+  await Deno.writeTextFile(`${dataDir}/format`, "1\n");
+  for (const command of ["node allow /srv", "identity rotate --offline"]) {
+    assert.match(
+      (await cli(command)).err,
+      /stops the applications and all agents first, and has no way back/,
+    );
+  }
+  assert.deepEqual([readdirSync(dataDir), await readDataFormat(dataDir)], [["format"], "1"]);
+  assert.match((await cli(convert)).out, /is converted/);
+  assert.match((await cli(convert)).out, /was converted before/);
+  assert.equal(await readDataFormat(dataDir), `${FORMATS.data}`);
+});
+
 Deno.test("a data directory of a newer or damaged version is refused, and not changed", async () => {
   using dir = temporaryDirectory();
   const dataDir = dir.path;

@@ -25,15 +25,18 @@ export async function applySettings(
 ): Promise<void> {
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
-  const { config } = command.opts();
-  const path = typeof config === "string" ? config : io.env(envName("config"));
+  const { config, convertData, stopWorkloads } = command.opts();
+  // An operator runs these in place of the installed agent, but without the environment of its service.
+  const ofService = convertData || stopWorkloads ? installedSettings(io) : {};
+  const env = (name: string) => io.env(name) ?? ofService[name];
+  const path = typeof config === "string" ? config : env(envName("config"));
   const file = path === undefined ? {} : await readConfigFile(path, await wholeProgram(), io);
   const isClient = command.options.some(({ long }) => long === "--api");
   const installed = isClient ? installedSettings(io) : {};
   for (const option of command.options) {
     const flag = option.name();
     if (!isSetting(option) || command.getOptionValueSource(option.attributeName()) === "cli") continue;
-    const fromEnv = io.env(envName(flag));
+    const fromEnv = env(envName(flag));
     if (fromEnv !== undefined && fromEnv !== "") {
       const texts = option.variadic || isRepeatable(option) ? splitList(flag, fromEnv) : [fromEnv];
       setValue(command, option, texts, envName(flag), "env");

@@ -1,13 +1,13 @@
 /** Versions of the formats that this build writes. docs/development/formats.md says when and how to raise one. */
 export const FORMATS = {
   /** All that a node stores: its data and state directories, and the labels of its containers. */
-  data: 1,
+  data: 2,
   /** Snapshots in an offsite target. */
   offsite: 1,
   /** A user's file of contexts. */
   contexts: 1,
   /** Messages between agents. At most 255, because the handshake has one byte for it. */
-  protocol: 2,
+  protocol: 3,
 } as const;
 
 /**

@@ -68,7 +68,7 @@ export async function mirrorBench(): Promise<string> {
       before && (kind === "short" || kind === "fast") ? [`${kind}-before`, kind] : [kind]
     );
   const delays = selected("HYPERCORE_DELAYS", [20, 5, 1, 0]);
-  await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false], staysMixed: false });
+  await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false] });
   await using stack = new AsyncDisposableStack();
   const image = await postgresImage(["pg_basebackup"]), places: Place[] = [];
   for (const kind of kinds) {

@@ -246,7 +246,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
       await Deno.writeTextFile(join(dir, "components.txt"), await tool("tools/release/components.ts"));
       await tool("tools/release/package.ts", "amd64", dir);
       const script = `dpkg-deb --raw-extract hypercore_*_amd64.deb package; cd package
-        cmp usr/bin/hypercore ../hypercore; md5sum --quiet --check DEBIAN/md5sums; sh -n DEBIAN/postinst; sh -n DEBIAN/prerm
+        cmp usr/bin/hypercore ../hypercore; md5sum --quiet --check DEBIAN/md5sums; sh -n DEBIAN/preinst; sh -n DEBIAN/postinst; sh -n DEBIAN/prerm
         grep '^Depends: .* containerd,' DEBIAN/control
         grep -x 'ExecStart=/usr/bin/hypercore agent' usr/lib/systemd/system/hypercore.service
         zgrep json usr/share/man/man1/hypercore-volume-list.1.gz

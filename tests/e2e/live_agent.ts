@@ -64,6 +64,8 @@ export interface CliOptions {
   /** Time after which the command counts as hanging and is killed, milliseconds; {@linkcode DEADLINE_MS} by default. */
   deadlineMs?: number;
   cwd?: string;
+  /** Directory with the bundle of another build, whose command line runs. */
+  bundle?: string;
 }
 
 /**
@@ -275,7 +277,8 @@ export class LiveAgent implements AsyncDisposable {
   async cli(args: readonly string[], options: CliOptions = {}): Promise<Outcome> {
     // The agent itself, and what depends on the process, needs one of its own.
     const { stdin, cwd, env, deadlineMs = DEADLINE_MS } = options;
-    const needsProcess = args[0] === "agent" || Deno.env.has("HYPERCORE_PROGRAM");
+    const needsProcess = args[0] === "agent" || options.bundle !== undefined ||
+      Deno.env.has("HYPERCORE_PROGRAM");
     if (stdin === undefined && cwd === undefined && env?.PATH === undefined && !needsProcess) {
       if (this.#cli === undefined || this.#cli.isOver) {
         this.#cli = new CliProcess((args, options) =>
@@ -284,7 +287,7 @@ export class LiveAgent implements AsyncDisposable {
       }
       return await this.#cli.run(args, this.cliEnv(env), deadlineMs);
     }
-    const child = this.host.spawn(...invocation(args), {
+    const child = this.host.spawn(...invocation(args, [], options.bundle), {
       cwd: options.cwd ?? this.dir,
       env: this.cliEnv(options.env),
       stdin: options.stdin === undefined ? "null" : "piped",

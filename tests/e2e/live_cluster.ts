@@ -19,8 +19,8 @@ export interface LiveClusterOptions {
   cableOf?: (i: number) => WireOptions | undefined;
   /** Number of hosts without an agent, which follow those of the agents in {@linkcode LiveCluster.lan}; none by default. */
   spareHosts?: number;
-  /** Directory with the bundle of another build. */
-  bundle?: string;
+  /** Directory with the bundle of another build, or a function that returns it for each agent's index. */
+  bundle?: string | ((i: number) => string);
 }
 
 /**
@@ -53,7 +53,7 @@ export class LiveCluster implements AsyncDisposable {
           name: `n${i + 1}`,
           isUrgent: options.isUrgent,
           wrapper: options.wrapper,
-          bundle: options.bundle,
+          bundle: typeof options.bundle === "function" ? options.bundle(i) : options.bundle,
           qemuDir: options.qemuDirOf?.(i),
           flags: [
             ...["--cluster-bind-addr", `${TestLan.address(i)}:7946`, ...join],

@@ -77,8 +77,7 @@ export class Lab implements AsyncDisposable {
     this.machines = machines;
     this.builds = builds;
     this.#log = log;
-    const isUpgraded = () => builds?.isUpgraded(machines.indexes) ?? true;
-    this.services = new Services(machines, { names: size.services, path, dir, isUpgraded, log });
+    this.services = new Services(machines, { names: size.services, path, dir, log });
   }
 
   static async start(model: Model, options: LabOptions): Promise<Lab> {

@@ -4,7 +4,7 @@ import { parseArgs } from "node:util";
 import { seededRandom } from "../../gossip/random.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { PATH_CHOICES } from "./mirrors/paths.ts";
-import { FIRST_RELEASE, MixedBuilds } from "./mixed_builds.ts";
+import { EARLIER_BUILD, MixedBuilds } from "./mixed_builds.ts";
 import { outageTable } from "./outages.ts";
 import { KINDS, ROLLING_UPGRADE, switchBuild } from "./rounds.ts";
 import { FaultRun } from "./run.ts";
@@ -38,7 +38,6 @@ async function main(): Promise<number> {
   await using builds = await MixedBuilds.create({
     from,
     isEarlier: [...isEarlier, false],
-    staysMixed: isMixed,
   });
   if (signal.aborted) return 1;
   const run = new FaultRun({ seed, size, builds, path, dir, signal, goesOn: true, print: console.log });
@@ -62,7 +61,7 @@ function readPlan() {
       workloads: { type: "string", default: "3" },
       path: { type: "string", default: "both" },
       mixed: { type: "boolean", default: false },
-      from: { type: "string", default: FIRST_RELEASE },
+      from: { type: "string", default: EARLIER_BUILD },
       logs: { type: "string" },
     },
   });
@@ -77,7 +76,7 @@ function readPlan() {
   const path = PATH_CHOICES.find((each) => each === values.path);
   if (path === undefined) throw new Error(`--path is one of ${PATH_CHOICES.join(", ")}`);
   const { mixed: isMixed, from, logs } = values;
-  const all = isMixed ? KINDS.filter(({ needsUpgrade }) => !needsUpgrade) : [ROLLING_UPGRADE, ...KINDS];
+  const all = isMixed ? KINDS : [ROLLING_UPGRADE, ...KINDS];
   const kinds = all.filter(({ name }) => new RegExp(values.only).test(name));
   if (kinds.length === 0) {
     throw new Error(`--only matches none of:\n${all.map(({ name }) => name).join("\n")}`);
@@ -90,7 +89,7 @@ async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }
   const beganMs = performance.now();
   if (kinds.includes(ROLLING_UPGRADE)) {
     await run.playKind(ROLLING_UPGRADE, seededRandom(seed));
-    // Volumes keep their former data path until their next mount.
+    // Volumes keep the daemons of the earlier build until their next mount.
     const victims = [...Array(size.nodes).keys()];
     await run.play({
       name: "power cut after the upgrade",

@@ -3,23 +3,22 @@ import { runCommand } from "../../runtime/lib/command.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
-/** The commit of version 0.1.0. */
-export const FIRST_RELEASE = "7d218cbc";
+/** An earlier commit with the current formats. Set it to each release, once that is published. */
+export const EARLIER_BUILD = "7d218cbc";
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */
 export class MixedBuilds implements AsyncDisposable {
   readonly #dir = Deno.makeTempDirSync({ prefix: "hc-builds-" });
 
-  /** `staysMixed`: whether nodes keep changing between the builds, also back. */
-  private constructor(readonly staysMixed: boolean) {}
+  private constructor() {}
 
   /** Builds the working tree, and the commit `from` if a node begins with it. `isEarlier` says that for each node. */
   static async create(
-    { from, isEarlier, staysMixed }: { from: string; staysMixed: boolean; isEarlier: readonly boolean[] },
+    { from, isEarlier }: { from: string; isEarlier: readonly boolean[] },
   ): Promise<MixedBuilds> {
     await using undo = new AsyncDisposableStack();
-    const builds = undo.use(new MixedBuilds(staysMixed));
+    const builds = undo.use(new MixedBuilds());
     const dir = builds.#dir;
     if (isEarlier.includes(true)) {
       await Deno.mkdir(`${dir}/source`);
@@ -42,11 +41,6 @@ export class MixedBuilds implements AsyncDisposable {
   /** Returns the path of a node's bundle, which stays the same when its build changes. */
   bundleOf(node: number): string {
     return `${this.#dir}/node-${node}`;
-  }
-
-  /** Reports whether these nodes have the working tree's build for good. */
-  isUpgraded(nodes: readonly number[]): boolean {
-    return !this.staysMixed && nodes.every((node) => Deno.readLinkSync(this.bundleOf(node)) === "current");
   }
 
   /** Gives a node whose agent is stopped the other build. Returns which one that is. */

@@ -34,8 +34,6 @@ export interface Kind {
   mix?: Mix;
   /** Service that is on the holder too, besides the plain one; a random one by default. */
   guest?: ServiceName;
-  /** Whether version 0.1.0 cannot pass it, so that a mixed cluster leaves it out. */
-  needsUpgrade?: true;
   /** Whether it comes before the other kinds, so that a short run has it too. */
   isEarly?: true;
   /** Number of PostgreSQL's copies; a random one by default. */
@@ -60,7 +58,7 @@ const DURING_CATCH_UP: Record<keyof Roles, readonly FaultName[]> = {
   mirror: [...OF_ANY_NODE, "killed export", "full disk"],
   voter: OF_ANY_NODE,
 };
-const OF_SPACE = { victims: "all", mix: "none", needsUpgrade: true, isEarly: true } as const;
+const OF_SPACE = { victims: "all", mix: "none", isEarly: true } as const;
 
 /** The first round of a cluster that has begun with the earlier build. */
 export const ROLLING_UPGRADE: Kind = { name: "rolling upgrade", victims: "all", play: rollingUpgrade };
@@ -99,21 +97,18 @@ export const KINDS: readonly Kind[] = [
     victims: "holder",
     play: fullDuringCordon,
     mix: "none",
-    needsUpgrade: true,
     guest: "group",
   },
-  { name: "holder: shutdown", victims: "holder", play: lasting("shutdown", 0), needsUpgrade: true },
+  { name: "holder: shutdown", victims: "holder", play: lasting("shutdown", 0) },
   {
     name: "holder: crash-looping agent",
     victims: "holder",
     play: lasting("crash-looping agent", LONG_MS),
-    needsUpgrade: true,
   },
   {
     name: "holder: agent stopped for long",
     victims: "holder",
     play: lasting("stopped agent", AWAY_MS),
-    needsUpgrade: true,
   },
   {
     name: "holder: agent killed for long",
@@ -128,7 +123,6 @@ export const KINDS: readonly Kind[] = [
     victims: "all",
     play: ailingHolder,
     guest: "three",
-    needsUpgrade: true,
   },
   { name: "holder: dead with the only copy", victims: "holder", play: noSafeChoice, mix: "gentle" },
   { name: "holder: reinstalled", victims: "all", play: reinstall, mix: "lossless" },
@@ -139,11 +133,11 @@ export const KINDS: readonly Kind[] = [
   { name: "two faults during a catch-up", victims: "all", play: twoFaults, mix: "gentle" },
   { name: "all: power cut at once", victims: "all", play: outage },
   { name: "all: power cuts in turns", victims: "all", play: outageInTurns },
-  { name: "all: agents stopped for long", victims: "all", play: noAgents, mix: "none", needsUpgrade: true },
+  { name: "all: agents stopped for long", victims: "all", play: noAgents, mix: "none" },
   { name: "all: slow links", victims: "all", play: slowLinks },
-  { name: "all: weak machines, then a death", victims: "all", play: weakMachines, needsUpgrade: true },
-  { name: "all: rolling reboot", victims: "all", play: rollingReboot, needsUpgrade: true },
-  { name: "all: replaced in turns", victims: "all", play: replaceAll, mix: "gentle", needsUpgrade: true },
+  { name: "all: weak machines, then a death", victims: "all", play: weakMachines },
+  { name: "all: rolling reboot", victims: "all", play: rollingReboot },
+  { name: "all: replaced in turns", victims: "all", play: replaceAll, mix: "gentle" },
 ];
 
 /** Restarts an agent with the other build. */

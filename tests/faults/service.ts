@@ -129,11 +129,11 @@ export class Service {
     await until(`${this.name} answers`, () => this.hasAnswered(sinceMs));
   }
 
-  /** Writes the Compose file of a new version, and returns the command that deploys it. Only with `isUpgraded` it has keys that 0.1.0 lacks. */
-  deploy(dir: string, { isBroken = false, isUpgraded = true }): string[] {
+  /** Writes the Compose file of a new version, and returns the command that deploys it. */
+  deploy(dir: string, { isBroken = false }): string[] {
     const { folders, copies, minCopies, grows } = this.storage;
     const db = {
-      ...this.#definition(isUpgraded),
+      ...this.#definition(),
       ...isBroken && { entrypoint: ["false"] },
       environment: { VERSION: `${++this.#version}` },
     };
@@ -148,8 +148,8 @@ export class Service {
     const mirrored = {
       "x-hypercore": {
         copies,
-        size: grows && isUpgraded ? undefined : this.size,
-        ...isUpgraded && { min_copies: minCopies },
+        size: grows ? undefined : this.size,
+        min_copies: minCopies,
       },
     };
     const volumes = Object.fromEntries(folders.map((folder) => [folder, copies > 1 ? mirrored : {}]));
@@ -158,7 +158,7 @@ export class Service {
     return ["deploy", "--yes", "--file", file, "--project-name", this.name];
   }
 
-  #definition(isUpgraded: boolean): object {
+  #definition(): object {
     const { folders, isRestored } = this.storage;
     if (this.name === "postgres") {
       const healthcheck = { ...CHECK_TIMES, test: "psql -c 'select 1'" };
@@ -179,7 +179,7 @@ export class Service {
           },
         }
         : {
-          deploy: { replicas: 2, ...isUpgraded && { update_config: { parallelism: 1, delay: "1s", order } } },
+          deploy: { replicas: 2, update_config: { parallelism: 1, delay: "1s", order } },
         },
     };
   }

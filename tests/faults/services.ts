@@ -25,12 +25,10 @@ const READ_S = 10;
 
 export interface ServicesOptions {
   names: readonly ServiceName[];
-  /** The data path that mirrored volumes must have, once all nodes are upgraded. */
+  /** The data path that mirrored volumes must have. */
   path?: PathChoice;
   /** Directory for Compose files and histories. */
   dir: string;
-  /** Reports whether all nodes run the working tree's build. */
-  isUpgraded: () => boolean;
   log: (text: string) => void;
 }
 
@@ -53,25 +51,21 @@ export class Services implements AsyncDisposable {
   readonly #path?: PathChoice;
   readonly #dir: string;
   readonly #log: (text: string) => void;
-  readonly #isUpgraded: () => boolean;
   readonly #all: readonly Service[];
   readonly #writers: Deno.ChildProcess;
   readonly #postgresClients: Clients;
   readonly #closing = new AbortController();
   readonly #running: Promise<unknown>;
-  /** Whether a node had the earlier build at the beginning of this round. */
-  #wasMixed = false;
   /** Number of confirmed writes that were taken out of histories after a violation. */
   #archivedWrites = 0;
 
   /** Starts the clients of the small databases. */
-  constructor(machines: Machines, { names, path, dir, isUpgraded, log }: ServicesOptions) {
+  constructor(machines: Machines, { names, path, dir, log }: ServicesOptions) {
     this.names = names;
     this.#machines = machines;
     this.#path = path;
     this.#dir = dir;
     this.#log = log;
-    this.#isUpgraded = isUpgraded;
     this.#postgresClients = new Clients(machines.outside, { pauseFactor: 2 });
     this.#all = names.map((name) =>
       new Service(name, name === "postgres" ? this.#postgresClients.commits : [])
@@ -139,8 +133,7 @@ export class Services implements AsyncDisposable {
       };
       const changed = service.listedVolumes.find(({ wantedCopies = 1 }) => wantedCopies !== copies);
       if (changed) await run(...setCopies(service, copies));
-      if (!this.#isUpgraded()) service.minCopies = 1;
-      else if (storage.minCopies !== undefined && service.minCopies !== storage.minCopies) {
+      if (storage.minCopies !== undefined && service.minCopies !== storage.minCopies) {
         await this.#machines.insist(this.#desk, [
           "volume",
           "set",
@@ -299,7 +292,7 @@ export class Services implements AsyncDisposable {
           ...volumes.length > 0 ? service.placement(health.members) : { node, copies: [node], minCopies: 1 },
           isRequested: service.isOperated || service.isKilled,
           hasMoved: now === undefined || [...holders].some((holder) => holder !== nodeName(node)),
-          needsMajority: storage.isRestored ?? (this.#wasMixed && storage.copies > 1),
+          needsMajority: storage.isRestored ?? false,
         };
         const text = `${name} (${id}) was ended on the healthy machine ${nodeName(node)}`;
         return isNeedless(end, health) ? { rule: "of needless ends", text } : [];
@@ -364,7 +357,6 @@ export class Services implements AsyncDisposable {
         await this.#machines.insist(node, ["backup", name]);
       }
     }));
-    this.#wasMixed = !this.#isUpgraded();
     return found;
   }
 
@@ -400,7 +392,7 @@ export class Services implements AsyncDisposable {
 
   #checkPaths(listed: readonly ListedVolume[]): Violation[] {
     const path = this.#path;
-    if (path === undefined || this.#wasMixed || !this.#isUpgraded()) return [];
+    if (path === undefined) return [];
     const mirrored = this.#all.flatMap((service) => service.select(listed)).filter((each) =>
       each.copies && isRepaired(each)
     );
@@ -412,7 +404,7 @@ export class Services implements AsyncDisposable {
   }
 
   #deploy(service: Service, isBroken = false): string[] {
-    return service.deploy(this.#dir, { isBroken, isUpgraded: this.#isUpgraded() });
+    return service.deploy(this.#dir, { isBroken });
   }
 
   /** Saves a history, and keeps only the writes since the data was last read. */

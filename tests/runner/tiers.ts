@@ -16,6 +16,7 @@ export const STORY = "tests/e2e/failover_e2e_test.ts";
 /** The tasks of deno.json that `make test-long` runs. */
 export const LONG_TASKS = [
   "clusters",
+  "conversion",
   "cycles",
   "docker",
   "entry",

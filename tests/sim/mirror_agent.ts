@@ -159,7 +159,7 @@ export class MirrorAgent {
   *#hold(value: Register): Task<unknown> {
     const { world, disks, canary, isStopped } = this.run;
     const mounted = disks.mounts.get(this.machine);
-    // As a voter of version 0.1.0 does.
+    // The rules must also hold for a volume without a lineage.
     if (chance(this.run, 0.005)) return yield* this.#change(amend(value, { lineage: undefined }));
     if (canary === "min-copies-forgotten") yield* this.#change(amend(value, { minCopies: 0 }));
     if (mounted === undefined) {

@@ -17,18 +17,30 @@ import { missingPackages } from "../../cli/commands/install/machine.ts";
 import { buildProgram } from "../../cli/commands/mod.ts";
 import { denoIo } from "../../cli/io.ts";
 import { versionInfo } from "../../cli/version.ts";
+import { FORMAT_FILE, UNCONVERTED_FORMAT, UPGRADE_NOTICE } from "../../agent/node/data_format.ts";
+import { DEFAULT_DATA_DIR } from "../../cli/options/mod.ts";
+import { SETTINGS_PATH } from "../../cli/options/settings.ts";
 import { manPages } from "./man_pages.ts";
 
 const EXECUTABLE = executablePath(PACKAGE_LAYOUT);
 const LAYOUT_FLAGS = `--prefix ${PACKAGE_LAYOUT.prefix} --unit-dir ${PACKAGE_LAYOUT.unitDir}`;
 
-/** The executable and the unit of `hypercore install` would take precedence over those of the package. */
+/**
+ * The executable and the unit of `hypercore install` would take precedence over those of the package. A running agent of 0.2.0 would be
+ * replaced by one that does not start.
+ */
 const PREINST = `#!/bin/sh
 set -e
 if [ "$1" = install ] && [ -e ${executablePath(DEFAULT_LAYOUT)} ]; then
   echo 'hypercore: ${
   executablePath(DEFAULT_LAYOUT)
 } would hide the package; first run "hypercore uninstall --force", which keeps settings, data and containers' >&2
+  exit 1
+fi
+data=$(sed -n 's/^HYPERCORE_DATA_DIR=//p' ${SETTINGS_PATH} 2>/dev/null | tail -n 1 | tr -d "\\"'")
+if [ "$1" = upgrade ] && grep -sqx ${UNCONVERTED_FORMAT} "\${data:-${DEFAULT_DATA_DIR}}/${FORMAT_FILE}" &&
+  systemctl --quiet is-active ${SERVICE} 2>/dev/null; then
+  echo 'hypercore: ${UPGRADE_NOTICE}' >&2
   exit 1
 fi
 `;

@@ -297,7 +297,7 @@ Deno.test("closing the port ends all connections", async () => {
   sockets[1].write("\x07");
   const proving = await openTls(b.address.port);
   const introduction = { keyed: true, nonce: new Uint8Array(32), nodeId: "a" };
-  proving.write(encodeMessage({ type: "hello", version: 2, introduction }));
+  proving.write(encodeMessage({ type: "hello", version: 3, introduction }));
   await once(proving, "readable"); // the challenge has arrived
   while (streams.length === 0 || b.port.pending < 2) await turn();
   await Promise.all([b[Symbol.asyncDispose](), ended(sockets[0]), ended(sockets[1]), ended(proving)]);

@@ -44,7 +44,7 @@ export class NodeRemoval {
     this.#call = call;
   }
 
-  /** Returns what {@linkcode run} would do. Throws if a member does not answer, or is too old. */
+  /** Returns what {@linkcode run} would do. Throws if a member does not answer. */
   async plan(): Promise<RemovalPlan & { own: Belongings }> {
     const own = await belongingsOf(this.#context, this.#call.signal);
     return { ...planRemoval(this.#context.snapshots.take(), own), own };

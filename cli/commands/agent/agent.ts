@@ -4,7 +4,7 @@ import { trustMachineAuthorities } from "../../../runtime/deno/machine_authoriti
 import { applyProxySettings } from "../../../runtime/deno/proxy_variables.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { exitCode } from "../../exit.ts";
+import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { envName } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
@@ -108,6 +108,18 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
     log.error("cannot stop the workloads", { error: reasonOf(error) });
     return exitCode.failed;
   }
+}
+
+/** Runs `hypercore agent --convert-data`. Throws {@linkcode CommandError}. */
+export async function convert(options: AgentOptions, io: Io): Promise<number> {
+  const config = agentConfig(undefined, options, Deno.hostname(), io.readTextFile);
+  const { convertData } = await import("../../../agent/agent.ts");
+  const isChanged = await convertData(config, stderrLog(config)).catch((cause) => {
+    throw new CommandError(reasonOf(cause), exitCode.failed, { cause });
+  });
+  const state = isChanged ? "is converted" : "was converted before";
+  await io.out(`${config.dataDir} ${state}; start the agents once that is so on all nodes\n`);
+  return exitCode.ok;
 }
 
 /** Runs `hypercore agent --self-test`. Prints a line for each part of the executable. */

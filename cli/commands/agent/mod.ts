@@ -18,13 +18,21 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .description("run this node's agent")
     .argument("[address]", "address of a member to join")
     .addOption(onlyFlag(new Option("--stop-workloads", "stop what an earlier agent left running, and exit")))
+    .addOption(
+      onlyFlag(
+        new Option("--convert-data", "take over the data of 0.2.0, with no way back, and exit").conflicts(
+          "stopWorkloads",
+        ),
+      ),
+    )
     .addOption(onlyFlag(new Option("--self-test", "check that this executable works here, and exit")))
     .enablePositionalOptions()
     .passThroughOptions(false)
     .action(async (address, flags) => {
-      const { agent, selfTest, stopWorkloads } = await import("./agent.ts");
+      const { agent, convert, selfTest, stopWorkloads } = await import("./agent.ts");
       if (flags.selfTest) return finish(await selfTest(io));
       const options = readAgentOptions();
+      if (flags.convertData) return finish(await convert(options, io));
       finish(await (flags.stopWorkloads ? stopWorkloads(options, io) : agent(address, options, io)));
     });
   return agent;

@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { checkDataFormat } from "../../../agent/node/data_format.ts";
+import { checkConverted, checkDataFormat, UNCONVERTED_FORMAT } from "../../../agent/node/data_format.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError } from "../../exit.ts";
@@ -24,15 +24,21 @@ export async function versionOf(path: string, shown = path): Promise<string> {
   return `${version} (${commit})`;
 }
 
-/** Throws {@linkcode CommandError} as {@linkcode versionOf} does, or if the executable cannot read a data directory. */
+/**
+ * Throws {@linkcode CommandError} as {@linkcode versionOf} does, if the executable cannot read a data directory, or if it `startsAgent` on
+ * one that an operator has yet to convert.
+ */
 export async function checkReadsData(
   path: string,
-  { dataDir, shown = path }: { dataDir: string; shown?: string },
+  { dataDir, startsAgent, shown = path }: { dataDir: string; startsAgent: boolean; shown?: string },
 ): Promise<void> {
-  const { formats } = await askVersion(path, shown);
-  await checkDataFormat(dataDir, formats?.data ?? 0).catch((cause) => {
+  const supported = (await askVersion(path, shown)).formats?.data ?? 0;
+  try {
+    await checkDataFormat(dataDir, supported);
+    if (startsAgent && supported > Number(UNCONVERTED_FORMAT)) await checkConverted(dataDir, supported);
+  } catch (cause) {
     throw new CommandError(`Cannot install "${shown}": ${reasonOf(cause)}`, 1, { cause });
-  });
+  }
 }
 
 async function askVersion(path: string, shown: string): Promise<Partial<VersionInfo>> {

@@ -98,7 +98,7 @@ export async function install(
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
   if (options.dryRun) await readCandidate(binary);
-  else await checkReadsData(binary, { dataDir: await dataDirOf(machine) });
+  else await checkReadsData(binary, { dataDir: await dataDirOf(machine), startsAgent: true });
   const gotPackages = machine.root === "" && await installPackages({
     ...options,
     io,
@@ -222,7 +222,11 @@ export async function upgrade(
   }
   // Beside the installed file, because the folder for temporary files may forbid running programs.
   await using copy = await stage(candidate, dirname(installed));
-  await checkReadsData(copy.path, { dataDir: await dataDirOf(machine), shown: binary });
+  await checkReadsData(copy.path, {
+    dataDir: await dataDirOf(machine),
+    startsAgent: isRunning,
+    shown: binary,
+  });
   const [next, present] = [await versionOf(copy.path, binary), await versionOf(installed)];
   await run([{ kind: "executable", from: copy.path, to, isRunning }], { options, io, machine });
   await io.out(`upgraded from ${present} to ${next}\n`);

@@ -273,6 +273,20 @@ Deno.test("no upgrade, installation or rollback leads to a build that cannot rea
   assert.match(await machine.run(upgrade, { binary: machine.build("2.0.1", { data: 2 }) }), /upgraded/);
 });
 
+Deno.test("a running node of 0.2.0 is not upgraded, and a stopped one keeps its format", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("0.2.0") });
+  Deno.writeTextFileSync(`${machine.root}/var/lib/hypercore/format`, "1\n");
+  machine.calls.length = 0;
+  const next = { binary: machine.build("0.3.0", { data: 2 }) };
+  await assert.rejects(machine.run(upgrade, next), /all agents first, and has no way back/);
+  await assert.rejects(machine.run(install, next), /all agents first, and has no way back/);
+  assert.match(machine.read(EXECUTABLE), /0\.2\.0/);
+  machine.isActive = false;
+  await machine.run(upgrade, next);
+  assert.deepEqual([machine.calls, machine.read("/var/lib/hypercore/format")], [[], "1\n"]);
+});
+
 Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });

@@ -5,7 +5,7 @@ import { run } from "../../../runtime/mirror/context.ts";
 import type { LiveAgent } from "../../e2e/live_agent.ts";
 import { LiveCluster } from "../../e2e/live_cluster.ts";
 import { untilInSync } from "../../e2e/mirrored_volumes.ts";
-import { FIRST_RELEASE, MixedBuilds } from "../../faults/mixed_builds.ts";
+import { EARLIER_BUILD, MixedBuilds } from "../../faults/mixed_builds.ts";
 import { DelayRelay } from "../../support/delay_relay.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
@@ -21,16 +21,15 @@ const [POLL_MS, TIMEOUT_MS] = [5, 300_000];
 
 type Figures = Record<string, number>;
 
-/** Measures the return of a former holder and of a mirror through real agents, in turns with version 0.1.0. Returns Markdown. */
+/** Measures the return of a former holder and of a mirror through real agents, in turns with an earlier build. Returns Markdown. */
 export async function resyncBench(): Promise<string> {
   await using builds = await MixedBuilds.create({
-    from: FIRST_RELEASE,
+    from: EARLIER_BUILD,
     isEarlier: [true, false],
-    staysMixed: false,
   });
   await using stack = new AsyncDisposableStack();
   const rounds = [await prepare(builds.bundleOf(0), stack), await prepare(builds.bundleOf(1), stack)];
-  const lines = ["| round trip, ms | | version 0.1.0 | this build | ratio |", "|---|---|---|---|---|"];
+  const lines = ["| round trip, ms | | earlier build | this build | ratio |", "|---|---|---|---|---|"];
   for (const ms of DELAYS_MS) {
     const results: Figures[][] = [[], []];
     for (let done = 0; done < ROUNDS; done++) {

@@ -16,8 +16,6 @@ const FILLING = 4;
 const MEASURED = 5;
 /** Two intervals of the health checks, seconds. */
 const [SETTLE_SECONDS, IDLE_SECONDS] = [60, 60];
-/** Without them, 0.1.0 ends at 225 containers. */
-const EARLIER_FLAGS = ["--vcpu-limit", "1000", "--subnet", "192.168.124.0/22"];
 
 const EARLY_START = "CPU of a start at 51 containers, ms";
 const LATE_START = "CPU of a start on the full node, ms";
@@ -44,9 +42,7 @@ export async function densityBench(): Promise<string> {
   const results = await measureEach({
     Hypercore: on((lan) => new Hypercore(lan)),
     Docker: on((lan) => new Docker(lan)),
-    earlier: bundle === undefined
-      ? undefined
-      : on((lan) => new Hypercore(lan, { bundle, flags: EARLIER_FLAGS })),
+    earlier: bundle === undefined ? undefined : on((lan) => new Hypercore(lan, { bundle })),
   });
   const { Hypercore: own, Docker: docker, earlier } = results;
   const tables = report(results, [

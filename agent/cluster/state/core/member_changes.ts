@@ -2,7 +2,7 @@ import { compareTexts } from "../../../../runtime/lib/text.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember } from "./contract.ts";
 import type { Life, NodeView } from "./state_table.ts";
-import { TAG } from "./tags.ts";
+import { isRefused, TAG } from "./tags.ts";
 
 /** Differences between two successive member lists. */
 export interface MembershipChange {
@@ -140,7 +140,7 @@ function byId(context: CoreContext, members: readonly ClusterMember[]): Map<stri
 function lifeOf(view: NodeView, member: ClusterMember, isNew: boolean): Life {
   switch (member.status) {
     case "alive":
-      return view.life === "stale" ? "stale" : "live";
+      return view.life === "stale" && !isRefused(member) ? "stale" : "live";
     case "failed":
       return "failed";
     // A node that failed and was then removed counts as failed.

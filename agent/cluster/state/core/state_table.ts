@@ -26,7 +26,7 @@ import {
   MAX_UNNOTICED_MS,
 } from "./limits.ts";
 import { headerDigest, headerOf, rootHash, signedBytes, stateRoot, workloadDigest } from "./state_digest.ts";
-import { isForeign } from "./tags.ts";
+import { isForeign, isRefused } from "./tags.ts";
 import { VersionSummary } from "./liveness/version_summary.ts";
 
 /** Reachability of a node as seen by this one. A `stale` node is alive according to membership, but sends no heartbeats. */
@@ -187,7 +187,9 @@ export class StateTable {
     const given = update.state;
     const view = this.#nodes.get(given?.node?.id ?? "");
     if (given === undefined || view === undefined) return refuse("it does not come from a member");
-    if (view.kind === "foreign") return refuse("that member speaks another protocol");
+    if (view.kind === "foreign" || isRefused(view.member)) {
+      return refuse("that member speaks another protocol");
+    }
     const old = view.state;
     if (old !== undefined && isOlder(given, old)) return { kind: "old" };
     const isWhole = update.baseVersion === 0n;

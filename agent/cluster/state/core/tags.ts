@@ -60,6 +60,11 @@ export function isForeign({ tags }: { tags: Readonly<Record<string, string>> }):
   return tags[TAG.protocol] === undefined;
 }
 
+/** Reports whether a member runs an agent with another protocol. It stays in gossip, but its calls and states are refused. */
+export function isRefused({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
+  return !isForeign({ tags }) && tags[TAG.protocol] !== PROTOCOL_VERSION;
+}
+
 /** Reports whether a node gives up its copies, votes and backups, and must get no new ones. */
 export function isBeingRemoved(
   { header }: { header?: { tags?: Readonly<Record<string, string>> } },

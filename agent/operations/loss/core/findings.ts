@@ -1,4 +1,5 @@
 import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { isRefused } from "../../../cluster/state/core/tags.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import {
   copyAlarm,
@@ -231,7 +232,12 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   });
 }
 
-function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[] {
+function ownProblems({ name: subject, tags, probe, probeFailure }: NodeInfo): Finding[] {
+  if (isRefused({ tags })) {
+    const text = "its agent speaks another protocol and is refused; applications do not change while it runs";
+    const remedy = "stop that agent, and give all nodes the same version";
+    return [{ status: "critical", topic: "version", subject, text, remedy }];
+  }
   const found: Finding[] = [];
   if (probeFailure !== undefined) {
     const remedy = "see whether it runs, read its log, and open its cluster port for TCP";

@@ -45,7 +45,7 @@ Deno.test("a copy has diverged if it is more than one step beyond the lineage", 
   }
 });
 
-Deno.test("a lineage that an older node has dropped says nothing about earlier mounts", () => {
+Deno.test("a missing lineage says nothing about earlier mounts", () => {
   const dropped = amend(A, { lineage: undefined })(volume(stamp(10, 5)))!;
   assert.ok(!isOutdated(stamp(10, 2), dropped));
   assert.ok(!hasDiverged(stamp(10, 2), endMount(A, stamp(20, 9))(dropped)!));

@@ -15,6 +15,7 @@ import {
   WATCHERS,
 } from "../limits.ts";
 import type { NodeView } from "../state_table.ts";
+import { isRefused } from "../tags.ts";
 
 /** Time by which a heartbeat may be late before its sender is asked for another one, milliseconds. */
 const ASK_LATE_MS = 100;
@@ -93,7 +94,7 @@ export class FailureDetector {
       if (view.life !== "stale" || table.get(view.id) !== view) this.#stale.delete(view);
     }
     for (const [id, { view }] of this.#watches) {
-      if (view.life !== "live" || view.kind !== "hypercore" || table.get(id) !== view) {
+      if (!isWatchable(view) || table.get(id) !== view) {
         this.#watches.delete(id);
       }
     }
@@ -125,7 +126,7 @@ export class FailureDetector {
   doubted({ nodeId, silentMs }: { nodeId: string; silentMs: number }): void {
     const { nowMs, table } = this.#context;
     const view = table.get(nodeId), sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
-    if (view?.kind !== "hypercore" || view.life !== "live") return;
+    if (view === undefined || !isWatchable(view)) return;
     // The refutation can overtake the doubt.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
     // A doubt without a silence only asks for a refutation.
@@ -142,7 +143,7 @@ export class FailureDetector {
 
   /** Watches a live node until it is heard from, because something suggests that it has failed. */
   check(view: NodeView): void {
-    if (view.kind === "hypercore" && view.life === "live" && !this.#watches.has(view.id)) {
+    if (isWatchable(view) && !this.#watches.has(view.id)) {
       this.#add(view, "once");
     }
   }
@@ -192,6 +193,7 @@ export class FailureDetector {
     let [silent, trusted] = [0, 0];
     for (const view of ring.predecessors()) {
       if (trusted >= (silent < WATCHERS ? WATCHERS : MAX_WATCHED)) break;
+      if (isRefused(view.member)) continue;
       if (view.life === "live") watched.add(view);
       if (view.life === "live" && !this.#watches.get(view.id)?.isDoubted) trusted++;
       else if (trusted === 0) silent++;
@@ -310,4 +312,9 @@ export class FailureDetector {
     table.setLife(view, "stale", deadMs);
     this.#options.lifeChanged(view);
   }
+}
+
+/** The silence of a refused member says nothing about its workloads, so it is live for as long as it takes part in gossip. */
+function isWatchable({ kind, life, member }: NodeView): boolean {
+  return kind === "hypercore" && life === "live" && !isRefused(member);
 }

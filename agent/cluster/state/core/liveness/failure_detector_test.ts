@@ -4,7 +4,7 @@ import { DoubtSchema } from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ClusterCore } from "../cluster_core.ts";
 import type { ClusterEffect } from "../contract.ts";
 import { HEARTBEAT_MS, MAX_DOUBTS, MAX_MACHINE_PROBES, MAX_WATCHED, WATCHERS } from "../limits.ts";
-import { GOSSIP } from "../tags.ts";
+import { GOSSIP, TAG } from "../tags.ts";
 import { Bench, core, local, member, START_MS, workload } from "../testing.ts";
 
 const ids = (count: number) => Array.from({ length: count }, (_, i) => `n${String(i).padStart(3, "0")}`);
@@ -41,6 +41,20 @@ Deno.test("rule 2f: no node becomes stale by a doubt alone", () => {
   bench.advance(60_000);
   assert.deepEqual(bench.log.filter(({ effect }) => effect.kind === "note"), []);
   for (const each of bench.cores.values()) assert.equal(each.sizes.watchedNodes, WATCHERS);
+});
+
+Deno.test("a member with another protocol does not fail by its silence, or by a doubt", () => {
+  const bench = settled(4);
+  bench.members.set("silent", member("silent"));
+  bench.members.set("refused", member("refused", { tags: { [TAG.protocol]: "2", [TAG.id]: "refused" } }));
+  bench.shareMembers();
+  for (const [id, each] of bench.cores) {
+    bench.feed(id, each.userEvent(bench.nowMs, GOSSIP.doubt, doubt("refused")));
+  }
+  bench.advance(300_000);
+  for (const each of bench.cores.values()) {
+    assert.deepEqual(each.unreachable(["refused", "silent"]), ["silent"]);
+  }
 });
 
 Deno.test("all nodes date a failure by the last heartbeat, also those that get none", () => {
