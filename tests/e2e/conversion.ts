@@ -142,7 +142,7 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
     assert.equal(await status("/admin"), "403");
   });
 
-  await step(t, "workloads of spawn run again, and the token keeps its scope", async () => {
+  await t.step("workloads of spawn run again, and the token keeps its scope", async () => {
     await cluster.until(
       "all run",
       async () => (await listOn(n1)).filter(({ status }) => status === "running").length === 5,
@@ -153,14 +153,14 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
     assert.notEqual((await n1.cli(["exec", "other", "true"], scoped)).code, 0);
   });
 
-  await step(t, "the next deploy replaces nothing, and keeps the folders in their volumes", async () => {
+  await t.step("the next deploy replaces nothing, and keeps the folders in their volumes", async () => {
     const ids = async () => (await listOn(n1)).map(({ id }) => id).sort(), before = await ids();
     await run(`deploy -f ${project}/compose.yaml --yes`);
     assert.deepEqual(await ids(), before);
     await hasFiles();
   });
 
-  await step(t, "the mirror takes over with all rows", async () => {
+  await t.step("the mirror takes over with all rows", async () => {
     await cluster.until(
       "the copies are equal",
       async () => (await n1.cli(["volume", "compare", "shop_pg"])).code === 0,
@@ -176,7 +176,7 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
     await cluster.heal();
   });
 
-  await step(t, "the backups of 0.2.0 can be restored", async () => {
+  await t.step("the backups of 0.2.0 can be restored", async () => {
     await run("offsite restore shop_pg --as saved");
     await run(`spawn --name saved --mem 256 --volume saved:${DATA} ${IMAGE}`);
     await run(`restore shop --at ${savedAt}`);
@@ -190,7 +190,7 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
     await hasFiles();
   });
 
-  await step(t, "0.2.0 refuses the converted data", async () => {
+  await t.step("0.2.0 refuses the converted data", async () => {
     const { err } = await n1.cli(n1.agentArgs, { bundle: builds.bundleOf(3) });
     assert.match(err, /it has format \d+, and this build reads only up to 1/);
   });
