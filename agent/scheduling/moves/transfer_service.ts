@@ -112,8 +112,8 @@ export async function describeVolumes(
   names: readonly string[],
   { manager, volumes, signal }: Pick<TransferServiceOptions, "manager" | "volumes"> & { signal: AbortSignal },
 ) {
-  await requireRsync();
   const found = await pathsOf(manager, names);
+  if (found.some(({ path }) => path !== undefined)) await requireRsync();
   return await Promise.all(found.map(async ({ path, ...volume }) => ({
     ...volume,
     ...await volumes.handover.describe(volume.name, signal),

@@ -130,7 +130,7 @@ export class VolumeReceiver implements IncomingVolumes {
     }
     const check = () => manager.dryRun(withoutVolumes(request));
     // The checks and the image pull come first, so that their failure does not interrupt the workload.
-    await requireRsync();
+    if (volumes.length > 0) await requireRsync();
     if (request.backup !== undefined) await restic.require();
     await check();
     await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
