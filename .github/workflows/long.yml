@@ -35,6 +35,7 @@ jobs:
           renewal,
           seeds,
           sid,
+          "sim:explore",
           "sim:long",
           "sim:store",
           site,

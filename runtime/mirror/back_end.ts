@@ -18,7 +18,7 @@ const PREFIX = "back-";
 /** Interval of the probes of {@linkcode BackEnds.watch}, milliseconds. */
 const WATCH_MS = 500;
 /** Default of {@linkcode CopyContext.hangMs}. */
-const HANG_MS = 20_000;
+export const HANG_MS = 20_000;
 
 /** A back end: the name of its daemon, and the ids of its peers. */
 export interface BackEnd {

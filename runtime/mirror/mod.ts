@@ -24,7 +24,7 @@ import { missingForCopies } from "./requirements.ts";
 import { SystemCalls } from "./system_calls.ts";
 
 /** Default of {@linkcode CopyContext.stepMs}. */
-const STEP_MS = 4_000;
+export const STEP_MS = 4_000;
 
 export type BlockStoreOptions =
   & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "trees" | "checkedDaemons">>

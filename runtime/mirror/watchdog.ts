@@ -1,5 +1,5 @@
 /** Time without progress after which a volume counts as stalled, seconds. A running agent drops a failed mirror sooner. */
-const WAIT_SECONDS = 10;
+export const WAIT_SECONDS = 10;
 
 /**
  * Defines the shell function `is_renewed RECORD NOW_SECONDS LEASE_SECONDS`, which reads the record of a heartbeat (`heartbeat.ts`), and

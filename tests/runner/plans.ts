@@ -6,7 +6,10 @@
 
 /** Returns the files of each process of the unit tests. */
 export function unitGroups(files: readonly string[]): string[][] {
-  return divide(files, [[/^tests\/sim\/(sim|cluster|apps)_/, 1], [/^tests\/(sim|fuzz)\//, 8], [/./, 60]]);
+  return divide(files, [[/^tests\/sim\/(sim|cluster|apps|nodes\/nodes)_/, 1], [/^tests\/(sim|fuzz)\//, 8], [
+    /./,
+    60,
+  ]]);
 }
 
 /** Returns the files of each process of the system tests. Those of one process share an agent (tests/e2e/shared_agent.ts) and a containerd. */

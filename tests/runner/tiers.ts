@@ -35,6 +35,7 @@ export const LONG_TASKS = [
   "renewal",
   "seeds",
   "sid",
+  "sim:explore",
   "sim:long",
   "sim:store",
   "site",

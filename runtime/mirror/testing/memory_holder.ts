@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
-import { until } from "../../../tests/support/until.ts";
-import { allDone, untilAborted } from "../../lib/async.ts";
+import { allDone, sleep, untilAborted } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { Semaphore } from "../../lib/locks.ts";
 import {
@@ -16,10 +15,21 @@ import {
 } from "../contract.ts";
 import { compareParts } from "../resync/comparison.ts";
 import { equalize, fetchDifferences, sendDifferences } from "../resync/passes.ts";
-import { callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
+import { type CallLimits, callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
 import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
 import { packDirectory, unpackImage } from "./memory_files.ts";
 import type { MemoryImage } from "./memory_image.ts";
+
+/** Interval at which an unreachable or frozen copy is tried, milliseconds. */
+const RETRY_MS = 50;
+
+/** The way from a holder to the exports of its peers. */
+export interface Exports {
+  /** Returns the image behind the export with a key; undefined if that is closed or unreachable. */
+  connect(key: string): MemoryImage | undefined;
+  /** Timeout of a peer's step in a mount or a switch, milliseconds. Without it, calls have a minute, and an unreachable export fails at once. */
+  stepMs?: number;
+}
 
 interface Copy {
   readonly image: MemoryImage;
@@ -29,8 +39,10 @@ interface Copy {
 interface Mount {
   /** The exports that must confirm each write. */
   links: PeerLink[];
-  /** Whether `links` is being replaced, for which writes wait. */
+  /** Whether `links` is being replaced. */
   isChanging: boolean;
+  /** Whether writes wait, because a joining peer gets its last blocks. */
+  isPaused?: boolean;
   /** Ids of the peers that may join. */
   caughtUp: Set<string>;
   filledBytes: number;
@@ -43,12 +55,13 @@ interface Mount {
 /** The mount of a copy in memory; see `MemoryBlockStore`. */
 export class MemoryHolder implements Holder {
   readonly #copy: Copy;
-  readonly #connect: (key: string) => MemoryImage | undefined;
+  readonly #connect: Exports["connect"];
+  readonly #stepMs: number | undefined;
   readonly #writes = new Semaphore(1);
   #mount: Mount | undefined;
 
-  /** `connect` returns the image behind the export with a key; undefined if that is closed or unreachable. */
-  constructor(copy: Copy, connect: (key: string) => MemoryImage | undefined) {
+  constructor(copy: Copy, { connect, stepMs }: Exports) {
+    this.#stepMs = stepMs;
     this.#copy = copy;
     this.#connect = connect;
   }
@@ -60,7 +73,8 @@ export class MemoryHolder implements Holder {
   /** Reports whether writes are answered, and go to the export with this key. */
   writesTo(key: string): boolean {
     const links = this.#mount?.links ?? [];
-    return links.some((link) => link.key === key) && this.#stalled(links).length === 0;
+    return links.some((link) => link.key === key) && this.#stalled(links).length === 0 &&
+      !this.#copy.image.isFrozen;
   }
 
   async mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
@@ -79,14 +93,17 @@ export class MemoryHolder implements Holder {
       if (identity !== undefined && !image.layout.hasTrailer) {
         await image.setStamp({ ...identity, counter: 0, atMs: Date.now() }, filledBytes + TRAILER_BYTES);
       }
-      mount.links = await this.#open(peers, { isContinued: false, signal });
+      mount.links = await this.#open(peers, { isContinued: false, signal, timeoutMs: this.#stepMs });
       for (const peer of peers) {
-        const { stamp } = await callPeer(peer, () => peer.inspect(signal), { signal });
+        const { stamp } = await callPeer(peer, () => peer.inspect(signal), {
+          signal,
+          timeoutMs: this.#stepMs,
+        });
         if (stamp && !isSameStamp(stamp, await image.stamp())) {
           throw new PeerError(peer.id, "its data has another version than the primary's");
         }
       }
-      this.#requireReachable(mount.links);
+      await this.#requireReachable(mount.links, signal);
       mount.isChanging = false;
       // Two steps, like `Stamper.begin`.
       await this.#advanceStamp(identity);
@@ -121,14 +138,22 @@ export class MemoryHolder implements Holder {
     if (behind !== undefined) throw new PeerError(behind.id, "it has not caught up");
     mount.isChanging = true;
     try {
-      const links = await this.#open(peers, { isContinued: true, signal });
-      this.#requireReachable(links);
+      const links: PeerLink[] = [];
+      // Those that join come first, because writes wait once a served peer has replaced its export.
+      for (const isServed of [false, true]) {
+        const some = peers.filter((peer) => this.#serves(peer) === isServed);
+        links.unshift(...await this.#open(some, { isContinued: true, signal, timeoutMs: this.#stepMs }));
+      }
+      await this.#requireReachable(links, signal);
+      mount.isPaused = true;
       for (const link of links.filter(({ peer }) => mount.caughtUp.delete(peer.id))) {
-        await equalize(link, { image: this.#copy.image, bytesPerSecond: Infinity, signal });
+        const send = (signal: AbortSignal) =>
+          equalize(link, { image: this.#copy.image, bytesPerSecond: Infinity, signal });
+        await callPeer(link.peer, send, { signal, timeoutMs: this.#stepMs });
       }
       mount.links = links;
     } finally {
-      mount.isChanging = false;
+      mount.isChanging = mount.isPaused = false;
     }
   }
 
@@ -241,21 +266,21 @@ export class MemoryHolder implements Holder {
   /** Repeats a write until all served copies have it. Those that are reachable get it at once, although it is not confirmed. */
   async #write(apply: (image: MemoryImage) => Promise<void>): Promise<void> {
     const mount = this.#requireMount();
-    await this.#writes.run(() =>
-      until("all copies have confirmed a write", async () => {
+    await this.#writes.run(async () => {
+      for (;; await sleep(RETRY_MS, mount.ended.signal)) {
         mount.ended.signal.throwIfAborted();
-        if (mount.isChanging) return false;
+        if (mount.isPaused) continue;
         const images = [this.#copy.image, ...mount.links.map(({ key }) => this.#connect(key))];
         const writable = images.filter((image) => image?.isFrozen === false);
         await Promise.all(writable.map((image) => apply(image!)));
-        return writable.length === images.length;
-      })
-    );
+        if (writable.length === images.length) return;
+      }
+    });
   }
 
-  #open(peers: readonly Peer[], { isContinued, signal }: { isContinued: boolean; signal: AbortSignal }) {
+  #open(peers: readonly Peer[], { isContinued, ...limits }: CallLimits & { isContinued: boolean }) {
     return allDone(
-      peers.map((peer) => openLink(peer, { ...this.#copy.image.layout, isContinued }, { signal })),
+      peers.map((peer) => openLink(peer, { ...this.#copy.image.layout, isContinued }, limits)),
     );
   }
 
@@ -267,7 +292,9 @@ export class MemoryHolder implements Holder {
     return links.filter(({ key }) => this.#connect(key) === undefined).map(({ peer }) => peer.id);
   }
 
-  #requireReachable(links: readonly PeerLink[]): void {
+  async #requireReachable(links: readonly PeerLink[], signal: AbortSignal): Promise<void> {
+    const endMs = performance.now() + (this.#stepMs ?? 0);
+    while (this.#stalled(links).length > 0 && performance.now() < endMs) await sleep(RETRY_MS, signal);
     const [id] = this.#stalled(links);
     if (id !== undefined) throw new PeerError(id, "no export accepts its TLS key");
   }

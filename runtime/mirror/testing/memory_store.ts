@@ -3,7 +3,7 @@ import { RuntimeError } from "../../lib/errors.ts";
 import { exists } from "../../lib/files.ts";
 import { checkedId } from "../context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
-import { MemoryHolder } from "./memory_holder.ts";
+import { type Exports, MemoryHolder } from "./memory_holder.ts";
 import { MemoryImage } from "./memory_image.ts";
 import { MemoryMirror } from "./memory_mirror.ts";
 
@@ -19,6 +19,10 @@ export class MemoryBlockStore implements BlockStore {
   lacking: string | undefined;
   /** Whether the mirrored writes from and to this machine wait. Calls between agents take another way. */
   isCutOff = false;
+  /** Reports whether the connection to another store's export with this key carries data now. */
+  reaches = (_other: MemoryBlockStore, _key: string) => true;
+  /** See {@linkcode Exports.stepMs}. Applies to the copies that are first used afterwards. */
+  stepMs: number | undefined;
   readonly #network: Set<MemoryBlockStore>;
   readonly #copies = new Map<string, MemoryCopy>();
 
@@ -31,7 +35,10 @@ export class MemoryBlockStore implements BlockStore {
 
   copy(id: string, image: string): MemoryCopy {
     const copy = this.#copies.get(checkedId(id)) ??
-      new MemoryCopy((key) => this.#connect(key), (key) => this.#hasHeartbeat(key));
+      new MemoryCopy(
+        { connect: (key) => this.#connect(key), stepMs: this.stepMs },
+        (key) => this.#hasHeartbeat(key),
+      );
     this.#copies.set(id, copy);
     copy.path = image;
     return copy;
@@ -59,21 +66,23 @@ export class MemoryBlockStore implements BlockStore {
   }
 
   #connect(key: string): MemoryImage | undefined {
-    if (this.isCutOff) return undefined;
-    return this.#network.values().filter(({ isCutOff }) => !isCutOff)
-      .flatMap((store) => store.#copies.values()).find(({ mirror }) => mirror.key === key)?.image;
+    for (const store of this.#network) {
+      const copy = store.#copies.values().find(({ mirror }) => mirror.key === key);
+      if (copy && !this.isCutOff && !store.isCutOff && this.reaches(store, key)) return copy.image;
+    }
   }
 }
 
-class MemoryCopy implements BlockCopy {
+/** A copy of a {@linkcode MemoryBlockStore}. */
+export class MemoryCopy implements BlockCopy {
   path = "";
   readonly holder: MemoryHolder;
   readonly mirror: MemoryMirror;
   #image: MemoryImage | undefined;
 
-  constructor(connect: (key: string) => MemoryImage | undefined, hasHeartbeat: (key: string) => boolean) {
+  constructor(exports: Exports, hasHeartbeat: (key: string) => boolean) {
     this.mirror = new MemoryMirror(this, hasHeartbeat);
-    this.holder = new MemoryHolder(this, connect);
+    this.holder = new MemoryHolder(this, exports);
   }
 
   get image(): MemoryImage {

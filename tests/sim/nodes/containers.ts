@@ -1,0 +1,69 @@
+import type {
+  ContainerEvent,
+  ContainerInfo,
+  ContainerSpec,
+  CreateOptions,
+  RestartOptions,
+} from "../../../runtime/engine.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import type { Host } from "./os/host.ts";
+import { between } from "./os/random.ts";
+import { Process } from "./os/scheduler.ts";
+
+/** Shortest and longest start of a container, milliseconds. */
+const START_MS = [100, 1_000] as const;
+const [EXIT_FAILED, EXIT_KILLED] = [1, 137];
+
+/** Stands in for containerd on a machine. Each running container is a simulated process, which outlives the agent. */
+export class Containers extends MemoryEngine {
+  override onExec = withoutShell();
+  readonly #host: Host;
+  readonly #program: () => Promise<void>;
+  readonly #tasks = new Map<string, Process>();
+
+  /** All containers run `program`, and fail when it returns. */
+  constructor(host: Host, program: () => Promise<void>) {
+    super();
+    this.#host = host;
+    this.#program = program;
+  }
+
+  override async create(spec: ContainerSpec, options?: CreateOptions): Promise<ContainerInfo> {
+    await sleep(between(...START_MS));
+    return this.#launch(await super.create(spec, options));
+  }
+
+  override async restart(id: string, options?: RestartOptions): Promise<ContainerInfo> {
+    await sleep(between(...START_MS));
+    return this.#launch(await super.restart(id, options));
+  }
+
+  override async *watch(signal: AbortSignal): AsyncIterable<ContainerEvent> {
+    const agent = Process.current;
+    for await (const event of super.watch(signal)) yield await agent.receive(Promise.resolve(event));
+  }
+
+  override exit(id: string, exitCode: number): void {
+    this.#tasks.get(id)?.kill();
+    this.#tasks.delete(id);
+    super.exit(id, exitCode);
+  }
+
+  /** Kills a container, if it runs. */
+  kill(id: string): void {
+    if (this.#tasks.has(id)) this.exit(id, EXIT_KILLED);
+  }
+
+  /** Leaves the containers without their tasks, as a reboot does. */
+  losePower(): void {
+    for (const id of this.#tasks.keys()) this.loseTask(id);
+  }
+
+  #launch(info: ContainerInfo): ContainerInfo {
+    const task = this.#host.spawn();
+    this.#tasks.set(info.id, task);
+    task.after(0, () => task.receive(this.#program()).then(() => this.exit(info.id, EXIT_FAILED)));
+    return info;
+  }
+}

@@ -1,0 +1,195 @@
+import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
+import { diskFull } from "../../../runtime/lib/errors.ts";
+import { HANG_MS } from "../../../runtime/mirror/back_end.ts";
+import {
+  type BlockCopy,
+  type BlockStore,
+  HEARTBEAT_MS,
+  type HolderState,
+  type Peer,
+} from "../../../runtime/mirror/contract.ts";
+import { STEP_MS } from "../../../runtime/mirror/mod.ts";
+import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
+import { MemoryBlockStore, type MemoryCopy } from "../../../runtime/mirror/testing/memory_store.ts";
+import type { Host } from "./os/host.ts";
+import { between } from "./os/random.ts";
+import { type Process, scheduler } from "./os/scheduler.ts";
+import { MAX_RTO_MS, MIN_RTO_MS } from "./os/tcp.ts";
+
+/** Interval at which the flow of writes is observed, milliseconds. */
+const SAMPLE_MS = 250;
+/** Shortest and longest start or end of QEMU's daemons, milliseconds. */
+const DAEMON_MS = [20, 300] as const;
+
+/** What a machine knows of a copy's writes, by the scheduler's clock. */
+interface Flow {
+  /** When the last write of a primary arrived. */
+  receivedMs: number;
+  /** When all copies last answered a heartbeat of this mount. */
+  heartbeatMs: number;
+}
+
+/**
+ * Stands in for QEMU on a machine, from a boot until the loss of power. It adds to {@linkcode MemoryBlockStore} the time that probes
+ * take, heartbeats, and the faults of the machine's link and disk. Like QEMU, it outlives the agent.
+ */
+export class DataPath extends MemoryBlockStore {
+  override stepMs = STEP_MS;
+  readonly #host: Host;
+  readonly #images: Map<string, MemoryImage>;
+  readonly #copies = new Map<string, Flow & { copy: MemoryCopy }>();
+  /** The last round trip of each connection to an export, by its key. */
+  readonly #trips = new Map<string, { isAnswered: boolean; untilMs: number; timeoutMs: number }>();
+  #diskAnsweredMs = scheduler.nowMs;
+
+  /** `images` are those on the machine's disk, by the ids of their copies. */
+  constructor(
+    host: Host,
+    { network, images }: { network: Set<MemoryBlockStore>; images: Map<string, MemoryImage> },
+  ) {
+    super(network);
+    this.#host = host;
+    this.#images = images;
+    host.kernel!.run(() => setInterval(() => this.#sample(), SAMPLE_MS));
+    host.kernel!.resources.add(() => network.delete(this));
+  }
+
+  /** TCP turns the loss of packets into stalls that double in length. */
+  override reaches = (other: MemoryBlockStore, key: string): boolean => {
+    const last = this.#trips.get(key), to = (other as DataPath).#host;
+    if (last !== undefined && scheduler.nowMs < last.untilMs) return last.isAnswered;
+    const isAnswered = this.#host.reaches(to) && to.reaches(this.#host) && !(other as DataPath).#isFull;
+    const timeoutMs = isAnswered || last?.isAnswered !== false
+      ? MIN_RTO_MS
+      : Math.min(2 * last.timeoutMs, MAX_RTO_MS);
+    this.#trips.set(key, { isAnswered, timeoutMs, untilMs: scheduler.nowMs + timeoutMs });
+    return isAnswered;
+  };
+
+  /** Returns what is known of a mounted copy's writes; undefined without a mount. */
+  flowOf(id: string): Flow | undefined {
+    const known = this.#copies.get(id);
+    return known?.copy.holder.isActive ? known : undefined;
+  }
+
+  /** Returns the store as one run of the agent uses it. */
+  openFor(agent: Process): BlockStore {
+    const died = new AbortController(), copies = new Map<string, BlockCopy>();
+    agent.resources.add(() => died.abort(new Error("the agent has died")));
+    return {
+      lacks: this.lacks,
+      active: () => this.active(),
+      abort: (id) => this.abort(id),
+      copy: (id, path) => {
+        const copy = this.copy(id, path);
+        if (this.#images.has(id)) copy.image = this.#images.get(id)!;
+        this.#copies.getOrInsert(id, { copy, receivedMs: -Infinity, heartbeatMs: -Infinity });
+        return copies.getOrInsertComputed(id, () => this.#copyFor(id, { agent, died: died.signal }));
+      },
+    };
+  }
+
+  get #isFull(): boolean {
+    return this.#host.disk.isFull;
+  }
+
+  #copyFor(id: string, { agent, died }: { agent: Process; died: AbortSignal }): BlockCopy {
+    const flow = this.#copies.get(id)!,
+      { copy, copy: { holder, mirror } } = flow,
+      kernel = this.#host.kernel!;
+    // A change runs outside of the agent, so that the agent's death makes it fail and leaves no lock taken.
+    const outside = <T>(work: () => Promise<T>) => agent.receive(kernel.run(work));
+    const slowly = <T>(work: () => Promise<T>) => sleep(between(...DAEMON_MS)).then(() => outside(work));
+    const inAgent = (work: () => unknown) =>
+      untilAborted(new Promise((resolve) => agent.after(0, () => resolve(Promise.try(work)))), died);
+    const via = (peer: Peer) => adapt(peer, { around: inAgent });
+    return {
+      usage: () => copy.usage(),
+      create: async (options) => {
+        await copy.create(options);
+        this.#images.set(id, copy.image);
+      },
+      holder: adapt(holder, {
+        around: (call) => outside(call as () => Promise<unknown>),
+        own: {
+          isIdle: () => false,
+          check: (stallMs?: number) => this.#check(copy, stallMs!),
+          unansweredMs: () => Promise.resolve(scheduler.nowMs - flow.heartbeatMs),
+          mount: (peers, identity) =>
+            this.#requireDisk().then(() => slowly(() => holder.mount(peers.map(via), identity))),
+          unmount: () => slowly(() => holder.unmount()),
+          serve: (peers) => slowly(() => holder.serve(peers.map(via))),
+          grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
+          fetch: (peer, options) => outside(() => holder.fetch(via(peer), options)),
+          compare: (peer, options) => outside(() => holder.compare(via(peer), options)),
+          catchUp: (peer, options) =>
+            outside(() =>
+              holder.catchUp(via(peer), {
+                ...options,
+                onProgress: (progress) => inAgent(() => options.onProgress?.(progress)),
+              })
+            ),
+        },
+      }),
+      mirror: adapt(mirror, {
+        own: {
+          open: (request) => this.#requireDisk().then(() => slowly(() => mirror.open(request))),
+          write: (request) => this.#requireDisk().then(() => mirror.write(request)),
+          idleMs: () => Promise.resolve(mirror.key ? scheduler.nowMs - flow.receivedMs : Infinity),
+          state: () =>
+            mirror.key && this.#isFull
+              ? Promise.resolve({ kind: "failed", reason: "its disk is full" })
+              : mirror.state(),
+        },
+      }),
+    };
+  }
+
+  async #requireDisk(): Promise<void> {
+    while (this.#host.disk.hangs) await sleep(SAMPLE_MS);
+    if (this.#isFull) throw diskFull("write the copy");
+  }
+
+  /** Like the real probes, reports only peers that stay silent for `stallMs`, and none while this machine's own disk hangs. */
+  async #check({ holder }: MemoryCopy, stallMs: number): Promise<HolderState> {
+    let silent: string[] | undefined;
+    for (let waitedMs = 0;; waitedMs += SAMPLE_MS) {
+      const state = await holder.check();
+      if (state.kind !== "serving") return state;
+      const { kind, peers, stalled, isGuess } = state;
+      if (this.#isFull) return { kind: "disk-failed", reason: "it is full", isFull: true };
+      if (scheduler.nowMs - this.#diskAnsweredMs > HANG_MS) return { kind: "disk-hangs" };
+      silent = this.#host.disk.hangs ? [] : stalled.filter((id) => silent?.includes(id) ?? true);
+      if (silent.length === 0 || waitedMs >= stallMs) {
+        return { kind, peers, stalled: silent, ...silent.length > 1 && { isGuess } };
+      }
+      await sleep(SAMPLE_MS);
+    }
+  }
+
+  async #sample(): Promise<void> {
+    const { nowMs } = scheduler, { hangs } = this.#host.disk, isFrozen = hangs || this.#isFull;
+    if (!hangs) this.#diskAnsweredMs = nowMs;
+    for (const image of this.#images.values()) image.isFrozen = isFrozen;
+    for (const flow of isFrozen ? [] : this.#copies.values()) {
+      const { holder, mirror } = flow.copy, state = await holder.check();
+      if (await mirror.idleMs() === 0) flow.receivedMs = nowMs;
+      if (state.kind !== "serving" || state.stalled.length > 0) continue;
+      if (nowMs - flow.heartbeatMs >= HEARTBEAT_MS) flow.heartbeatMs = nowMs;
+    }
+  }
+}
+
+/** Returns `target` with some methods of its `own`. The calls of all others pass through `around`. */
+function adapt<T extends object>(
+  target: T,
+  { own = {}, around = (call) => call() }: { own?: Partial<T>; around?: (call: () => unknown) => unknown },
+): T {
+  return new Proxy(target, {
+    get(_, name) {
+      const value = Reflect.get(target, name);
+      if (typeof value !== "function") return value;
+      return Reflect.get(own, name) ?? ((...args: unknown[]) => around(() => value.apply(target, args)));
+    },
+  });
+}

@@ -1,0 +1,124 @@
+import assert from "node:assert/strict";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { LEASE_MS } from "../../../agent/storage/volumes/leases.ts";
+import { DATA_DIR, type Machine } from "./machine.ts";
+import { between } from "./os/random.ts";
+import { Process, scheduler } from "./os/scheduler.ts";
+import { record, seconds } from "./timeline.ts";
+
+export const VOLUME = "shop_pg";
+const DIR = `${DATA_DIR}/volumes/${VOLUME}/data`, TABLE = `${DIR}/table`;
+/** Shortest and longest pause between the client's writes, milliseconds. */
+const PAUSE_MS = [200, 800] as const;
+/** A wait of the client that is no interruption, milliseconds. */
+export const NO_WAIT_MS = 2_000;
+
+/** The number of rows that each run of the database has written, by the number of the run. */
+type Table = Record<number, number>;
+
+/** What the client has seen since {@linkcode Database.observe}. */
+export interface Observations {
+  longestWaitMs: number;
+  starts: number;
+  /** The machines that lacked a write when it was confirmed. */
+  skipped: Set<Machine>;
+}
+
+/** A database on a mirrored volume, and a client that writes to it all the time. It asserts the rules of safety. */
+export class Database {
+  /** The machine that has confirmed the last write, and all that had it then. */
+  primary: Machine | undefined;
+  copies: Machine[] = [];
+  readonly #machines: readonly Machine[];
+  readonly #minCopies: number;
+  readonly #confirmed: Table = {};
+  readonly #runs: Process[] = [];
+  #confirmedMs = 0;
+  #changedMs = 0;
+  #seen: Observations = { longestWaitMs: 0, starts: 0, skipped: new Set() };
+
+  constructor(machines: readonly Machine[], { minCopies }: { minCopies: number }) {
+    this.#machines = machines;
+    this.#minCopies = minCopies;
+  }
+
+  /** Time since the last confirmed write. */
+  get waitMs(): number {
+    return scheduler.nowMs - this.#confirmedMs;
+  }
+
+  /** Time since the last start, interruption, or change of the copies. */
+  get steadyMs(): number {
+    return scheduler.nowMs - this.#changedMs;
+  }
+
+  /** Returns what has happened since the previous call. */
+  observe(): Observations {
+    const seen = this.#seen;
+    this.#seen = { longestWaitMs: 0, starts: 0, skipped: new Set() };
+    return { ...seen, longestWaitMs: Math.max(seen.longestWaitMs, this.waitMs) };
+  }
+
+  /** The program of the database's container. Returns after an I/O error. */
+  async serve(machine: Machine): Promise<void> {
+    const process = Process.current, run = this.#begin(process), mount = machine.disk.find(DIR);
+    if (mount === undefined) return;
+    const table: Table = existsSync(TABLE) ? JSON.parse(readFileSync(TABLE, "utf8")) : {};
+    for (const [earlier, rows] of Object.entries(this.#confirmed)) {
+      const lost = rows - (table[Number(earlier)] ?? 0);
+      assert(lost <= 0, `${lost} confirmed writes are missing on ${machine.name}`);
+    }
+    for (table[run] = 1; machine.disk.find(DIR) === mount; table[run]++) {
+      writeFileSync(TABLE, JSON.stringify(table));
+      const copies = await process.receive(machine.kernel!.run(() => this.#sync(machine)));
+      if (copies === undefined) return;
+      assert(
+        run === this.#runs.length,
+        `two writers: ${machine.name} confirms a write after the start of its successor`,
+      );
+      this.#confirmed[run] = table[run];
+      this.#confirm(machine, copies);
+      await sleep(between(...PAUSE_MS));
+    }
+  }
+
+  /** Returns the number of a new run. */
+  #begin(process: Process): number {
+    record("database", `starts on ${process.host.name}`);
+    process.resources.add(() => record("database", `ends on ${process.host.name}`));
+    this.#seen.starts++;
+    this.#changedMs = scheduler.nowMs;
+    // A replaced database confirms nothing, but its clients could read old data for as long as it runs.
+    for (const former of this.#runs) {
+      former.after(
+        LEASE_MS,
+        () => assert.fail(`the replaced database on ${former.host.name} outlives its lease`),
+      );
+    }
+    return this.#runs.push(process);
+  }
+
+  /** Like `fsync`. Returns the machines on whose disks the table is then; undefined after an I/O error. */
+  async #sync(machine: Machine): Promise<Machine[] | undefined> {
+    const content = readFileSync(TABLE, "base64"), found = new Set<Machine>();
+    if (!await machine.dataPath.sync().then(() => true, () => false)) return undefined;
+    for (const each of this.#machines) {
+      for (const image of each.images.values()) {
+        if ((await image.read([0])).includes(content)) found.add(each);
+      }
+    }
+    return [...found];
+  }
+
+  #confirm(primary: Machine, copies: Machine[]): void {
+    const names = (machines: Machine[]) => machines.map(({ name }) => name).join(", ");
+    if (this.waitMs > NO_WAIT_MS) record("client", `has waited for ${seconds(this.waitMs)}`);
+    if (names(copies) !== names(this.copies)) record("client", `its writes are stored on ${names(copies)}`);
+    if (this.waitMs > NO_WAIT_MS || names(copies) !== names(this.copies)) this.#changedMs = scheduler.nowMs;
+    assert(copies.length >= this.#minCopies, "a write is confirmed on fewer copies than min_copies");
+    for (const each of this.#machines) if (!copies.includes(each)) this.#seen.skipped.add(each);
+    this.#seen.longestWaitMs = Math.max(this.#seen.longestWaitMs, this.waitMs);
+    [this.primary, this.copies, this.#confirmedMs] = [primary, copies, scheduler.nowMs];
+  }
+}

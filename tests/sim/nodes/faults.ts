@@ -1,0 +1,266 @@
+import assert from "node:assert/strict";
+import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
+import { NO_WAIT_MS } from "./database.ts";
+import type { Machine } from "./machine.ts";
+import { between, shuffled } from "./os/random.ts";
+import type { Roles, World, WorldOptions } from "./world.ts";
+
+/** Longest waits of a client: for a planned restart, for a failover or a dropped mirror, and on a bad link or disk; milliseconds. */
+const [PLANNED_MS, BRIEF_MS, AILING_MS] = [10_000, 25_000, 50_000];
+/** Time in which an update or a move takes its steps, milliseconds. */
+const CHANGE_MS = 1_500;
+
+/** A fault or an operation, and what the client may notice of it. */
+export interface Fault {
+  /** Infinity if the database may stay down until the fault ends. */
+  maxWaitMs: number;
+  /** How often the database may start anew. `spared` means never, unless `min_copies` needs the mirror; by default any number. */
+  maxStarts?: number | "spared";
+  /** The machines whose copies must get every write, if they have one. */
+  keeps?: (keyof Roles)[];
+  /** Whether the bounds hold for a volume with these settings; by default for all. */
+  appliesTo?(options: WorldOptions): boolean;
+  story(world: World, roles: Roles): unknown;
+}
+
+const UNNOTICED = { maxWaitMs: NO_WAIT_MS, maxStarts: 0, keeps: ["mirror", "third"] } satisfies Partial<
+  Fault
+>;
+const MIRROR_DROPPED = { maxWaitMs: BRIEF_MS, maxStarts: "spared", keeps: ["third"] } satisfies Partial<
+  Fault
+>;
+const FAILOVER = { maxWaitMs: BRIEF_MS, maxStarts: 1 } satisfies Partial<Fault>;
+const PLANNED = { maxWaitMs: PLANNED_MS, maxStarts: 1 } satisfies Partial<Fault>;
+
+const OF_MACHINES = {
+  "the holder dies": { ...FAILOVER, story: (_, { holder }) => holder.powerOff() },
+  "a mirror dies": { ...MIRROR_DROPPED, story: (_, { mirror }) => mirror.powerOff() },
+  "the holder shuts down without a hand-over": {
+    ...FAILOVER,
+    async story(world, { holder }) {
+      await holder.stopAgent();
+      await world.pass(0, AGENT_GRACE_MS / 2);
+      holder.powerOff();
+    },
+  },
+  "the machines reboot in turn": {
+    maxWaitMs: AILING_MS,
+    story: (world) =>
+      inAnyOrder(world, async (machine) => {
+        machine.powerOff();
+        await world.pass(0, 30_000);
+        machine.start();
+        await world.pass(AILING_MS);
+      }),
+  },
+  "the holder and a mirror die": {
+    maxWaitMs: Infinity,
+    async story(world, { holder, mirror }) {
+      for (const machine of shuffled([holder, mirror])) {
+        machine.powerOff();
+        await world.pass(0, 12_000);
+      }
+    },
+  },
+  "all machines lose power": {
+    maxWaitMs: Infinity,
+    async story(world) {
+      for (const machine of world.machines) machine.powerOff();
+      await inAnyOrder(world, (machine) => machine.start());
+    },
+  },
+} satisfies Record<string, Fault>;
+
+const OF_AGENTS = {
+  "the holder's agent stays away": {
+    ...FAILOVER,
+    async story(world, { holder }) {
+      await holder.stopAgent();
+      await world.pass(AGENT_GRACE_MS);
+      await world.until("a mirror takes over", () => world.database.primary !== holder);
+    },
+  },
+  "the holder's agent keeps crashing": {
+    ...UNNOTICED,
+    async story(world, { holder }) {
+      for (let count = 0; count < 4; count++) {
+        holder.killAgent();
+        await world.pass(1_000, 0.9 * AGENT_GRACE_MS);
+        holder.start();
+        await world.pass(3_000, 10_000);
+      }
+    },
+  },
+  "the holder's agent starves": {
+    ...UNNOTICED,
+    async story(world, { holder }) {
+      holder.starveAgent(0.8 * AGENT_GRACE_MS);
+      await world.pass(AGENT_GRACE_MS);
+    },
+  },
+  "all agents stop for ten minutes": {
+    ...UNNOTICED,
+    async story(world) {
+      await inAnyOrder(world, (machine) => machine.stopAgent());
+      await world.pass(600_000);
+      await inAnyOrder(world, (machine) => machine.start());
+    },
+  },
+  "only the mirror's agent runs": {
+    ...UNNOTICED,
+    async story(world, { holder, third }) {
+      await third.stopAgent();
+      await holder.stopAgent();
+      await world.pass(AGENT_GRACE_MS);
+      third.start();
+    },
+  },
+} satisfies Record<string, Fault>;
+
+const OF_LINKS = {
+  "the holder is cut off": { ...FAILOVER, story: (_, { holder }) => holder.losePackets(1) },
+  "the holder is cut off without its agent": {
+    ...FAILOVER,
+    async story(world, { holder }) {
+      holder.killAgent();
+      await world.pass(0, 30_000);
+      holder.losePackets(1);
+    },
+  },
+  "the holder loses packets, and then dies": {
+    maxWaitMs: AILING_MS,
+    async story(world, { holder }) {
+      holder.losePackets(0.3);
+      await world.pass(5_000, 90_000);
+      holder.powerOff();
+    },
+  },
+  "a mirror loses packets": {
+    ...MIRROR_DROPPED,
+    maxWaitMs: AILING_MS,
+    story: (_, { mirror }) => mirror.losePackets(0.3),
+  },
+  "the link between the holder and a mirror breaks": {
+    ...MIRROR_DROPPED,
+    maxWaitMs: AILING_MS,
+    story: (_, { holder, mirror }) => holder.severed.add(mirror),
+  },
+  "the holder's firewall blocks the mirrors' ports": {
+    maxWaitMs: 2 * AILING_MS,
+    appliesTo: ({ copies, minCopies }) => minCopies < copies,
+    story: (_, { holder }) => holder.dataPath.isCutOff = true,
+  },
+} satisfies Record<string, Fault>;
+
+const OF_DISKS = {
+  "a mirror's disk hangs": { ...MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.hangs = true },
+  "a mirror's disk fills": { ...MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.freeBytes = 0 },
+  "the holder's disk hangs": {
+    ...FAILOVER,
+    maxWaitMs: AILING_MS,
+    story: (_, { holder }) => holder.disk.hangs = true,
+  },
+  "the holder's disk fills": { ...FAILOVER, story: (_, { holder }) => holder.disk.freeBytes = 0 },
+} satisfies Record<string, Fault>;
+
+const OPERATIONS = {
+  "the volume grows": {
+    ...UNNOTICED,
+    story: async (world, { third }) => assert(await world.grow(third), "the growth fails"),
+  },
+  "the volume grows while a mirror's agent is away": {
+    ...UNNOTICED,
+    async story(world, { holder, mirror }) {
+      mirror.killAgent();
+      await world.grow(holder);
+    },
+  },
+  "the database is updated": {
+    ...PLANNED,
+    story: async (world, { third }) => assert(await world.deploy(third), "the update fails"),
+  },
+  "the database moves": {
+    ...PLANNED,
+    async story(world, { mirror, third }) {
+      const [target] = shuffled([mirror, third]);
+      assert(await world.move(third, target), "the move fails");
+      await world.until(`the database runs on ${target.name}`, () => world.database.primary === target);
+    },
+  },
+  "the holder shuts down": {
+    ...PLANNED,
+    async story(_, { holder }) {
+      await holder.stopAgent({ isShutdown: true });
+      holder.powerOff();
+    },
+  },
+  "a machine dies during an update": {
+    maxWaitMs: AILING_MS,
+    async story(world, { third }) {
+      void world.deploy(third);
+      await world.pass(0, CHANGE_MS);
+      shuffled(world.machines)[0].powerOff();
+    },
+  },
+  "a machine dies during a move": {
+    maxWaitMs: AILING_MS,
+    async story(world, { mirror, third }) {
+      void world.move(third, mirror);
+      await world.pass(0, CHANGE_MS);
+      shuffled(world.machines)[0].powerOff();
+    },
+  },
+  "an agent restarts during a move": {
+    maxWaitMs: AILING_MS,
+    async story(world, { holder, mirror, third }) {
+      const [victim] = shuffled([holder, mirror]);
+      void world.move(third, mirror);
+      await world.pass(0, CHANGE_MS);
+      victim.killAgent();
+      await world.pass(0, 5_000);
+      victim.start();
+    },
+  },
+} satisfies Record<string, Fault>;
+
+/** Faults and operations that overlap. Only safety is promised meanwhile, and the repair afterwards. */
+const STORM: Fault = {
+  maxWaitMs: Infinity,
+  async story(world) {
+    for (let count = 0; count < 20; count++) {
+      const [machine, other] = shuffled(world.machines);
+      const [act] = shuffled([
+        () => machine.powerOff(),
+        () => machine.killAgent(),
+        () => machine.starveAgent(between(0, 30_000)),
+        () => machine.losePackets(shuffled([0.1, 0.3, 1])[0]),
+        () => void world.move(machine, other),
+        () => void world.deploy(machine),
+        () => void world.grow(machine),
+      ]);
+      if (machine.loss > 0) machine.losePackets(0);
+      else if (machine.isReady) act();
+      else machine.start();
+      await world.pass(0, shuffled([CHANGE_MS, 15_000])[0]);
+    }
+  },
+};
+
+export const FAULTS = {
+  ...OF_MACHINES,
+  ...OF_AGENTS,
+  ...OF_LINKS,
+  ...OF_DISKS,
+  ...OPERATIONS,
+  "a storm": STORM,
+};
+
+export type FaultName = keyof typeof FAULTS;
+
+/** Acts on each machine, with up to half a minute after each. */
+async function inAnyOrder(world: World, act: (machine: Machine) => unknown): Promise<void> {
+  for (const machine of shuffled(world.machines)) {
+    await act(machine);
+    await world.pass(0, 30_000);
+  }
+}

@@ -1,0 +1,186 @@
+import { OwnSubnet } from "../../../agent/cluster/subnets/own_subnet.ts";
+import type { AgentConfig, ClusterConfig } from "../../../agent/config.ts";
+import { openKeys } from "../../../agent/node/keys.ts";
+import { type NodeOptions, type RunningNode, startNode } from "../../../agent/node/mod.ts";
+import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
+import { type CliResult, runCli } from "../../../cli/testing/run_cli.ts";
+import { diskFull, reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
+import type { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
+import { fakeMachine, TEST_CONFIG } from "../../cluster/nodes.ts";
+import { Containers } from "./containers.ts";
+import { DataPath } from "./data_path.ts";
+import { Host } from "./os/host.ts";
+import type { Process } from "./os/scheduler.ts";
+import { record } from "./timeline.ts";
+import { Watchdog } from "./watchdog.ts";
+
+export const DATA_DIR = "/var/lib/hypercore";
+const GOSSIP_PORT = 7_946;
+const STATE_DIR = "/run/hypercore";
+const API_PORT = 8_000;
+/** Delay after which systemd starts an agent that has ended by itself, milliseconds. */
+const RESTART_MS = 2_000;
+/** Space that the ballast frees on a full disk. */
+const BALLAST_BYTES = 256 << 10;
+
+export interface MachineOptions {
+  /** The machines and the data paths that reach each other. The new machine adds itself. */
+  hosts: Host[];
+  dataPaths: Set<MemoryBlockStore>;
+  /** What the machine's containers run. */
+  program: (machine: Machine) => Promise<void>;
+  log: Log;
+}
+
+/** A simulated machine with the agent that ships. Only containerd, QEMU, the watchdog and the proxy are stand-ins. */
+export class Machine extends Host {
+  /** The copies of mirrored volumes on its disk, by their ids. */
+  readonly images = new Map<string, MemoryImage>();
+  readonly containers: Containers;
+  /** How its agent joins the cluster. */
+  joining: Partial<ClusterConfig> = {};
+  /** A new one after each boot. */
+  dataPath!: DataPath;
+  readonly #options: MachineOptions;
+  readonly #identity = memoryIdentity();
+  #watchdog!: Watchdog;
+  #agent: { process: Process; node?: RunningNode } | undefined;
+
+  constructor(name: string, options: MachineOptions) {
+    super(name, options.hosts);
+    this.#options = options;
+    this.containers = new Containers(this, () => options.program(this));
+  }
+
+  /** Whether its agent has completed its start. */
+  get isReady(): boolean {
+    return this.#agent?.node !== undefined;
+  }
+
+  /** Whether its agent runs, and its link and disk work. */
+  get isHealthy(): boolean {
+    const isSevered = this.severed.size > 0 || this.#options.hosts.some(({ severed }) => severed.has(this));
+    return this.isReady && this.loss === 0 && !isSevered && !this.disk.hangs && !this.disk.isFull;
+  }
+
+  /** Turns the machine on and starts its agent, unless they run. */
+  start(): void {
+    if (this.#agent !== undefined) return;
+    if (this.kernel === undefined) this.#boot();
+    record(this.name, "* the agent starts");
+    const agent = this.#agent = { process: this.spawn(), node: undefined as RunningNode | undefined };
+    agent.process.after(0, () =>
+      this.#startNode(agent.process).then((node) => agent.node = node, (error) => {
+        record(this.name, `* the agent cannot start: ${reasonOf(error)}`);
+        this.#restartAgent();
+      }));
+  }
+
+  override powerOff(): void {
+    record(this.name, "* the machine loses power");
+    const { kernel, dataPath } = this;
+    this.#agent = undefined;
+    super.powerOff();
+    this.containers.losePower();
+    kernel?.run(async () => await Promise.all((await dataPath.active()).map((id) => dataPath.abort(id))));
+  }
+
+  /** Makes its link lose a share of the packets, from 0 to 1. */
+  losePackets(share: number): void {
+    record(this.name, `* the link loses ${100 * share} % of its packets`);
+    this.loss = share;
+  }
+
+  killAgent(): void {
+    record(this.name, "* the agent is gone");
+    this.#agent?.process.kill();
+    this.#agent = undefined;
+  }
+
+  /** Like `systemctl stop`. With `isShutdown`, the agent first hands its workloads over. */
+  async stopAgent({ isShutdown = false } = {}): Promise<void> {
+    record(this.name, isShutdown ? "* the machine shuts down" : "* the agent is stopped");
+    const { process, node } = this.#agent!;
+    if (isShutdown) await process.run(() => node?.shutDown());
+    await process.run(() => node?.[Symbol.asyncDispose]());
+    this.killAgent();
+  }
+
+  /** Gives the agent no CPU time for a while. */
+  starveAgent(ms: number): void {
+    record(this.name, "* the agent starves");
+    const { process } = this.#agent!;
+    process.suspend();
+    this.kernel!.after(ms, () => {
+      record(this.name, "* the agent has CPU time again");
+      process.resume();
+    });
+  }
+
+  /** Runs `hypercore` on this machine, with arguments that spaces separate. Never settles if the machine loses power meanwhile. */
+  run(line: string): Promise<CliResult> {
+    const command = this.spawn(), env = { HYPERCORE_API: `http://${this.name}:${API_PORT}` };
+    return command.run(() => runCli(line.split(" "), { env, cwd: "/" })).finally(() => command.kill());
+  }
+
+  #boot(): void {
+    const kernel = this.boot();
+    this.disk.remove(STATE_DIR, { recursive: true, force: true });
+    for (const dir of [DATA_DIR, STATE_DIR]) this.disk.mkdir(dir, { recursive: true });
+    this.dataPath = new DataPath(this, { network: this.#options.dataPaths, images: this.images });
+    this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.kill(id));
+    kernel.run(() => setInterval(() => this.#watchdog.enforce(), 1_000));
+  }
+
+  #restartAgent(): void {
+    this.killAgent();
+    this.kernel?.after(RESTART_MS, () => this.start());
+  }
+
+  async #startNode(process: Process): Promise<RunningNode> {
+    const config = this.#config(),
+      identity = this.#identity,
+      { log } = this.#options,
+      { signal } = new AbortController();
+    const keys = await openKeys(config, { identity, log, signal });
+    return await startNode(config, {
+      ...fakeMachine(),
+      engine: this.containers,
+      blocks: this.dataPath.openFor(process),
+      fence: this.#watchdog,
+      ballast: this.#ballast(),
+      ownSubnet: await OwnSubnet.open(config, { routes: [], assigned: keys.enrolment?.subnet }),
+      crash: () => this.#restartAgent(),
+      identity,
+      keys,
+      log,
+    }, signal);
+  }
+
+  #config(): AgentConfig {
+    const bind = { host: this.address, port: GOSSIP_PORT };
+    return {
+      ...TEST_CONFIG,
+      nodeName: this.name,
+      dataDir: DATA_DIR,
+      stateDir: STATE_DIR,
+      subnet: undefined,
+      insecure: false,
+      grpcBindAddr: { host: "127.0.0.1", port: API_PORT },
+      cluster: { ...TEST_CONFIG.cluster, bind, profile: "hypercore", respawn: true, ...this.joining },
+    };
+  }
+
+  #ballast(): NodeOptions["ballast"] {
+    const { disk } = this;
+    const makeRoom = () => Promise.resolve(void (disk.freeBytes = Math.max(disk.freeBytes, BALLAST_BYTES)));
+    return {
+      isFull: () => Promise.resolve(disk.isFull),
+      makeRoom,
+      makeRoomForWorkloads: makeRoom,
+      requireRoom: (action) => disk.isFull ? Promise.reject(diskFull(action)) : Promise.resolve(),
+    };
+  }
+}

@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import type { FaultName } from "./faults.ts";
+import { simulate } from "./simulate.ts";
+
+/** Runs a seed, which also selects the number of copies, and returns its timeline. */
+async function survive(seed: number, faults: FaultName[]): Promise<string> {
+  const { failure, rounds, timeline } = await simulate(seed, faults);
+  if (failure !== undefined) assert.fail(failure);
+  assert.equal(rounds, faults.length);
+  return timeline;
+}
+
+Deno.test("a seed of real nodes repeats its timeline to the millisecond", async () => {
+  const run = () => survive(2, ["the holder dies", "a storm"]);
+  assert.equal(await run(), await run());
+});
+
+Deno.test("a database on two copies survives faults of machines, agents and links", async () => {
+  await survive(0, [
+    "the holder shuts down without a hand-over",
+    "the holder is cut off without its agent",
+    "the holder's agent stays away",
+    "the holder's agent keeps crashing",
+    "the holder's agent starves",
+    "all agents stop for ten minutes",
+    "only the mirror's agent runs",
+    "a mirror loses packets",
+    "the machines reboot in turn",
+    "the holder and a mirror die",
+  ]);
+});
+
+Deno.test("a database that needs both its copies gets a new one, moves and is updated", async () => {
+  await survive(1, [
+    "a mirror dies",
+    "the holder loses packets, and then dies",
+    "the database moves",
+    "the database is updated",
+  ]);
+});
+
+Deno.test("a database that needs two of three copies keeps the healthy ones", async () => {
+  await survive(3, [
+    "a mirror's disk hangs",
+    "the volume grows while a mirror's agent is away",
+    "the holder's firewall blocks the mirrors' ports",
+  ]);
+});

@@ -1,0 +1,131 @@
+import assert from "node:assert/strict";
+import { sleep } from "../../../runtime/lib/async.ts";
+import type { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
+import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
+import { Database, NO_WAIT_MS, VOLUME } from "./database.ts";
+import { Machine } from "./machine.ts";
+import { DISK_BYTES } from "./os/disk.ts";
+import type { Host } from "./os/host.ts";
+import { between, shuffled } from "./os/random.ts";
+import { scheduler } from "./os/scheduler.ts";
+import { record, seconds, timelineLog } from "./timeline.ts";
+
+/** Time in which a cluster without faults must repair itself, and for which it must then be calm; milliseconds. */
+export const [REPAIR_MS, CALM_MS] = [90_000, 10_000];
+
+export interface WorldOptions {
+  copies: number;
+  minCopies: number;
+  /** Whether the timeline has the agents' messages of the level `debug`. */
+  isVerbose: boolean;
+}
+
+/** The machines of a whole volume. With three copies, `third` is a mirror too. */
+export type Roles = Record<"holder" | "mirror" | "third", Machine>;
+
+// The real one has its sockets from the C library. Only joins and the advice of `check` on firewalls depend on it.
+PortProber.prototype.probe = () => Promise.resolve("open");
+
+/** Three machines, an application with a mirrored database, and its operator. */
+export class World {
+  readonly machines: Machine[];
+  readonly database: Database;
+  #version = 0;
+  #sizeMib = 16;
+
+  constructor(readonly options: WorldOptions) {
+    const hosts: Host[] = [], dataPaths = new Set<MemoryBlockStore>();
+    const program = (machine: Machine) => this.database.serve(machine);
+    this.machines = ["n1", "n2", "n3"].map((name) =>
+      new Machine(name, { hosts, dataPaths, program, log: timelineLog(name, options) })
+    );
+    this.database = new Database(this.machines, options);
+  }
+
+  /** Forms the cluster with join tokens, and deploys the application. */
+  async start(): Promise<void> {
+    const [first] = this.machines;
+    for (const machine of this.machines) {
+      if (machine !== first) {
+        const [joinToken, address] = JSON.parse((await first.run("join-token create --json")).out).join.split(
+          "@",
+        );
+        machine.joining = { joinToken, joins: [address] };
+      }
+      machine.start();
+      await this.until(`${machine.name} has joined`, () => machine.isReady);
+    }
+    await this.pass(CALM_MS);
+    assert(await this.deploy(first), "the first deploy fails");
+  }
+
+  /** Lets a random time between these two pass. */
+  pass(minMs: number, maxMs = minMs): Promise<void> {
+    return sleep(between(minMs, maxMs));
+  }
+
+  /** Waits for what a cluster without faults must achieve. */
+  async until(claim: string, isTrue: () => boolean): Promise<void> {
+    for (const endMs = scheduler.nowMs + REPAIR_MS; !isTrue(); await sleep(500)) {
+      assert(scheduler.nowMs < endMs, `not within ${seconds(REPAIR_MS)}: ${claim}`);
+    }
+  }
+
+  /** Runs a command as the operator, and reports whether it has succeeded. */
+  async operate(machine: Machine, line: string): Promise<boolean> {
+    record("operator", `${machine.name}$ hypercore ${line}`);
+    const { code, out, err } = await machine.run(line);
+    record("operator", `${err}${out}exit code ${code}`);
+    return code === 0;
+  }
+
+  /** Deploys the next version of the database. */
+  deploy(machine: Machine): Promise<boolean> {
+    const { copies, minCopies } = this.options;
+    const compose = {
+      name: "shop",
+      services: { db: { image: `db:${++this.#version}`, restart: "always", volumes: ["pg:/data"] } },
+      volumes: { pg: { "x-hypercore": { copies, min_copies: minCopies, size: `${this.#sizeMib}m` } } },
+    };
+    machine.disk.put("/compose.yaml", JSON.stringify(compose));
+    return this.operate(machine, "deploy --yes");
+  }
+
+  /** Enlarges the database's volume. */
+  grow(machine: Machine): Promise<boolean> {
+    return this.operate(machine, `volume set ${VOLUME} --size ${this.#sizeMib += 16}m`);
+  }
+
+  /** Moves the database to another machine. */
+  move(machine: Machine, target: Machine): Promise<boolean> {
+    return this.operate(machine, `move shop/db.1 --to ${target.name}`);
+  }
+
+  /** Ends all faults, and waits until the database has served with all its copies for a while. */
+  async heal(): Promise<void> {
+    const { machines, database } = this;
+    record("world", "* all faults end");
+    for (const machine of machines) {
+      machine.loss = 0;
+      machine.severed.clear();
+      Object.assign(machine.disk, { hangs: false, freeBytes: DISK_BYTES / 2 });
+      machine.start();
+      machine.dataPath.isCutOff = false;
+    }
+    let troubledMs = scheduler.nowMs;
+    await this.until("the database serves with all its copies", () => {
+      const isWhole = database.waitMs < NO_WAIT_MS && database.copies.length === this.options.copies;
+      if (!isWhole || !machines.every(({ isReady }) => isReady)) troubledMs = scheduler.nowMs;
+      return scheduler.nowMs - troubledMs >= CALM_MS && database.steadyMs >= CALM_MS;
+    });
+  }
+
+  /** Returns the machines by what they do for the volume now. */
+  roles(): Roles {
+    const { machines, database } = this;
+    const rank = (each: Machine) =>
+      Number(each === database.primary) + Number(database.copies.includes(each));
+    const [third, mirror, holder] = shuffled(machines).sort((a, b) => rank(a) - rank(b));
+    return { holder, mirror, third };
+  }
+}
