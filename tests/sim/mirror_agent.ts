@@ -66,13 +66,7 @@ export interface MirrorPolicy {
   /** Whether this node tries to take the volume from its holder. */
   wantsVolume(value: Register): boolean;
   isUsable(mirror: MirrorCopy): boolean;
-  /** Whether a node is considered for a new copy; by default all are. */
-  isLive?(nodeId: string): boolean;
   hasFailed(mounted: SimMount, link: Link): boolean;
-  /** By default it may. */
-  mayDropMirrors?(value: Register, isLast: boolean): Task<boolean>;
-  /** Called when the holder lacks `min_copies`, which may be its own fault. */
-  askWitnesses?(value: Register): Task<unknown>;
   /** Whether the holder ends a mount that lacks `min_copies`, so that the next one can make copies. */
   endsShortMount(mounted: SimMount): boolean;
 }
@@ -193,7 +187,7 @@ export class MirrorAgent {
 
   *#changeCopies(value: Register, overdue: string[]): Task {
     const { world, disks } = this.run;
-    const candidates = world.machines.filter(({ nodeId }) => this.#policy.isLive?.(nodeId) ?? true).map((
+    const candidates = world.machines.map((
       { nodeId: id },
     ) => ({
       id,
@@ -221,7 +215,6 @@ export class MirrorAgent {
       step = procedure.next(result);
     }
     if (typeof step.value !== "string") return;
-    yield* this.#policy.askWitnesses?.(this.#value) ?? [];
     const { mounts } = this.run.disks, mounted = mounts.get(this.machine);
     if (mounted !== undefined && this.#policy.endsShortMount(mounted)) {
       mounts.delete(this.machine);
@@ -234,12 +227,6 @@ export class MirrorAgent {
     const own = disks.files.get(primary.copyId)!, mounted = disks.mounts.get(this.machine)!;
     switch (effect.kind) {
       case "change": {
-        const known = this.#value, next = effect.update(known) ?? known;
-        const left = mirrorsInSync(next).length, isLast = left === 0;
-        const needsVerdict = left < mirrorsInSync(known).length && (isLast || mounted?.links !== undefined);
-        if (
-          needsVerdict && this.#policy.mayDropMirrors && !(yield* this.#policy.mayDropMirrors(known, isLast))
-        ) return undefined;
         const value = yield* this.#change(effect.update);
         return isPrimary(primary, value) ? { value } : undefined;
       }
@@ -269,8 +256,7 @@ export class MirrorAgent {
       case "mount":
         return yield* this.#mount(own, effect);
       case "serve":
-        // The watchdog may have ended the mount.
-        return mounted && (yield* this.#serve(mounted, effect.mirrors));
+        return yield* this.#serve(mounted, effect.mirrors);
       case "unmount": {
         disks.mounts.delete(this.machine);
         const isClean = mounted.links!.every((link) => disks.reaches(mounted, link)) &&
@@ -306,7 +292,6 @@ export class MirrorAgent {
       links,
       bitmaps: new Map(),
       dueStamps: 2,
-      answeredMs: this.run.world.nowMs,
     });
     return {};
   }

@@ -19,8 +19,6 @@ export interface SimFile extends VolumeCopy {
   firstStamp?: Stamp;
   /** Whether it has returned from a snapshot, and has not been in a data path since. No agent sees this. */
   isRolledBack?: boolean;
-  /** When the latest request of a mount has arrived. */
-  writtenMs?: number;
 }
 
 /** Changes a copy durably. */
@@ -51,9 +49,7 @@ export interface SimMount extends MountIdentity {
   /** Absent while there is no back end. */
   links?: Link[];
   /** The request in progress, and the copies that have answered it. */
-  request?: { kind: "write" | "flush"; bit: bigint; stamp?: Stamp; done: Set<SimFile>; sentMs: number };
-  /** When the latest request that all copies have answered was sent. Each one stands for a heartbeat. */
-  answeredMs: number;
+  request?: { kind: "write" | "flush"; bit: bigint; stamp?: Stamp; done: Set<SimFile> };
 }
 
 /** The data path of a mirrored volume on all machines. Checks what the workloads see. */
@@ -63,8 +59,6 @@ export class MirrorDisks {
   /** Number of confirmed writes. */
   confirmations = 0;
   readonly setAside: SimFile[] = [];
-  /** Machines whose connections wait for a retransmission. */
-  readonly stalled = new Set<Machine>();
   /** Whether more has failed than the rules cover, so that confirmed writes may be missing. */
   isBeyondLimit = false;
   /** The confirmed writes, by the stamp that the copies had then. */
@@ -77,8 +71,7 @@ export class MirrorDisks {
 
   /** Reports whether a mount's requests reach a mirror. */
   reaches({ own }: SimMount, { file, key }: Link): boolean {
-    return file.key === key && file.machine.side === own.machine.side && !this.stalled.has(own.machine) &&
-      !this.stalled.has(file.machine);
+    return file.key === key && file.machine.side === own.machine.side;
   }
 
   mount(mount: SimMount): void {
@@ -117,7 +110,6 @@ export class MirrorDisks {
       else if (request.stamp !== undefined) file.stamp = request.stamp;
       else file.cached |= request.bit;
       request.done.add(file);
-      file.writtenMs = this.world.nowMs;
     }
     // An answer that was given before a takeover can arrive after it. Only those of this moment are judged.
     if (
@@ -129,7 +121,6 @@ export class MirrorDisks {
     assert(epoch >= this.#newestEpoch, "two holders confirm writes");
     assert(links.every(({ file }) => file.flushed === own.flushed), "copies in sync differ");
     assert(links.length + 1 >= this.minCopies, "a write is confirmed on fewer than min_copies");
-    mount.answeredMs = request.sentMs;
     this.#newestEpoch = epoch;
     own.isRolledBack = false;
     for (const { file } of links) {
@@ -145,7 +136,7 @@ export class MirrorDisks {
   }
 
   #nextWrite(mount: SimMount): NonNullable<SimMount["request"]> {
-    const write = { kind: "write" as const, done: new Set<SimFile>(), sentMs: this.world.nowMs };
+    const write = { kind: "write" as const, done: new Set<SimFile>() };
     const isStamp = mount.dueStamps > 0 || this.world.random.float() < 0.05;
     mount.dueStamps = Math.max(0, mount.dueStamps - 1);
     return isStamp ? { ...write, bit: 0n, stamp: nextStamp(mount) } : { ...write, bit: this.#nextBit <<= 1n };

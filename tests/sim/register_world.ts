@@ -61,8 +61,6 @@ export interface Machine {
   wallSkewMs: number;
   clockRate: number;
   side: number;
-  /** Share of the messages that its own link loses. */
-  loss: number;
   /** The copy with which the workload runs, and the deadline of the fence. */
   workload: SimCopy | undefined;
   deadlineMs: number;
@@ -106,7 +104,6 @@ export class RegisterWorld {
       wallSkewMs: 0,
       clockRate: 0.98 + 0.04 * random.float(),
       side: 0,
-      loss: 0,
       workload: undefined,
       deadlineMs: Infinity,
     }));
@@ -245,7 +242,7 @@ export class RegisterWorld {
   }
 
   #send(from: Machine, to: Machine, deliver: () => void): void {
-    const { random } = this, loss = Math.max(this.loss, from.loss, to.loss);
+    const { random, loss } = this;
     if (from !== to && (from.side !== to.side || random.float() < loss)) return;
     const isSlow = from !== to && random.float() < loss;
     this.after(1 + random.float() * (isSlow ? 3 * ANSWER_MS : 40), () => this.#inAgent(to, deliver));
