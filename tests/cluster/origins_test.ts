@@ -5,6 +5,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { markName, markOf } from "../../runtime/volumes/seed_mark.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
 const TOKEN = "the-token-in-the-data-dir";
@@ -217,6 +218,26 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     await cli("down", films);
     await forget();
     assert.match(await cli("up", { ...films, ...refused }), /has left data in the volume films\.media/);
+  });
+
+  await step("a single file is guarded only once a service has written it", async () => {
+    const web = { project: "web" };
+    /** Does what the start of a real container does, and then what its service writes. */
+    const seed = (name: string, text: string) => {
+      const data = `${node.dataDir}/volumes/web.${name}/data`;
+      write(`${data}/${name}`, text);
+      const file = { data: Deno.readFileSync(`${dir}/web/${name}`), uid: 0, gid: 0, mode: 0o644 };
+      Deno.symlinkSync(markOf(file), `${data}/${markName(name)}`);
+    };
+    for (const name of ["conf", "rows"]) write(`${dir}/web/${name}`, "deployed");
+    define("web", "./conf:/conf", "./rows:/rows");
+    await cli("up", web);
+    seed("conf", "deployed");
+    seed("rows", "written");
+    define("web", "./conf:/conf", "./rows:/rows:ro");
+    assert.match(await cli("up", { ...web, ...refused }), /db:\/rows has its data in/);
+    define("web", "./conf:/conf:ro", "./rows:/rows");
+    for (const line of ["up", "up", "rollback", "down"]) await cli(line, web);
   });
 
   await step("the guard ends with the volume", async () => {

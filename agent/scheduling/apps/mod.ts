@@ -170,7 +170,15 @@ export function openApps(options: AppsOptions): Apps {
     recordSync,
   });
   const garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
-  const dataGuard = new DataGuard({ nodeName, store, volumeRecords, paths: options.paths });
+  const dataGuard = new DataGuard({
+    nodeName,
+    store,
+    volumeRecords,
+    core,
+    network,
+    manager,
+    paths: options.paths,
+  });
   const changes = new AppChanges({
     dataGuard,
     garbage,

@@ -24,7 +24,7 @@ import { replacedName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
-import { digestOfFiles } from "./core/folder_files.ts";
+import { digestOfFiles, type FolderFile } from "./core/folder_files.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import {
   type ClusterVolumesOptions,
@@ -86,11 +86,7 @@ export function localFolders(options: FoldersOptions): Folders {
     },
     async *listFiles({ volume, paths }, context) {
       using _slot = slots.take(slotHolder(context));
-      const { path } = await ownVolume(volume, options);
-      const selection = { paths: paths.map(checkPath), signal: context.signal };
-      // In this order, so that a write in between fails the comparison of the stamps.
-      const files = await listFiles(path, selection), hashes = await hashFiles(path, selection);
-      for (const file of files) file.content = hashes.get(file.path) ?? file.content;
+      const files = await listOwnFiles({ volume, paths }, { ...options, signal: context.signal });
       for (let at = 0; at < files.length; at += FILES_PER_MESSAGE) {
         yield { files: files.slice(at, at + FILES_PER_MESSAGE) };
       }
@@ -110,6 +106,19 @@ export function localFolders(options: FoldersOptions): Folders {
       }, { signal });
     },
   };
+}
+
+/** Returns what a volume of this node has at and below some paths, with the digests of the contents. Throws `not-found`. */
+export async function listOwnFiles(
+  { volume, paths }: { volume: string; paths: readonly string[] },
+  { manager, signal }: Pick<FoldersOptions, "manager"> & { signal: AbortSignal },
+): Promise<FolderFile[]> {
+  const { path } = await ownVolume(volume, { manager });
+  const selection = { paths: paths.map(checkPath), signal };
+  // In this order, so that a write in between fails the comparison of the stamps.
+  const files = await listFiles(path, selection), hashes = await hashFiles(path, selection);
+  for (const file of files) file.content = hashes.get(file.path) ?? file.content;
+  return files;
 }
 
 /**
@@ -198,7 +207,7 @@ async function storeSummary(
   }
 }
 
-async function ownVolume(name: string, { manager }: FoldersOptions) {
+async function ownVolume(name: string, { manager }: Pick<FoldersOptions, "manager">) {
   const volume = (await manager.volumes()).find((each) => each.name === name);
   if (volume?.path === undefined) throw notFound(name);
   return { ...volume, path: volume.path };

@@ -11,7 +11,6 @@ import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { entryFor, mountName, type MountPlace, sourceKey } from "../../../spec/mount_sources.ts";
 import { isPublicPath, isWithin, requestedVolumes } from "../../../spec/mounts.ts";
-import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { claimsOf, type Place } from "./claims.ts";
@@ -28,11 +27,11 @@ import {
 import { acceptedSources, nextRecord } from "./next_record.ts";
 import { outdatedWarning, type Overlap, ownerText, type PathGuard } from "./path_guard.ts";
 import { nameOf } from "./present_data.ts";
+import { type UnwrittenFilesOptions, withoutUnwrittenFiles } from "./unwritten_files.ts";
 
-export interface DataGuardOptions {
+export interface DataGuardOptions extends UnwrittenFilesOptions {
   nodeName: string;
   store: Pick<AppStore, "releases">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
   paths: PathGuard;
 }
 
@@ -60,8 +59,10 @@ export class DataGuard {
   async check(given: Proposal, signal?: AbortSignal): Promise<Guarded> {
     const { store, volumeRecords, paths, nodeName } = this.#options, { application, action } = given;
     const sources = acceptedSources(given.sources, { ...given, nodeName });
-    const services = withChosenSources({ ...given, sources }), proposal = { ...given, sources, services };
     const present = store.releases(application).map(({ service }) => service!);
+    const guarded = await withoutUnwrittenFiles(given, { ...this.#options, present, signal });
+    const asked = { ...given, sources, folders: guarded };
+    const services = withChosenSources(asked), proposal = { ...asked, services };
     requireCompleteCopies(proposal);
     paths.requireComplete(services.flatMap(({ template }) => requestedVolumes(template!)), application);
     if (present.length === 0 && !given.folders.knowsMounts) {
@@ -87,7 +88,10 @@ export class DataGuard {
   ): Promise<{ accepted: string[]; warnings: string[] }> {
     const { application, services, folders, sources, scope, action } = proposal,
       uses = this.#usesOf(proposal);
-    const found = await this.#options.paths.overlaps(uses.map(({ place }) => place), { application, signal });
+    const found = await this.#options.paths.overlaps(uses.map(({ place }) => place), {
+      own: proposal,
+      signal,
+    });
     const accepted = new Set(folders.accepted), warnings: string[] = [], refused = new Map<Use, Overlap>();
     const mounts = placedMounts(services);
     for (const [at, use] of uses.entries()) {

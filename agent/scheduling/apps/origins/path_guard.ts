@@ -15,6 +15,7 @@ import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { type FolderUse, folderUser } from "../../placement/folder_choice.ts";
 import { type Claim, claimsOf, depthIn, type Place } from "./claims.ts";
+import type { Proposal } from "./mount_rules.ts";
 
 export interface PathGuardOptions extends AppFoldersOptions {
   store: AppFoldersOptions["store"] & Pick<AppStore, "allFolders">;
@@ -77,14 +78,15 @@ export class PathGuard {
     }
   }
 
-  /** Returns the claims that each place overlaps, the innermost of those that contain it first. `application` is the one that mounts them. */
+  /** Returns the claims that each place overlaps, the innermost of those that contain it first. `own` is the application that mounts them. */
   async overlaps(
     places: readonly Place[],
-    { application, signal }: { application?: string; signal?: AbortSignal },
+    { own, signal }: { own?: Pick<Proposal, "application" | "folders">; signal?: AbortSignal },
   ): Promise<Overlap[][]> {
     if (places.length === 0) return [];
     const folders = new AppFolders(this.#options), stored = this.#options.store.allFolders();
-    if (application !== undefined) stored.set(application, folders.of(application));
+    const application = own?.application;
+    if (own !== undefined) stored.set(own.application, own.folders);
     const claims = [...stored].flatMap(([name, each]) => claimsOf(name, each));
     const found = await this.#compare(places.map((place) => ({ ...place, application })), { claims, signal });
     // Only for the owners that matter, because it decodes their revisions.
