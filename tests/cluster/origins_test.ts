@@ -177,6 +177,10 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
       await cli("up -p shop --mount-data db:/data=keep", { project: "store" });
       assert.equal(sourcesOf("shop"), "shop.data");
       Deno.renameSync(`${dir}/store`, `${dir}/shop`);
+      define("draft", "./never/created:/data");
+      for (const line of ["up", "down"]) await cli(line, { project: "draft" });
+      Deno.renameSync(`${dir}/draft`, `${dir}/final`);
+      assert.match(await cli("up", { ...refused, project: "final" }), /add -p draft,/);
     },
   });
 

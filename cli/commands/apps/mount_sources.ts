@@ -93,10 +93,17 @@ function redirectEdits(
   project.notes = [...project.notes, { kind: "action", text }];
 }
 
-/** Returns no id without a time of creation, because file systems reuse inode numbers. */
+/**
+ * Returns no id without a time of creation, because file systems reuse inode numbers. A folder that only Docker would have created is
+ * known by its place in the one around it.
+ */
 function fileIdOf(path: string): string {
-  const stat = existsSync(path) ? Deno.statSync(path) : undefined, createdAtMs = stat?.birthtime?.getTime();
-  return createdAtMs ? `${stat!.ino}@${createdAtMs}` : "";
+  if (!existsSync(path)) {
+    const outer = fileIdOf(dirname(path));
+    return outer && `${outer}/${basename(path)}`;
+  }
+  const { ino, birthtime } = Deno.statSync(path), createdAtMs = birthtime?.getTime();
+  return createdAtMs ? `${ino}@${createdAtMs}` : "";
 }
 
 /** Resolves the symbolic links of a path, as far as it exists and can be read. */
