@@ -244,6 +244,26 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     for (const line of ["up", "up", "rollback", "down"]) await cli(line, web);
   });
 
+  await step("a mount cannot give way to the outdated folder around it", async () => {
+    const mail = { project: "mail" };
+    write(`${dir}/mail/var/box/1`, "letter");
+    define("mail", "./var/box:/var/box");
+    await cli("up", mail);
+    define("mail", "./var:/var");
+    assert.match(
+      await cli("up", { ...mail, ...refused }),
+      /also mount \.\/var\/box at \/var\/box as before and add --mount-data db:\/var\/box=keep/,
+    );
+    define("mail", "./var:/var", "./var/box:/var/box");
+    assert.match(
+      await cli("up", { ...mail, ...refused }),
+      /would get the volume mail\.var\/box \(from \.\/var\)/,
+    );
+    await cli("up --mount-data db:/var/box=keep", mail);
+    assert.equal(sourcesOf("mail"), "mail.var,mail.var.box");
+    await cli("down", mail);
+  });
+
   await step("the guard ends with the volume", async () => {
     await cli("down");
     await cli("volume remove shop.data");

@@ -8,6 +8,7 @@ import { createHash } from "node:crypto";
 import { posix } from "node:path";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { GuardedMount } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { entryFor, mountName, type MountPlace, sourceKey } from "../../../spec/mount_sources.ts";
 import { isPublicPath, isWithin, requestedVolumes } from "../../../spec/mounts.ts";
@@ -108,7 +109,7 @@ export class DataGuard {
       const claim = conflictOf(use, {
         proposal,
         claims: found[at].filter((each) => each.depth >= 0 && binds(each)),
-      });
+      }) ?? overlaps.find((claim) => replacedGuard(use, { claim, proposal }));
       if (claim === undefined) continue;
       const key = createHash("sha256").update(`${mountName(use)}\n${claim.volume}`).digest("hex").slice(
         0,
@@ -121,11 +122,11 @@ export class DataGuard {
     const reasons = Array.from(
       refused,
       ([use, claim]) =>
-        `${mountName(use)} mounts ${locationText(use.place)}, whose current data is in ${
-          ownerText(claim, scope)
-        }`,
+        `${mountName(use)} mounts ${locationText(use.place)}, whose current data is ${
+          claim.depth < 0 ? "partly " : ""
+        }in ${ownerText(claim, scope)}`,
     );
-    const [[use, claim]] = refused, remedy = remedyFor(use, { claim, application, scope });
+    const [[use, claim]] = refused, remedy = remedyFor(use, { claim, proposal });
     throw refusal(
       action,
       "precondition",
@@ -210,9 +211,16 @@ export class DataGuard {
 
 /** Returns how a mount gets the current data of a claim. */
 function remedyFor(
-  { place }: Use,
-  { claim, application, scope }: Pick<Proposal, "application" | "scope"> & { claim: Overlap },
+  use: Use,
+  { claim, proposal }: { claim: Overlap; proposal: Proposal },
 ): string {
+  const { place, service } = use, { application, scope } = proposal;
+  if (claim.depth < 0) {
+    const { target } = replacedGuard(use, { claim, proposal })!.mount!;
+    return `also mount ${locationText(claim)} at ${target} as before and add ${
+      flagsFor([{ service, target }], "keep")
+    }`;
+  }
   if (claim.application === application) {
     return "mount that volume's folder as before, from the same project folder";
   }
@@ -222,6 +230,19 @@ function remedyFor(
   return isSameProject && scope?.covers(claim.application) !== false
     ? `if this is that project, add -p ${claim.application}, which replaces its services by these`
     : "move the service into the Compose file of that application";
+}
+
+/** Returns the guard of a claim's volume if a service gives that up, and would write to its original through a mount around it. */
+function replacedGuard(
+  { service, mount }: Use,
+  { claim: { volume }, proposal: { services, folders } }: { claim: Overlap; proposal: Proposal },
+): GuardedMount | undefined {
+  const { template } = services.find(({ name }) => name === service)!;
+  if (mount.readOnly || requestedVolumes(template!).includes(volume)) return undefined;
+  return folders.mounts.find((guard) =>
+    guard.service === service && guard.mount!.source === volume &&
+    !template!.mounts.some(({ target }) => target === guard.mount!.target)
+  );
 }
 
 /** Returns the claim whose data a mount would miss; undefined if none. `claims` contain its place, the innermost first. */

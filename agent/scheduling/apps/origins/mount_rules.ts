@@ -170,9 +170,11 @@ function changeText(change: SourceChange, { folders, sources }: Proposal): strin
     return `the volume ${posix.join(source, subpath)}${from ? ` (from ${from})` : ""}`;
   };
   const local = entryFor(change, sources.localMounts)?.location;
-  return `${mountName(change)} has its data in ${textOf(change.guard.mount!)}, and would get ${
-    local
-      ? `${change.given.type === "content" ? "a read-only copy of " : ""}${locationText(local)}`
-      : textOf(change.given)
-  } instead`;
+  const { given, guard } = change;
+  // The same path gets another volume when a mount around it comes or goes.
+  const isPart = given.type === "volume" && given.subpath !== guard.mount!.subpath;
+  const next = local === undefined || isPart
+    ? textOf(given)
+    : `${given.type === "content" ? "a read-only copy of " : ""}${locationText(local)}`;
+  return `${mountName(change)} has its data in ${textOf(guard.mount!)}, and would get ${next} instead`;
 }
