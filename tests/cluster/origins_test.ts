@@ -264,6 +264,27 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     await cli("down", mail);
   });
 
+  await step("keep gives a reader what a service of an inactive profile has written", async () => {
+    const tls = { project: "tls" }, base = { image: "db:1", healthcheck: { test: ["CMD", "true"] } };
+    const services = {
+      web: { ...base, volumes: ["./certs/live:/live:ro"] },
+      renew: { ...base, volumes: ["./certs:/certs"], profiles: ["tools"] },
+    };
+    write(`${dir}/tls/certs/live/1`, "expired");
+    write(`${dir}/tls/compose.yaml`, JSON.stringify({ services }));
+    for (const line of ["up", "up renew"]) await cli(line, tls);
+    assert.match(
+      await cli("up", { ...tls, ...refused }),
+      /add --mount-data web:\/live=keep to use that data/,
+    );
+    for (const line of ["up --mount-data web:/live=keep", "up"]) await cli(line, tls);
+    const mounts = node.running.cluster.core.replicas("tls").flatMap(({ workload }) =>
+      workload.sourceRequest!.mounts
+    );
+    assert.partialDeepStrictEqual(mounts, [{ source: "tls.certs", subpath: "live", readOnly: true }]);
+    await cli("down", tls);
+  });
+
   await step("the guard ends with the volume", async () => {
     await cli("down");
     await cli("volume remove shop.data");

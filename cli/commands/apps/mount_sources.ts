@@ -3,6 +3,7 @@
 import { existsSync } from "node:fs";
 import { basename, dirname, join, relative } from "node:path";
 import { create } from "@bufbuild/protobuf";
+import { claimsOf, depthIn } from "../../../agent/scheduling/apps/origins/claims.ts";
 import {
   choiceProblem,
   entryFor,
@@ -14,11 +15,15 @@ import {
 } from "../../../agent/spec/mount_sources.ts";
 import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
+  type GuardedMount,
+  GuardedMountSchema,
+  type LocalMount,
   type Location,
   LocationSchema,
   MountSourcesSchema,
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { apiEndpoint, sshDestination } from "../../client/mod.ts";
+import { statOf } from "../../compose/local_files.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { shareCopies } from "../../compose/volume_copies.ts";
 import { UsageError } from "../../exit.ts";
@@ -31,7 +36,7 @@ export function describeSources(
   { folders, options, io }: Pick<Deployment, "options" | "io"> & { folders: AppFolders | undefined },
 ): void {
   const { application } = project;
-  const { choices } = application.sources ??= create(MountSourcesSchema, {
+  const { choices, localMounts } = application.sources ??= create(MountSourcesSchema, {
     localMounts: project.localMounts.map(({ path, ...place }) => ({
       ...place,
       location: locationOf(path, project),
@@ -40,10 +45,12 @@ export function describeSources(
     isOnNode: sshDestination(options) === undefined && apiEndpoint(options, io).isLocal,
   });
   if (folders === undefined) return;
+  const guards = [
+    ...folders.mounts,
+    ...localMounts.flatMap((each) => guardByPath(each, { application: application.name, folders }) ?? []),
+  ];
   for (const service of application.services) {
-    const kept = sourceChanges(service, { guards: folders.mounts, choices }).filter(({ choice }) =>
-      choice === "keep"
-    );
+    const kept = sourceChanges(service, { guards, choices }).filter(({ choice }) => choice === "keep");
     if (kept.length === 0) continue;
     service.template = withKeptSources(service, kept).template;
     shareCopies(application.services.map(({ template }) => template!));
@@ -69,6 +76,23 @@ export function locationOf(path: string, project?: Pick<ComposeApplication, "fol
   const real = realPath(path);
   const projectPath = project && (relative(project.folder, real) || ".");
   return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath, fileId: fileIdOf(real) });
+}
+
+/** Returns what `keep` means for a mount without a guard: the part of the application's volume that has taken the place of its path. */
+function guardByPath(
+  { service, target, location }: LocalMount,
+  { application, folders }: { application: string; folders: AppFolders },
+): GuardedMount | undefined {
+  const [claim] = claimsOf(application, folders).flatMap((each) => {
+    const depth = depthIn(each, { ...location!, application }) ?? -1;
+    return depth < 0 || !each.projectPath ? [] : { ...each, depth };
+  }).sort((a, b) => a.depth - b.depth);
+  if (claim === undefined) return undefined;
+  const { volume, depth } = claim, names = location!.path.split("/");
+  const isFileVolume = depth === 0 && statOf(location!.path)?.isFile;
+  const subpath = isFileVolume ? basename(claim.path) : names.slice(names.length - depth).join("/");
+  const mount = { type: "volume", source: volume, subpath, target, noCopy: true };
+  return create(GuardedMountSchema, { service, volume, mount });
 }
 
 /** Sends the edits of a renamed folder to the volume that it keeps. Other paths have no common ancestor with their volumes. */

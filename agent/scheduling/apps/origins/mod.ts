@@ -222,7 +222,9 @@ function remedyFor(
     }`;
   }
   if (claim.application === application) {
-    return "mount that volume's folder as before, from the same project folder";
+    return place.projectPath && claim.projectPath
+      ? `add ${flagsFor([use], "keep")} to use that data`
+      : `mount it as ${locationText(claim)}, as before`;
   }
   const isSameProject =
     [place, claim].every(({ projectPath }) => projectPath && !projectPath.startsWith("..")) &&

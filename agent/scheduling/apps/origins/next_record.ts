@@ -8,6 +8,7 @@ import {
   type Service,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
+  GuardedMountSchema,
   type Location,
   LocationSchema,
   type MountSources,
@@ -96,8 +97,12 @@ export function nextRecord(
     const replaced = entryFor(place, sources.choices)?.replaced ?? "",
       path = /^bind:(\/.*)/.exec(replaced)?.[1];
     const guard = next.mounts.find((each) => nameOf(each) === mountName(place));
-    if (guard && replaced !== "" && !guard.aliases.includes(replaced)) {
-      guard.aliases = withNewest(guard.aliases, replaced);
+    if (replaced !== "" && !guard?.aliases.includes(replaced)) {
+      const aliases = withNewest(guard?.aliases ?? [], replaced), { service } = place;
+      if (guard) guard.aliases = aliases;
+      else if (origin) {
+        next.mounts.push(create(GuardedMountSchema, { service, mount, volume: origin.volume, aliases }));
+      }
     }
     if (origin === undefined) continue;
     const location = entryFor(place, sources.localMounts)?.location ??
