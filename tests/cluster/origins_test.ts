@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { MAX_CONTENT_BYTES } from "../../cli/compose/limits.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -283,6 +284,18 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     );
     assert.partialDeepStrictEqual(mounts, [{ source: "tls.certs", subpath: "live", readOnly: true }]);
     await cli("down", tls);
+  });
+
+  await step("files that a checkout lacks stay in a folder that has lost its writer", async () => {
+    const album = { project: "album" };
+    write(`${dir}/album/photos/large`, "x".repeat(MAX_CONTENT_BYTES + 1));
+    write(`${dir}/album/photos/1`, "photo");
+    define("album", "./photos:/photos");
+    await cli("up", album);
+    Deno.removeSync(`${dir}/album/photos/1`);
+    define("album", "./photos:/photos:ro");
+    for (const line of ["up", "down"]) await cli(line, album);
+    assert.equal(read("album.photos", "1"), "photo");
   });
 
   await step("the guard ends with the volume", async () => {

@@ -60,6 +60,11 @@ export function describeSources(
       redirectEdits(change, { project, folders });
     }
   }
+  // A folder stays data while its writer is removed, or in an inactive profile.
+  const written = folders.origins.filter(({ isIncomplete }) => !isIncomplete).map(({ volume }) => volume);
+  project.seeds = project.seeds.map((seed) =>
+    written.includes(seed.volume) ? { ...seed, isReadOnly: false } : seed
+  );
 }
 
 /** Throws {@linkcode UsageError} if `--mount-data` names no mount of these services. */
