@@ -23,6 +23,7 @@ jobs:
           faults,
           forty-nodes,
           fuzz,
+          habits,
           layouts,
           machine,
           microvms,

@@ -191,22 +191,6 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     await assert.rejects(bench.engine.restart(second.id), /symbolic link/);
   });
 
-  await t.step(
-    "a file in a volume keeps what was written, whatever is deployed",
-    async () => {
-      const mounts = [(await newVolume("kept"))("/app.db", { subpath: "file" })];
-      for (const [content, expected] of [["a", "a+"], ["a", "a++"], ["b", "a+++"]]) {
-        const data = new TextEncoder().encode(content);
-        const files = [{ target: "/app.db", data, uid: 0, gid: 0, mode: 0o644, isDirectory: false }];
-        await using box = await started({ mounts, files });
-        await box.sh("printf + >>/app.db");
-        await bench.engine.end(box.id, { graceMs: 0 });
-        await bench.engine.restart(box.id, { files });
-        assert.equal(await box.sh("cat /app.db"), expected);
-      }
-    },
-  );
-
   await t.step("setuid files are possible only while the node mounts the folder nosuid", async () => {
     const python = ["/usr", "/lib", "/lib64"].filter(existsSync).map((path) =>
       bind(Deno.realPathSync(path), path)

@@ -80,7 +80,7 @@ export async function projectSteps(
     assert.equal(await ok("exec", "db", "cat", ...written), "second+\n".repeat(3));
     await Deno.writeTextFile(`${folder}/uploads/rows`, "edited");
     await ok("up", "--yes", "--overwrite", `${folder}/uploads`);
-    assert.equal(await ok("exec", "db", "cat", "/uploads/rows"), "edited");
+    assert.equal(await ok("exec", "db", "cat", "/uploads/rows", "/app.db"), "editedsecond+\n");
   });
   await t.step("down -v leaves no replica, job, volume or log, and down can be repeated", async () => {
     await ok("down", "-v", "-t", "0", "--remove-orphans");

@@ -23,6 +23,7 @@ export const LONG_TASKS = [
   "faults",
   "forty-nodes",
   "fuzz",
+  "habits",
   "layouts",
   "machine",
   "microvms",

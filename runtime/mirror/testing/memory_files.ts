@@ -1,25 +1,35 @@
 /**
  * What stands in for ext4 in a {@linkcode MemoryImage}: from block 0 on, the length of a JSON list of paths and contents, and that list.
- * It has only folders and regular files, without owners or times.
+ * It has only folders, regular files and symbolic links, without owners or times.
  *
  * @module
  */
 import { Buffer } from "node:buffer";
-import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import {
+  lstatSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { blocksOf } from "../resync/block_ranges.ts";
 import { BLOCK_BYTES } from "../contract.ts";
 import type { MemoryImage } from "./memory_image.ts";
 
 const LENGTH_BYTES = 4;
 
-/** A relative path, and the file's content in base64; null for a folder. */
-type Entry = [path: string, content: string | null];
+/** A relative path, and the file's content in base64 or the target of a link; null for a folder. */
+type Entry = [path: string, content: string | null, isLink?: true];
 
 /** Returns the blocks of an image that has the files of a directory. */
 export function packDirectory(dir: string): { blocks: number[]; data: Uint8Array } {
   const entries = readdirSync(dir, { recursive: true, encoding: "utf8" }).sort().map((path): Entry => {
-    const file = `${dir}/${path}`;
-    return [path, statSync(file).isDirectory() ? null : readFileSync(file, "base64")];
+    const file = `${dir}/${path}`, stat = lstatSync(file);
+    if (stat.isSymbolicLink()) return [path, readlinkSync(file), true];
+    return [path, stat.isDirectory() ? null : readFileSync(file, "base64")];
   });
   const list = Buffer.from(JSON.stringify(entries)), blocks = blocksFor(list.length);
   const data = Buffer.alloc(blocks.length * BLOCK_BYTES);
@@ -33,8 +43,9 @@ export async function unpackImage(image: MemoryImage, dir: string): Promise<void
   const list = (await image.read(blocksFor(length))).toString("utf8", LENGTH_BYTES, LENGTH_BYTES + length);
   rmSync(dir, { recursive: true, force: true });
   mkdirSync(dir);
-  for (const [path, content] of JSON.parse(list || "[]") as Entry[]) {
+  for (const [path, content, isLink] of JSON.parse(list || "[]") as Entry[]) {
     if (content === null) mkdirSync(`${dir}/${path}`);
+    else if (isLink) symlinkSync(content, `${dir}/${path}`);
     else writeFileSync(`${dir}/${path}`, content, "base64");
   }
 }

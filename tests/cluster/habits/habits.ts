@@ -1,0 +1,169 @@
+import { cpSync, existsSync, rmSync } from "node:fs";
+import { resolve } from "node:path";
+import { type Site, write } from "./site.ts";
+import type { MountKind } from "./mount_kinds.ts";
+
+/** Something that users do after their service has written data: a column of the table. The advice of its last command is followed. */
+export interface Habit {
+  /** Whether it is possible with a kind of mount; always, if absent. */
+  needs?(kind: MountKind): boolean | undefined;
+  act(site: Site): Promise<unknown>;
+}
+
+const hasSource = ({ source }: MountKind) => source !== undefined;
+const isPath = ({ source }: MountKind) => source?.includes("/");
+const hasStalePath = (kind: MountKind) => isPath(kind) && kind.isConverted;
+/** With `--yes`, as in every script. It is no agreement to other data. */
+const up = (site: Site) => site.run("up", "--yes");
+
+/** `cp` needs real containers, so its cells are in tests/e2e/project_steps.ts. */
+export const HABITS: Record<string, Habit> = {
+  "the first deploy": { act: () => Promise.resolve() },
+  "another directory": {
+    act(site) {
+      site.checkOut();
+      return up(site);
+    },
+  },
+  "another user with another umask": {
+    needs: isPath,
+    async act(site) {
+      Deno.chownSync(site.original!, 1000, 1000);
+      Deno.chmodSync(site.original!, 0o664);
+      await site.ok("up", "--yes");
+    },
+  },
+  "a new clone": {
+    needs: isPath,
+    act(site) {
+      site.checkOut();
+      rmSync(`${site.cwd}/data`, { recursive: true, force: true });
+      if (!site.kind.isFile) write(`${site.cwd}/data/.gitkeep`, "");
+      return up(site);
+    },
+  },
+  "an emptied original": {
+    needs: hasStalePath,
+    act(site) {
+      write(site.original!, "");
+      return up(site);
+    },
+  },
+  "an edited original": {
+    needs: hasStalePath,
+    act(site) {
+      site.editOriginal("edited");
+      return up(site);
+    },
+  },
+  "current data in one checkout, and old data in another": {
+    needs: hasStalePath,
+    async act(site) {
+      write(site.original!, site.marker);
+      await site.ok("up", "--yes");
+      site.editOriginal("moving day");
+      await up(site);
+    },
+  },
+  "a renamed path": {
+    needs: hasSource,
+    act(site) {
+      rename(site);
+      return up(site);
+    },
+  },
+  "a renamed path after down": {
+    needs: hasSource,
+    async act(site) {
+      await site.ok("down");
+      rename(site);
+      await up(site);
+    },
+  },
+  "a mount that becomes read-only": {
+    needs: isPath,
+    act(site) {
+      site.define({ volumes: [`${site.source}:/data:ro`] });
+      return up(site);
+    },
+  },
+  "a second project with the same path": {
+    needs: isPath,
+    act(site) {
+      site.source = resolve(site.cwd, site.source!);
+      site.checkOut(`${site.name}-other`);
+      site.define();
+      return up(site);
+    },
+  },
+  "rollback": {
+    async act(site) {
+      if (site.kind.isConverted) site.editOriginal("edited");
+      site.define({ environment: { VERSION: "2" } });
+      await site.ok("up", "--yes");
+      await site.serviceWrites();
+      await site.ok("rollback");
+    },
+  },
+  "run": {
+    act(site) {
+      if (site.kind.isConverted) site.editOriginal("edited");
+      return site.ok("run", "--yes", "--rm", "db", "job");
+    },
+  },
+  "run with a renamed path": {
+    needs: hasSource,
+    act(site) {
+      rename(site);
+      return site.run("run", "--yes", "--rm", "db", "job");
+    },
+  },
+  "down and up": {
+    async act(site) {
+      await site.ok("down", ...isPath(site.kind) ? ["--volumes"] : []);
+      await site.ok("up", "--yes");
+    },
+  },
+  "down": { act: (site) => site.ok("down") },
+  "the first command again": {
+    act: (site) => site.run("up", "--yes", ...site.kind.flags ?? []),
+  },
+};
+
+/** A deploy that is killed at each of its steps: a further column. */
+export interface KilledCommand extends Pick<Habit, "needs"> {
+  /** Does what precedes it in a new project, and returns its flags. */
+  prepare(site: Site): string[] | Promise<string[]>;
+}
+
+export const KILLED_COMMANDS: Record<string, KilledCommand> = {
+  "a killed move-in": { needs: ({ isConverted }) => isConverted, prepare: ({ kind }) => kind.flags ?? [] },
+  "a killed conversion of a running service": {
+    needs: ({ flags, isFile }) => flags?.includes("--copies") && !isFile,
+    async prepare(site) {
+      await site.ok("up", "--yes");
+      await site.serviceWrites();
+      return site.kind.flags!;
+    },
+  },
+  "a killed --overwrite": {
+    needs: ({ source }) => source === "./data",
+    async prepare(site) {
+      await site.moveIn();
+      site.editOriginal("edited");
+      site.mayDiffer = true;
+      return ["--overwrite", "./data"];
+    },
+  },
+};
+
+function rename(site: Site): void {
+  const path = resolve(site.cwd, site.source!);
+  // A real container's mount would follow its renamed folder.
+  if (isPath(site.kind) && !site.kind.isConverted) cpSync(path, `${path}-renamed`, { recursive: true });
+  else if (existsSync(path)) Deno.renameSync(path, `${path}-renamed`);
+  site.source += "-renamed";
+  site.define();
+  // A volume with a new name is empty in Docker too.
+  site.mayDiffer = !site.kind.isConverted && !isPath(site.kind);
+}

@@ -1,0 +1,135 @@
+/**
+ * Crosses each kind of mount with each habit, with the advice that the habit is given, and with a client that is killed at each step.
+ * In every cell the service still reads what it wrote, unless the user has agreed or Docker would do the same: see `Site.run`.
+ * Without an argument, only {@linkcode GATE_CELLS} run. `deno task habits [PATTERN]` runs all cells, or those whose names match.
+ */
+
+import assert from "node:assert/strict";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { type Advice, adviceIn } from "./advice.ts";
+import { type Habit, HABITS, KILLED_COMMANDS, type KilledCommand } from "./habits.ts";
+import { MOUNT_KINDS, type MountKind } from "./mount_kinds.ts";
+import { type MountingNodes, startMountingNodes } from "./mounting_nodes.ts";
+import { Site } from "./site.ts";
+
+const GATE_CELLS = [
+  "a volume from Docker: a renamed path after down",
+  "a folder of the project: a new clone",
+  "a folder of the project: another user with another umask",
+  "a folder of the project: current data in one checkout, and old data in another",
+  "a folder of the project by its absolute path: another directory",
+  "a small file of the project: another user with another umask",
+  "a small file of the project: rollback",
+  "a small file of the project: run",
+];
+/** Number of cells that run at once, because they mostly wait. */
+const CONCURRENT_CELLS = 3;
+/** Length of the longest chain of advice that is followed. */
+const MAX_ADVICE = 3;
+
+/** Runs `work` with a new project of one kind. */
+type WithSite = (work: (site: Site) => Promise<void>) => Promise<void>;
+
+const cells = Object.entries(MOUNT_KINDS).flatMap(([row, kind]) =>
+  Object.entries({ ...KILLED_COMMANDS, ...HABITS }).filter(([, { needs }]) => !needs || needs(kind))
+    .map(([column, habit]) => ({ name: `${row}: ${column}`, kind, habit }))
+).filter(({ name }) => Deno.args.length > 0 ? name.match(Deno.args.at(-1)!) : GATE_CELLS.includes(name));
+assert(Deno.args.length > 0 || cells.length === GATE_CELLS.length, "a cell of the gate is not in the table");
+
+// Only copies need three nodes, and the first deploy advises them.
+const byNodes = Map.groupBy(
+  cells,
+  ({ name }) => /mirrored|the first deploy$/.test(name) ? "n1, n2, n3" : "n1",
+);
+
+for (const [names, group] of byNodes) {
+  Deno.test(`no habit gives a service old or empty data unasked, on ${names}`, async (t) => {
+    await using cluster = await startMountingNodes(names.split(", "));
+    const slots = new Semaphore(CONCURRENT_CELLS);
+    const failures = group.map(({ kind, habit }) => {
+      const withSite = sitesOf(cluster, kind);
+      return slots.run(() => "act" in habit ? practise(habit, withSite) : killAtEachStep(habit, withSite))
+        .catch((error) => error);
+    });
+    for (const [at, { name }] of group.entries()) {
+      await t.step(name, async () => assert.ifError(await failures[at]));
+    }
+  });
+}
+
+/** Acts on a habit once for each piece of advice that it is given. */
+async function practise({ act }: Habit, withSite: WithSite): Promise<void> {
+  for (let at = 0, count = 1; at < count; at++) {
+    await withSite(async (site) => {
+      await site.moveIn();
+      await act(site);
+      const advice = lastAdvice(site);
+      count = advice.length;
+      if (at < count) await follow(advice[at], site);
+      else assert.equal(site.history.at(-1)!.code, 0, "the refusal names no way out");
+    });
+  }
+}
+
+/** Kills a command, and goes on with a plain deploy. A project is used again while the kills leave no trace. */
+async function killAtEachStep({ prepare }: KilledCommand, withSite: WithSite): Promise<void> {
+  for (let step = 1, isKilled = true; isKilled;) {
+    await withSite(async (site) => {
+      const args = ["up", "--yes", ...await prepare(site)], before = await site.state();
+      do isKilled = await site.kill(step++, args); while (isKilled && await site.state() === before);
+      const overwrites = args.includes("--overwrite");
+      if (!overwrites && (await site.running()).length > 0) await site.serviceWrites();
+      if ((await site.run("up", "--yes")).code !== 0) await follow(wayOut(site), site);
+      if (overwrites) assert(site.isMarkerStored(), "the old data is gone");
+      await site.serviceWrites();
+      if (!overwrites) await site.run(...args);
+    });
+  }
+}
+
+/** Follows advice, and that of each refusal on the way, until a command succeeds. */
+async function follow(advice: Advice, site: Site): Promise<void> {
+  if (advice.args.includes("--overwrite")) return await overwrite(advice, site);
+  site.mayDiffer ||= advice.admitsLoss;
+  for (let count = 1; (await site.run(...advice.args)).code !== 0; count++) {
+    assert(count < MAX_ADVICE, "the advice leads nowhere");
+    advice = wayOut(site);
+  }
+}
+
+/** Follows the advice of `--overwrite`, which must count, ask, take effect, and keep the old data. */
+async function overwrite({ args, admitsLoss }: Advice, site: Site): Promise<void> {
+  const unasked = await site.run(...args.filter((each) => each !== "--yes"));
+  assert.match(unasked.err, /^! --overwrite \S+ (replaces|deletes) 1 file /m);
+  site.mayDiffer = admitsLoss;
+  await site.ok(...args, "--yes");
+  const fetch = lastAdvice(site).find(({ args }) => args.includes("export"))!;
+  assert((await site.ok(...fetch.args)).out.includes(site.marker), "the old data is gone");
+  await site.serviceWrites();
+  assert.doesNotMatch((await site.ok("up", "--yes")).err, /--overwrite/);
+}
+
+function wayOut(site: Site): Advice {
+  return lastAdvice(site).find(({ admitsLoss }) => !admitsLoss) ??
+    assert.fail("the refusal names no harmless way out");
+}
+
+function lastAdvice({ history }: Site): Advice[] {
+  const { out, err, args } = history.at(-1)!;
+  // Every deploy repeats these lines, so only the column of the first one follows them.
+  const repeated = /^(warning: if \w+ dies|--verbose ).*/gm;
+  return adviceIn((history.length === 1 ? err : err.replace(repeated, "")) + out, args);
+}
+
+/** Adds the commands and their output to the errors of a cell. */
+function sitesOf(cluster: MountingNodes, kind: MountKind): WithSite {
+  return async (work) => {
+    await using site = new Site(cluster, kind);
+    await work(site).catch((cause) => {
+      const transcript = site.history.map(({ args, out, err }) =>
+        `$ hypercore ${args.join(" ")}\n${out.slice(0, 2_000)}${err}`
+      );
+      throw new Error(`${transcript.join("")}=> ${cause.message}`, { cause });
+    });
+  };
+}
