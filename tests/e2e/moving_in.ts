@@ -287,7 +287,8 @@ volumes: { data: }`;
     // Here all nodes see the folder, as if each had one of that name.
     for (const each of cluster.agents) await each.ok("node", "allow", folder);
     await agent.spawn("test/box:1", "--node", "n1", "--memory", "512");
-    const { code, err } = await site.hypercore(MOVE);
+    assert.match((await site.hypercore(MOVE)).err, /current data is in the volume .* application "shop"/);
+    const { code, err } = await site.hypercore([...MOVE, "--mount-data", "web:/uploads=switch"]);
     assert.equal(code, 0, err);
     assert.match(err, /^web\.1: running on n1$/m);
   });
