@@ -3,7 +3,7 @@ import { tierOf } from "./runner/tiers.ts";
 
 const ROOT = new URL("../", import.meta.url).pathname;
 /** Files whose tests start real agents. */
-const WITH_AGENTS = /^tests\/e2e\/(\w+_e2e_test|trust\/\w+_steps)\.ts$/;
+const WITH_AGENTS = /^tests\/e2e\/(\w+\/\w+_e2e_test|trust\/\w+_steps)\.ts$/;
 
 /** Returns the cells of the first table of a page, without its head. Links are replaced by their text. */
 function firstTable(path: string): string[][] {

@@ -10,45 +10,23 @@ permissions:
   contents: read
 
 jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      names: ${{ steps.tasks.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: tasks
+        run: jq -r '"names=\(.tasks | map_values(objects | select(.description | startswith("Long test"))) | keys)"' deno.json >>"$GITHUB_OUTPUT"
+
   long:
+    needs: list
     strategy:
       fail-fast: false
       matrix:
-        name: [
-          clusters,
-          conversion,
-          cycles,
-          docker,
-          entry,
-          faults,
-          forty-nodes,
-          fuzz,
-          habits,
-          layouts,
-          machine,
-          microvms,
-          mirrors,
-          newest-deno,
-          power-cuts,
-          quorums,
-          rabbitmq,
-          recovery,
-          renewal,
-          seeds,
-          sid,
-          "sim:explore",
-          "sim:long",
-          "sim:store",
-          site,
-          soak,
-          stalls,
-          trees,
-          tutorial,
-          tutorials,
-          updates,
-          upgrades,
-          wordpress,
-        ]
+        name: ${{ fromJSON(needs.list.outputs.names) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

@@ -1,4 +1,4 @@
-import { killAndWait } from "../../tests/e2e/processes.ts";
+import { killAndWait } from "../../tests/e2e/support/processes.ts";
 import { until } from "../../tests/support/until.ts";
 import { exhaustMemory } from "../container/testing.ts";
 import { engineContract } from "../testing/engine_contract.ts";

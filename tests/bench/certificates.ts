@@ -1,6 +1,6 @@
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { V8_FLAGS } from "../e2e/deno_args.ts";
+import { V8_FLAGS } from "../e2e/support/deno_args.ts";
 import { freePort } from "../support/free_port.ts";
 import { machineFacts } from "./support/agent.ts";
 import type { CertificatesProcessOptions } from "./support/certificates_process.ts";

@@ -1,5 +1,5 @@
-import { LiveCluster } from "../e2e/live_cluster.ts";
-import type { LiveAgent } from "../e2e/live_agent.ts";
+import { LiveCluster } from "../e2e/support/live_cluster.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { detectionMs, type DetectionOptions, isFalseAlarm } from "../sim/failure_detection.ts";
 import { measureAgent, measureGossip } from "../sim/cluster_scale.ts";
 import { measurePlacement } from "../sim/placement_scale.ts";

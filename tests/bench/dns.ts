@@ -1,4 +1,4 @@
-import type { LiveAgent } from "../e2e/live_agent.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { machineFacts, startBenchAgent } from "./support/agent.ts";
 import { median, quantile } from "./support/stats.ts";
 

@@ -1,5 +1,5 @@
-import type { LiveAgent } from "../e2e/live_agent.ts";
-import { LiveCluster } from "../e2e/live_cluster.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
+import { LiveCluster } from "../e2e/support/live_cluster.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { BENCH_IMAGE, machineFacts } from "./support/agent.ts";

@@ -1,4 +1,4 @@
-import { LiveCluster } from "../e2e/live_cluster.ts";
+import { LiveCluster } from "../e2e/support/live_cluster.ts";
 import { buildImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { randomBytes } from "../support/random.ts";

@@ -1,7 +1,7 @@
-import { joinAddress } from "../e2e/live_cluster.ts";
-import { LiveAgent } from "../e2e/live_agent.ts";
-import { listedMembers } from "../e2e/listed.ts";
-import { agentPid, rssMiB } from "../e2e/residue.ts";
+import { joinAddress } from "../e2e/support/live_cluster.ts";
+import { LiveAgent } from "../e2e/support/live_agent.ts";
+import { listedMembers } from "../e2e/support/listed.ts";
+import { agentPid, rssMiB } from "../e2e/support/residue.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
 import { machineFacts, measureInside } from "./support/agent.ts";

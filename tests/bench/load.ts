@@ -1,4 +1,4 @@
-import { LiveAgent } from "../e2e/live_agent.ts";
+import { LiveAgent } from "../e2e/support/live_agent.ts";
 import { buildImage, ociLayoutTar } from "../support/images.ts";
 import { randomBytes } from "../support/random.ts";
 import { machineFacts } from "./support/agent.ts";

@@ -1,5 +1,5 @@
-import { LiveCluster } from "../e2e/live_cluster.ts";
-import { DATA, IMAGE, SPAWN, Table } from "../e2e/postgres_table.ts";
+import { LiveCluster } from "../e2e/support/live_cluster.ts";
+import { DATA, IMAGE, SPAWN, Table } from "../e2e/support/postgres_table.ts";
 import { TestLan } from "../support/lan.ts";
 import { postgresImage } from "../support/postgres.ts";
 import { until } from "../support/until.ts";

@@ -1,4 +1,4 @@
-import type { LiveAgent } from "../e2e/live_agent.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { TestHost } from "../support/host.ts";
 import { machineFacts, startBenchAgent } from "./support/agent.ts";
 import { selectMs, startPostgres } from "./support/postgres_server.ts";

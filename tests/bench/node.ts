@@ -1,7 +1,7 @@
-import { denoArgs, LAUNCHER_ENV } from "../e2e/deno_args.ts";
-import { HTTP_PORT, LiveAgent } from "../e2e/live_agent.ts";
-import { isListening } from "../e2e/processes.ts";
-import { agentPid, cpuMs, residueOf, rssMiB } from "../e2e/residue.ts";
+import { denoArgs, LAUNCHER_ENV } from "../e2e/support/deno_args.ts";
+import { HTTP_PORT, LiveAgent } from "../e2e/support/live_agent.ts";
+import { isListening } from "../e2e/support/processes.ts";
+import { agentPid, cpuMs, residueOf, rssMiB } from "../e2e/support/residue.ts";
 import { collectedHeap, machineFacts, measureInside, startBenchAgent } from "./support/agent.ts";
 import { median, quantile } from "./support/stats.ts";
 

@@ -1,5 +1,5 @@
-import { LiveCluster } from "../e2e/live_cluster.ts";
-import type { LiveAgent } from "../e2e/live_agent.ts";
+import { LiveCluster } from "../e2e/support/live_cluster.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { BENCH_IMAGE, machineFacts, measureInside } from "./support/agent.ts";

@@ -3,7 +3,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { CgroupMetrics } from "../../runtime/container/metrics.ts";
 import { runCommand } from "../../runtime/lib/command.ts";
-import { LiveAgent } from "../e2e/live_agent.ts";
+import { LiveAgent } from "../e2e/support/live_agent.ts";
 import { vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage } from "../support/images.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";

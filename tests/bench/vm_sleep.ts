@@ -1,7 +1,7 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { CgroupMetrics } from "../../runtime/container/metrics.ts";
-import type { LiveAgent } from "../e2e/live_agent.ts";
-import { findOn } from "../e2e/live_cluster.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
+import { findOn } from "../e2e/support/live_cluster.ts";
 import { laterQemuDir, vmFlags } from "../support/guest_kernel.ts";
 import { until } from "../support/until.ts";
 import { BENCH_IMAGE, machineFacts, startBenchAgent } from "./support/agent.ts";

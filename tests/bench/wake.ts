@@ -1,4 +1,4 @@
-import { LiveCluster } from "../e2e/live_cluster.ts";
+import { LiveCluster } from "../e2e/support/live_cluster.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { BENCH_IMAGE, machineFacts, measureInside } from "./support/agent.ts";

@@ -12,7 +12,7 @@ import {
 } from "../../proto/gen/hypercore/v1/history_pb.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { step } from "../e2e/live_cluster.ts";
+import { step } from "../e2e/support/live_cluster.ts";
 import { until } from "../support/until.ts";
 import { callContext, clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { fake } from "../support/fake.ts";

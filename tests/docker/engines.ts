@@ -1,5 +1,5 @@
 import { Allowlist } from "../../runtime/allowlist.ts";
-import { LiveAgent, type Outcome } from "../e2e/live_agent.ts";
+import { LiveAgent, type Outcome } from "../e2e/support/live_agent.ts";
 import { TestDocker } from "../support/docker.ts";
 import { TestHost } from "../support/host.ts";
 import { startRegistry, type TestRegistry } from "../support/registry.ts";

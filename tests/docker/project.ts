@@ -1,5 +1,5 @@
 import { dirname, join } from "node:path";
-import { killAndWait } from "../e2e/processes.ts";
+import { killAndWait } from "../e2e/support/processes.ts";
 import { localRequest } from "../support/local_request.ts";
 import { type Engine, REGISTRY } from "./engines.ts";
 import { type Facts, factsOf } from "./facts.ts";

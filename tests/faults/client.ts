@@ -1,4 +1,4 @@
-import { API_PORT, type LiveAgent } from "../e2e/live_agent.ts";
+import { API_PORT, type LiveAgent } from "../e2e/support/live_agent.ts";
 import type { LocalRequest } from "../support/local_request.ts";
 
 /** Returns the request of a unary API call. */

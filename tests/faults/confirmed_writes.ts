@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { seededRandom } from "../../gossip/random.ts";
 import { MAX_SINGLE_SYNCS } from "../../runtime/lib/files.ts";
-import type { LiveAgent } from "../e2e/live_agent.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { busyboxImage, ociLayoutTar, type TarEntry } from "../support/images.ts";
 import { until } from "../support/until.ts";
 

@@ -1,5 +1,5 @@
 /** Why a service has not converged after a round. Each function returns undefined if it finds nothing. */
-import type { ListedVolume } from "../e2e/mirrored_volumes.ts";
+import type { ListedVolume } from "../e2e/support/mirrored_volumes.ts";
 import { time } from "./history.ts";
 import { isRepaired } from "./mirrors/copies.ts";
 import { nodeName } from "./model.ts";

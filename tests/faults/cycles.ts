@@ -2,8 +2,8 @@ import { parseArgs } from "node:util";
 import { SWEEP_MS } from "../../agent/scheduling/apps/core/limits.ts";
 import { MAX_PREPARED } from "../../runtime/network/prepared_networks.ts";
 import { measureInside, startBenchAgent } from "../bench/support/agent.ts";
-import type { LiveAgent } from "../e2e/live_agent.ts";
-import { residueOf } from "../e2e/residue.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
+import { residueOf } from "../e2e/support/residue.ts";
 import { until } from "../support/until.ts";
 
 /** Number of workloads at a time. */

@@ -1,7 +1,7 @@
-import type { LiveAgent } from "../e2e/live_agent.ts";
-import { IMAGE as POSTGRES_IMAGE } from "../e2e/postgres_table.ts";
-import { commandLine, killAndWait } from "../e2e/processes.ts";
-import { residueOf } from "../e2e/residue.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
+import { IMAGE as POSTGRES_IMAGE } from "../e2e/support/postgres_table.ts";
+import { commandLine, killAndWait } from "../e2e/support/processes.ts";
+import { residueOf } from "../e2e/support/residue.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { TestLan } from "../support/lan.ts";

@@ -1,7 +1,7 @@
 import { untilAborted } from "../../runtime/lib/async.ts";
-import { fakeSystemd } from "../e2e/fake_systemd.ts";
-import type { LiveAgent, LiveAgentOptions, Outcome } from "../e2e/live_agent.ts";
-import { isWhole, joinAddress } from "../e2e/live_cluster.ts";
+import { fakeSystemd } from "../e2e/support/fake_systemd.ts";
+import type { LiveAgent, LiveAgentOptions, Outcome } from "../e2e/support/live_agent.ts";
+import { isWhole, joinAddress } from "../e2e/support/live_cluster.ts";
 import { DiskNode } from "../support/disk_node.ts";
 import type { TestHost } from "../support/host.ts";
 import type { TestImage } from "../support/images.ts";

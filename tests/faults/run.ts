@@ -2,7 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { commandLine } from "../e2e/processes.ts";
+import { commandLine } from "../e2e/support/processes.ts";
 import { time } from "./history.ts";
 import { Lab, type LabOptions } from "./lab.ts";
 import { allEnded } from "./machines.ts";

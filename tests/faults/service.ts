@@ -1,5 +1,5 @@
-import type { ListedVolume } from "../e2e/mirrored_volumes.ts";
-import { DATA, IMAGE as POSTGRES_IMAGE } from "../e2e/postgres_table.ts";
+import type { ListedVolume } from "../e2e/support/mirrored_volumes.ts";
+import { DATA, IMAGE as POSTGRES_IMAGE } from "../e2e/support/postgres_table.ts";
 import { until } from "../support/until.ts";
 import type { Placement } from "./availability.ts";
 import { DATABASE_COMMAND } from "./database_image.ts";

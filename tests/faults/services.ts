@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { ListedVolume } from "../e2e/mirrored_volumes.ts";
+import type { ListedVolume } from "../e2e/support/mirrored_volumes.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
 import { type Health, isLeftAlone, isNeedless, mustAnswer } from "./availability.ts";

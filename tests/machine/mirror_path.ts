@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { LiveAgent } from "../e2e/live_agent.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import type { DelayRelay } from "../support/delay_relay.ts";
 import type { PathName } from "../support/storage_daemon.ts";
 import { type Machine, VM_SCRIPT } from "./machine.ts";

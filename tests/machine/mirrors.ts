@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
-import { LiveAgent } from "../e2e/live_agent.ts";
-import { volumesOn } from "../e2e/mirrored_volumes.ts";
+import { LiveAgent } from "../e2e/support/live_agent.ts";
+import { volumesOn } from "../e2e/support/mirrored_volumes.ts";
 import { DelayRelay } from "../support/delay_relay.ts";
 import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 import assert from "node:assert/strict";
-import { step } from "../e2e/live_cluster.ts";
+import { step } from "../e2e/support/live_cluster.ts";
 import { nginxImage } from "../support/nginx.ts";
 import { startRegistry } from "../support/registry.ts";
 import { Machine, ROOT } from "./machine.ts";

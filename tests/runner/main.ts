@@ -78,12 +78,13 @@ async function runSystem(run: TestRun, bundle: string): Promise<void> {
 
 /** Runs the named long tasks, or all, one after the other and with their own output. Returns whether all have passed. */
 async function runLong(names: readonly string[]): Promise<boolean> {
-  const unknown = names.find((name) => !LONG_TASKS.some((each) => each === name));
+  const all = [...LONG_TASKS.keys()];
+  const unknown = names.find((name) => !LONG_TASKS.has(name));
   if (unknown !== undefined) {
-    console.error(`Unknown long test "${unknown}"; use ${LONG_TASKS.join(", ")}`);
+    console.error(`Unknown long test "${unknown}"; use ${all.join(", ")}`);
     return false;
   }
-  const tasks = names.length > 0 ? names : LONG_TASKS, failed: string[] = [];
+  const tasks = names.length > 0 ? names : all, failed: string[] = [];
   for (const name of tasks) {
     const { success } = await new Deno.Command("deno", { args: ["task", name] }).spawn().status;
     if (!success) failed.push(name);

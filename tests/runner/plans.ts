@@ -6,13 +6,14 @@
 
 /** Returns the files of each process of the unit tests. */
 export function unitGroups(files: readonly string[]): string[][] {
-  return divide(files, [[/^tests\/sim\/(sim|cluster|apps|nodes\/nodes)_/, 1], [/^tests\/(sim|fuzz)\//, 8], [
-    /./,
-    60,
-  ]]);
+  return divide(files, [
+    [/^tests\/sim\/(sim|cluster|apps|nodes\/nodes)_/, 1],
+    [/^tests\/(sim|fuzz)\//, 8],
+    [/./, 60],
+  ]);
 }
 
-/** Returns the files of each process of the system tests. Those of one process share an agent (tests/e2e/shared_agent.ts) and a containerd. */
+/** Returns the files of each process of the system tests. Those of one process share an agent (tests/e2e/support/shared_agent.ts) and a containerd. */
 export function systemGroups(files: readonly string[]): string[][] {
   const sharesAgent = {
     test: (file: string) => /_e2e_/.test(file) && Deno.readTextFileSync(file).includes("sharedAgent"),

@@ -11,48 +11,16 @@ import config from "../../deno.json" with { type: "json" };
 export type Tier = "unit" | "story" | "system" | "long";
 
 /** Three agents, a Compose application, and a node's death. */
-export const STORY = "tests/e2e/failover_e2e_test.ts";
+export const STORY = "tests/e2e/storage/failover_e2e_test.ts";
 
-/** The tasks of deno.json that `make test-long` runs. */
-export const LONG_TASKS = [
-  "clusters",
-  "conversion",
-  "cycles",
-  "docker",
-  "entry",
-  "faults",
-  "forty-nodes",
-  "fuzz",
-  "habits",
-  "layouts",
-  "machine",
-  "microvms",
-  "mirrors",
-  "newest-deno",
-  "power-cuts",
-  "quorums",
-  "rabbitmq",
-  "recovery",
-  "renewal",
-  "seeds",
-  "sid",
-  "sim:explore",
-  "sim:long",
-  "sim:store",
-  "site",
-  "soak",
-  "stalls",
-  "trees",
-  "tutorial",
-  "tutorials",
-  "updates",
-  "upgrades",
-  "wordpress",
-] as const satisfies (keyof typeof config.tasks)[];
-
-/** Files that are named like those of the gate, but run only in a long task. */
-const ONLY_LONG =
-  /\/(cluster_faults|postgres_cluster|subnets_cluster|updates_cluster|renewal_information|suspended_vms)_e2e_test/;
+/** The commands that `make test-long` runs, by name: the tasks of deno.json whose description begins with "Long test". */
+export const LONG_TASKS: ReadonlyMap<string, string> = new Map(
+  Object.entries(config.tasks).flatMap(([name, task]) =>
+    typeof task === "object" && task.description.startsWith("Long test")
+      ? [[name, task.command] as const]
+      : []
+  ),
+);
 
 /** Tests beside the code that are no unit tests, without their suffix. */
 const WITH_REAL_PARTS = [
@@ -82,9 +50,11 @@ const WITH_REAL_PARTS = [
 /** Returns the tier of a file, by its path from the repository's root; undefined if no command runs it. */
 export function tierOf(file: string): Tier | undefined {
   if (file === STORY) return "story";
-  if (!file.endsWith("_test.ts") || ONLY_LONG.test(file)) {
-    const isNamed = LONG_TASKS.some((name) => config.tasks[name].includes(file));
-    return isNamed || file.startsWith("tests/machine/") ? "long" : undefined;
+  if (file.startsWith("tests/machine/")) return "long";
+  if (!file.endsWith("_test.ts")) return undefined;
+  if (file.startsWith("tests/long/")) {
+    const words = [...LONG_TASKS.values()].flatMap((command) => command.split(" "));
+    return words.some((word) => word.startsWith("tests/long/") && file.startsWith(word)) ? "long" : undefined;
   }
   const isSystem = /_e2e_test\.ts$|^tests\/(cluster|interop)\//.test(file) ||
     WITH_REAL_PARTS.some((each) => each.test(file));

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
-import { parse } from "yaml";
 import { systemGroups, unitGroups } from "./plans.ts";
-import { LONG_TASKS, sourceFiles, tierOf } from "./tiers.ts";
+import { sourceFiles, tierOf } from "./tiers.ts";
 
 /** Files whose functions declare tests for the test files that call them. */
 const SUITES = ["runtime/network/sleep/test_gates.ts", "runtime/testing/engine_contract.ts"];
@@ -13,13 +12,9 @@ const files = sourceFiles().filter((file) =>
 Deno.test("each file with tests is in a tier", () => {
   assert.deepEqual(files.filter((file) => tierOf(file) === undefined), SUITES);
   assert.equal(tierOf("tests/e2e/forgotten.ts"), undefined);
+  assert.equal(tierOf("tests/long/forgotten_test.ts"), undefined);
 });
 
 Deno.test("each file of a tier runs in exactly one process", () => {
   for (const groups of [unitGroups, systemGroups]) assert.deepEqual(groups(files).flat().sort(), files);
-});
-
-Deno.test("the scheduled workflow runs all long tests", () => {
-  const { jobs } = parse(Deno.readTextFileSync(".github/workflows/long.yml"));
-  assert.deepEqual(jobs.long.strategy.matrix.name, LONG_TASKS);
 });

@@ -1,5 +1,5 @@
-import { LiveAgent, type LiveAgentOptions } from "../e2e/live_agent.ts";
-import { killAndWait } from "../e2e/processes.ts";
+import { LiveAgent, type LiveAgentOptions } from "../e2e/support/live_agent.ts";
+import { killAndWait } from "../e2e/support/processes.ts";
 import { TestDisk } from "./disk.ts";
 import type { TestHost } from "./host.ts";
 import { makeStateDir } from "./state_dir.ts";

@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
-import { listedMembers } from "../../e2e/listed.ts";
-import type { LiveAgent } from "../../e2e/live_agent.ts";
-import { isWhole, listOn } from "../../e2e/live_cluster.ts";
+import { listedMembers } from "../../e2e/support/listed.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { isWhole, listOn } from "../../e2e/support/live_cluster.ts";
 import { IMAGE, Machines } from "../../faults/machines.ts";
 import type { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";

@@ -1,8 +1,8 @@
 import { setTimeout } from "node:timers/promises";
-import type { LiveAgent } from "../../e2e/live_agent.ts";
-import { listOn, LiveCluster } from "../../e2e/live_cluster.ts";
-import { volumesOn } from "../../e2e/mirrored_volumes.ts";
-import { childrenOf } from "../../e2e/processes.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { listOn, LiveCluster } from "../../e2e/support/live_cluster.ts";
+import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
+import { childrenOf } from "../../e2e/support/processes.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { localRequest } from "../../support/local_request.ts";

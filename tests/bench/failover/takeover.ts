@@ -1,6 +1,6 @@
-import { LiveCluster } from "../../e2e/live_cluster.ts";
-import { untilInSync } from "../../e2e/mirrored_volumes.ts";
-import { DATA, IMAGE, SPAWN } from "../../e2e/postgres_table.ts";
+import { LiveCluster } from "../../e2e/support/live_cluster.ts";
+import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
+import { DATA, IMAGE, SPAWN } from "../../e2e/support/postgres_table.ts";
 import { postgresImage } from "../../support/postgres.ts";
 import { median } from "../support/stats.ts";
 

@@ -1,6 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { invocation } from "../../e2e/deno_args.ts";
-import { API_PORT, LiveAgent } from "../../e2e/live_agent.ts";
+import { invocation } from "../../e2e/support/deno_args.ts";
+import { API_PORT, LiveAgent } from "../../e2e/support/live_agent.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";

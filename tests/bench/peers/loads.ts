@@ -1,5 +1,5 @@
 import { runCommand } from "../../../runtime/lib/command.ts";
-import type { LiveAgent } from "../../e2e/live_agent.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { inNetwork } from "../../support/local_request.ts";
 import { BENCH_IMAGE } from "../support/agent.ts";
 import { wrk } from "../support/measure.ts";

@@ -1,5 +1,5 @@
 import { runCommand } from "../../../runtime/lib/command.ts";
-import { listOn, LiveCluster } from "../../e2e/live_cluster.ts";
+import { listOn, LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { formSwarm, TestDocker } from "../../support/docker.ts";
 import { TestLan } from "../../support/lan.ts";
 import { until } from "../../support/until.ts";

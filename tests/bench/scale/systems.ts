@@ -1,8 +1,8 @@
 /** Nodes of Hypercore and of Docker behind one interface, each with a meter. */
 
-import { invocation } from "../../e2e/deno_args.ts";
-import { LiveAgent } from "../../e2e/live_agent.ts";
-import { isWhole } from "../../e2e/live_cluster.ts";
+import { invocation } from "../../e2e/support/deno_args.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { isWhole } from "../../e2e/support/live_cluster.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { busyboxImage, dockerArchiveTar } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";

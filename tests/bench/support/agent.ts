@@ -1,4 +1,4 @@
-import { LiveAgent, type LiveAgentOptions } from "../../e2e/live_agent.ts";
+import { LiveAgent, type LiveAgentOptions } from "../../e2e/support/live_agent.ts";
 import { busyboxImage } from "../../support/images.ts";
 
 /** Name of the image that benchmarks spawn. */

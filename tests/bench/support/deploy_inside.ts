@@ -1,4 +1,4 @@
-import { denoArgs } from "../../e2e/deno_args.ts";
+import { denoArgs } from "../../e2e/support/deno_args.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 import { BENCH_IMAGE, BenchApi } from "./agent.ts";
 import { pageOf } from "./page.ts";

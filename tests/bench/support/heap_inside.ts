@@ -1,4 +1,4 @@
-import { INSPECTOR_PORT } from "../../e2e/live_agent.ts";
+import { INSPECTOR_PORT } from "../../e2e/support/live_agent.ts";
 
 /**
  * Triggers garbage collection in an agent with an inspector from within its network, and prints the remaining

@@ -1,7 +1,7 @@
 import { existsSync, readdirSync } from "node:fs";
-import { LiveCluster } from "../../e2e/live_cluster.ts";
-import { untilInSync } from "../../e2e/mirrored_volumes.ts";
-import { DATA, IMAGE } from "../../e2e/postgres_table.ts";
+import { LiveCluster } from "../../e2e/support/live_cluster.ts";
+import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
+import { DATA, IMAGE } from "../../e2e/support/postgres_table.ts";
 import { DelayRelay } from "../../support/delay_relay.ts";
 import type { TestImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";

@@ -16,7 +16,7 @@ const hasStalePath = (kind: MountKind) => isPath(kind) && kind.isConverted;
 /** With `--yes`, as in every script. It is no agreement to other data. */
 const up = (site: Site) => site.run("up", "--yes");
 
-/** `cp` needs real containers, so its cells are in tests/e2e/project_steps.ts. */
+/** `cp` needs real containers, so its cells are in tests/e2e/applications/project_steps.ts. */
 export const HABITS: Record<string, Habit> = {
   "the first deploy": { act: () => Promise.resolve() },
   "another directory": {

@@ -3,9 +3,9 @@ import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_
 import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { ApiByCurl } from "../api_by_curl.ts";
-import { API_PORT, HTTP_PORT, type LiveAgent } from "../live_agent.ts";
-import { allArguments } from "../processes.ts";
+import { ApiByCurl } from "../support/api_by_curl.ts";
+import { API_PORT, HTTP_PORT, type LiveAgent } from "../support/live_agent.ts";
+import { allArguments } from "../support/processes.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const API = "http://127.0.0.1:8000";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { isUnified } from "../../support/cgroup.ts";
 import { until } from "../../support/until.ts";
-import { findOn } from "../live_cluster.ts";
+import { findOn } from "../support/live_cluster.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 /**

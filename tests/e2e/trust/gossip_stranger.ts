@@ -14,7 +14,7 @@ import {
   VmStopRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
-import type { ListedMember } from "../listed.ts";
+import type { ListedMember } from "../support/listed.ts";
 
 /** What the stranger knows. */
 export interface Plan {

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { AUDIT_FILE } from "../../../agent/api/audit/audit_log.ts";
 import { TestLan } from "../../support/lan.ts";
-import { LiveAgent } from "../live_agent.ts";
-import { joinAddress, memberOf } from "../live_cluster.ts";
+import { LiveAgent } from "../support/live_agent.ts";
+import { joinAddress, memberOf } from "../support/live_cluster.ts";
 import { clientWith, IMAGE, type Steps } from "./trust_cluster.ts";
 
 export const steps: Steps = async (test, trust) => {

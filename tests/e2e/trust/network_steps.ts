@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { writeCertificate } from "../../../agent/proxy/testing/certificate.ts";
 import { TestLan } from "../../support/lan.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
-import { LiveAgent } from "../live_agent.ts";
-import { memberOf } from "../live_cluster.ts";
+import { LiveAgent } from "../support/live_agent.ts";
+import { memberOf } from "../support/live_cluster.ts";
 import type { Plan } from "./gossip_stranger.ts";
 import { clientWith, IMAGE, type Steps } from "./trust_cluster.ts";
 

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { TAG } from "../../../agent/cluster/state/core/tags.ts";
 import { until } from "../../support/until.ts";
-import type { LiveAgent } from "../live_agent.ts";
-import { findOn, memberOf } from "../live_cluster.ts";
+import type { LiveAgent } from "../support/live_agent.ts";
+import { findOn, memberOf } from "../support/live_cluster.ts";
 import { clientWith, type Steps } from "./trust_cluster.ts";
 
 export const steps: Steps = async (test, trust) => {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { MAX_RECORDED_BURST } from "../../../agent/api/call_limits.ts";
-import type { LiveAgent, Outcome } from "../live_agent.ts";
+import type { LiveAgent, Outcome } from "../support/live_agent.ts";
 import { clientWith, IMAGE, type Steps } from "./trust_cluster.ts";
 
 const HTTP = "http://127.0.0.1:8001";

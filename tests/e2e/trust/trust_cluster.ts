@@ -2,8 +2,8 @@ import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
 import type { TestHost } from "../../support/host.ts";
-import type { LiveAgent, Outcome } from "../live_agent.ts";
-import { LiveCluster } from "../live_cluster.ts";
+import type { LiveAgent, Outcome } from "../support/live_agent.ts";
+import { LiveCluster } from "../support/live_cluster.ts";
 
 /** Name of a BusyBox image with a web server on port 8080, which every node has. */
 export const IMAGE = "test/web:1";

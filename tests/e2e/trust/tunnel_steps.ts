@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { TestLan } from "../../support/lan.ts";
-import { applyRemedies, assertClean, withFirewall } from "../firewall_steps.ts";
-import type { LiveAgent } from "../live_agent.ts";
+import { applyRemedies, assertClean, withFirewall } from "../support/firewall_steps.ts";
+import type { LiveAgent } from "../support/live_agent.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 /** Adds a rule to the packets that arrive at a node, until the result is disposed. */

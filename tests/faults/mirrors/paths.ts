@@ -1,5 +1,5 @@
 /** Which data path the nodes of a fault run give their mirrored volumes. */
-import type { ListedVolume } from "../../e2e/mirrored_volumes.ts";
+import type { ListedVolume } from "../../e2e/support/mirrored_volumes.ts";
 import type { PathName } from "../../support/storage_daemon.ts";
 import { nodeIndex } from "../model.ts";
 

@@ -3,8 +3,8 @@ import { AUDIT_FILE } from "../../../agent/api/audit/audit_log.ts";
 import { PROOFS_DIR } from "../../../agent/trust/proof/log.ts";
 import { BALLAST_DIR } from "../../../runtime/ballast.ts";
 import { collectedHeap } from "../../bench/support/agent.ts";
-import type { LiveAgent } from "../../e2e/live_agent.ts";
-import { rssMiB } from "../../e2e/residue.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { rssMiB } from "../../e2e/support/residue.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 import type { Sample } from "./flatness.ts";
 

@@ -1,6 +1,6 @@
-import { isWhole } from "../../e2e/live_cluster.ts";
-import { type ListedVolume, volumesOn } from "../../e2e/mirrored_volumes.ts";
-import { DATA } from "../../e2e/postgres_table.ts";
+import { isWhole } from "../../e2e/support/live_cluster.ts";
+import { type ListedVolume, volumesOn } from "../../e2e/support/mirrored_volumes.ts";
+import { DATA } from "../../e2e/support/postgres_table.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { IMAGE, type Machines } from "../machines.ts";

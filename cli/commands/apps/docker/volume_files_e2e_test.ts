@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { unpackFiles } from "../../../../runtime/volumes/file_tools.ts";
-import { describeFiles, writeOddFiles } from "../../../../tests/e2e/odd_files.ts";
+import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";
 import { dockerVolume } from "./testing.ts";
 import { idMapsOf, packVolume } from "./volume_files.ts";
 

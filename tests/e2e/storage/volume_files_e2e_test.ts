@@ -1,0 +1,207 @@
+import assert from "node:assert/strict";
+import { backUpConsistently } from "../../../agent/storage/backups/consistent_backup.ts";
+import { RepositoryStore } from "../../../agent/storage/backups/repository_store.ts";
+import { Restic } from "../../../agent/storage/backups/restic.ts";
+import { MIN_SPARSE_BYTES, packFiles, unpackFiles } from "../../../runtime/volumes/file_tools.ts";
+import { FileReceiver, type OpenPass, type PassStream, sendFiles } from "../../../runtime/volumes/rsync.ts";
+import { VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { TestDisk } from "../../support/disk.ts";
+import { assertSameTree, type FileFacts, RandomFiles, type Tree } from "../../support/random_files.ts";
+
+const { signal } = new AbortController();
+/** First and last seed, from `HYPERCORE_SEEDS=FIRST-LAST` or `HYPERCORE_SEEDS=SEED`. */
+const SEEDS = Deno.env.get("HYPERCORE_SEEDS")?.split("-").map(Number);
+/** Time by which a receiver asks for changes before the start of the last pass, milliseconds. */
+const MARGIN_MS = 2_000;
+
+interface Scene {
+  seed: number;
+  /** The program that has filled `dir/data`. */
+  files: RandomFiles;
+  dir: string;
+  /** The disk for the copy. */
+  target: TestDisk;
+}
+
+/** Defines a test with a step for each seed. */
+function seeded(name: string, quickSeeds: number[], run: (scene: Scene) => Promise<void>): void {
+  const [first, last = first] = SEEDS ?? [];
+  const seeds = SEEDS ? Array.from({ length: last - first + 1 }, (_, i) => first + i) : quickSeeds;
+  Deno.test(name, async (test) => {
+    for (const seed of seeds) {
+      await test.step(`seed ${seed}`, async () => {
+        await using source = await TestDisk.create({ sizeBytes: 256 << 20 });
+        await using target = await TestDisk.create({ sizeBytes: 256 << 20 });
+        await Deno.mkdir(`${source.path}/data`);
+        await using files = new RandomFiles(`${source.path}/data`, seed);
+        await files.change(250);
+        await run({ seed, files, dir: source.path, target });
+      });
+    }
+  });
+}
+
+/** Creates a volume as imports and restores do, and returns what a power failure leaves of it. */
+async function created({ files, target }: Scene, fill: (dir: string) => Promise<void>): Promise<Tree> {
+  const store = new VolumeStore(`${target.path}/volumes`);
+  await store.create({ name: "pg", createdAtMs: 1, workload: "", target: "" }, fill);
+  target.cutPower();
+  await target.restorePower();
+  return await files.describe(store.dataPath("pg"));
+}
+
+/** Sends `dir/data` through streams in memory. */
+function sender(dir: string): OpenPass {
+  return async function* (sinceMs, signal) {
+    // The file system's own time, without the margin: otherwise all files of a short test would count as changed.
+    await Deno.writeTextFile(`${dir}/clock`, "now");
+    const startedAtMs = (await Deno.stat(`${dir}/clock`)).mtime!.getTime() + MARGIN_MS - 1;
+    const [there, back] = [new TransformStream<Uint8Array>(), new TransformStream<Uint8Array>()];
+    const end = (input: ReadableStream<Uint8Array>, output: WritableStream<Uint8Array>): PassStream => ({
+      data: () => input,
+      send: (data) => ReadableStream.from(data).pipeTo(output),
+    });
+    const sent = sendFiles(`${dir}/data`, end(back.readable, there.writable), { sinceMs, signal });
+    sent.catch(() => {}); // awaited below
+    yield { stream: end(there.readable, back.writable), startedAtMs };
+    await sent;
+  };
+}
+
+seeded("a move copies files exactly, however they change meanwhile", [1, 2, 3, 4, 24], async (scene) => {
+  const { dir, files, seed, target } = scene;
+  const copy = `${target.path}/copy`;
+  await Deno.mkdir(copy);
+  // The second move finds the copy of the first, as after a failure.
+  for (let move = 1; move <= 2; move++) {
+    const receiver = new FileReceiver(copy, sender(dir));
+    for (let pass = 0; pass <= seed % 3; pass++) {
+      if (seed % 2 === 0) await files.keepChanging();
+      await receiver.receive({ isFinal: false, signal });
+      await files.change(30);
+    }
+    await receiver.receive({ isFinal: true, signal });
+    target.cutPower();
+    await target.restorePower();
+    assertSameTree(await files.describe(copy), await files.describe());
+    await files.change(30);
+  }
+});
+
+Deno.test("the files of a move inherit no ACL that their originals lack", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 32 << 20 });
+  const [data, copy] = [`${disk.path}/data`, `${disk.path}/copy`];
+  for (const path of [data, copy]) await Deno.mkdir(path);
+  await using files = new RandomFiles(data, 1);
+  const python = async (code: string) => {
+    const args = ["-c", `import os, struct\n${code}`];
+    assert((await new Deno.Command("/usr/bin/python3", { args, cwd: data }).output()).success);
+  };
+  await python(`
+entries = [(1, 7, -1), (2, 5, 1000), (4, 7, -1), (16, 7, -1), (32, 0, -1)]
+os.mkdir("shared", 0o1770)
+for name in "access", "default":
+    os.setxattr("shared", f"system.posix_acl_{name}", struct.pack("<I" + 5 * "HHi", 2, *sum(entries, ())))`);
+  const receiver = new FileReceiver(copy, sender(disk.path));
+  await receiver.receive({ isFinal: false, signal });
+  assertSameTree(await files.describe(copy), await files.describe());
+  for (const create of ["mkdir", "mkfifo"]) {
+    await python(`os.${create}("new"); os.rename("new", "shared/${create}")`);
+    await receiver.receive({ isFinal: true, signal });
+    assertSameTree(await files.describe(copy), await files.describe());
+  }
+});
+
+seeded("a pass that breaks off while the workload runs is repeated", [1], async ({ dir, files, target }) => {
+  const copy = `${target.path}/copy`;
+  await Deno.mkdir(copy);
+  // The files of some seeds are too small to reach the break.
+  await Deno.writeFile(`${files.path}/large`, crypto.getRandomValues(new Uint8Array(60_000)));
+  let passes = 0;
+  const receiver = new FileReceiver(copy, async function* (sinceMs, signal) {
+    const isBroken = ++passes === 1;
+    for await (const { stream, startedAtMs } of sender(dir)(sinceMs, signal)) {
+      const data = async function* () {
+        let bytes = 0;
+        for await (const part of stream.data()) {
+          yield isBroken ? part.subarray(0, 20_000 - bytes) : part;
+          bytes += part.length;
+          if (isBroken && bytes >= 20_000) throw new Error("broken off");
+        }
+      };
+      yield { stream: { ...stream, data }, startedAtMs };
+    }
+  });
+  await receiver.receive({ isFinal: false, signal });
+  assert.equal(passes, 2);
+  assertSameTree(await files.describe(copy), await files.describe());
+});
+
+seeded("an import has the files of its export", [1, 5, 7], async (scene) => {
+  const copy = await created(scene, async (dir) => {
+    await Deno.mkdir(`${dir}/data`);
+    await unpackFiles(`${dir}/data`, packFiles(scene.files.path, signal), signal);
+  });
+  assertSameTree(keptBy(byTar, copy), keptBy(byTar, await scene.files.describe()));
+});
+
+seeded("a restore has the files of the moment of its backup", [2], async (scene) => {
+  const { dir, files } = scene;
+  const repository = "pg@0123456789abcdef";
+  const restic = new Restic(`${dir}/cache`);
+  const stored = new RepositoryStore(`${dir}/backups`, { reserve: 0 }).files(repository);
+  const common = { repository, files: stored, password: "secret", signal };
+  await restic.run(["init"], common);
+  let parent: string | undefined, paused: Tree = {};
+  for (let backup = 1; backup <= 2; backup++) {
+    await files.keepChanging();
+    [parent] = (await backUpConsistently([{ ...common, volume: "pg", dir, parent }], {
+      restic,
+      nowMs: Date.now,
+      signal,
+      async whilePaused(work) {
+        paused = await files.describe();
+        await work(signal);
+        await files.change(30);
+      },
+    })).snapshots;
+  }
+  const copy = await created(scene, (target) => restic.restore(parent!, { ...common, target }));
+  assertSameTree(keptBy(byRestic, copy), keptBy(byRestic, paused));
+});
+
+Deno.test("a restore creates nothing beside the files of its volume", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 32 << 20 });
+  const [source, target] = [`${disk.path}/source`, `${disk.path}/target`];
+  await Deno.mkdir(`${source}/data`, { recursive: true });
+  for (const name of ["data/marker", "marker"]) await Deno.writeTextFile(`${source}/${name}`, "");
+  const repository = "pg@0123456789abcdef";
+  const restic = new Restic(`${disk.path}/cache`);
+  const files = new RepositoryStore(`${disk.path}/backups`, { reserve: 0 }).files(repository);
+  const common = { repository, files, password: "secret", signal };
+  await restic.run(["init"], common);
+  const { snapshots: [snapshot] } = await restic.run(["backup", "data", "marker"], {
+    access: { readable: [source] },
+    ...common,
+    cwd: source,
+  });
+  await restic.restore(snapshot, { ...common, target });
+  await Deno.stat(`${target}/data/marker`);
+  await assert.rejects(Deno.stat(`${target}/marker`), Deno.errors.NotFound);
+});
+
+/** Returns a tree without what docs/reference/workloads.md says is lost: sockets, and the facts that `blur` replaces. */
+function keptBy(blur: (file: FileFacts, ownInode: number) => Partial<FileFacts>, tree: Tree): Tree {
+  const files = Object.entries(tree).filter(([, { mode }]) => !mode.startsWith("s"));
+  return Object.fromEntries(files.map(([path, file], i) => [path, { ...file, ...blur(file, -i) }]));
+}
+
+function byTar({ mode, holes }: FileFacts, inode: number): Partial<FileFacts> {
+  if (/^[pc]/.test(mode)) return { inode };
+  return holes.reduce((sum, [from, to]) => sum + to - from, 0) <= 8_192 ? { holes: [] } : {};
+}
+
+function byRestic({ mode, size, content }: FileFacts, inode: number): Partial<FileFacts> {
+  if (mode.startsWith("-")) return size < MIN_SPARSE_BYTES ? { holes: [] } : {};
+  return /[\x80-\xff]/.test(content) ? { inode, content: "not UTF-8" } : { inode };
+}

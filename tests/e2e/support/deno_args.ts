@@ -1,0 +1,36 @@
+import { POLL_INTERVAL_VARIABLE } from "../../../runtime/deno/socket_polling.ts";
+
+const ROOT = new URL("../../../", import.meta.url).pathname;
+
+/** Flags with which users run it. */
+const FLAGS = Deno.readTextFileSync(`${ROOT}tools/deno-flags`).match(/^--.*/gm)!;
+export const V8_FLAGS = FLAGS.find((flag) => flag.startsWith("--v8-flags"))!;
+/** Environment with which users run the agent, as in tools/launcher.sh. */
+export const LAUNCHER_ENV = { [POLL_INTERVAL_VARIABLE]: "1" };
+
+/**
+ * Returns the arguments with which Deno runs `hypercore`: the bundle in the directory $HYPERCORE_BUNDLE, as users run it
+ * and with half the CPU time per start, or else the sources.
+ */
+export function denoArgs(
+  args: readonly string[],
+  flags: readonly string[] = [],
+  bundle = Deno.env.get("HYPERCORE_BUNDLE"),
+): string[] {
+  const program = bundle === undefined
+    ? ["-A", "--no-check", "--config", `${ROOT}deno.json`, `${ROOT}main.ts`]
+    : [...FLAGS, `${bundle}/main.js`];
+  return ["run", ...flags, ...program, ...args];
+}
+
+/** Returns the program and arguments that run `hypercore`: the executable $HYPERCORE_PROGRAM, or else Deno with {@linkcode denoArgs}. */
+export function invocation(
+  args: readonly string[],
+  flags: readonly string[] = [],
+  bundle?: string,
+): [program: string, args: string[]] {
+  const executable = Deno.env.get("HYPERCORE_PROGRAM");
+  return executable !== undefined && flags.length === 0 && bundle === undefined
+    ? [executable, [...args]]
+    : [Deno.execPath(), denoArgs(args, flags, bundle)];
+}

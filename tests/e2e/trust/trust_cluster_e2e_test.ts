@@ -1,0 +1,21 @@
+import { type Steps, TrustCluster } from "./trust_cluster.ts";
+
+/**
+ * Plays the first table of docs/trust.md. Each file trust/SUBJECT_steps.ts has the steps of one subject, and all share one cluster.
+ * `HYPERCORE_STEPS=SUBJECT,…` runs only those.
+ */
+
+const FOLDER = new URL("./", import.meta.url);
+const SUFFIX = "_steps.ts";
+
+const subjects = Deno.env.get("HYPERCORE_STEPS")?.split(",") ??
+  [...Deno.readDirSync(FOLDER)].filter(({ name }) => name.endsWith(SUFFIX))
+    .map(({ name }) => name.slice(0, -SUFFIX.length)).sort();
+const modules: { steps: Steps }[] = await Promise.all(
+  subjects.map((subject) => import(`${FOLDER}${subject}${SUFFIX}`)),
+);
+
+Deno.test("three agents serve a workload, and each client as far as it is trusted", async (test) => {
+  await using trust = await TrustCluster.start();
+  for (const [i, { steps }] of modules.entries()) await test.step(subjects[i], (test) => steps(test, trust));
+});

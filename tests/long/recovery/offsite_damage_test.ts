@@ -1,0 +1,66 @@
+/** Damages an offsite target in each way, with real restic. `deno task recovery` runs it. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { basename } from "node:path";
+import { READ_PARTS } from "../../../agent/operations/offsite/limits.ts";
+import { runCli } from "../../../cli/testing/run_cli.ts";
+import { dataFiles, startTarget } from "../../support/offsite_targets.ts";
+import { startNodes } from "../../cluster/nodes.ts";
+
+Deno.test("a damaged offsite target is repaired, or its status fails", async (t) => {
+  await using target = await startTarget("folder");
+  const nowMs = Date.now();
+  await using cluster = await startNodes(["n1"], () => ({ parts: { scheduleClock: () => nowMs } }));
+  const [{ dataDir, running: { apiAddress, offsiteRecords } }] = cluster.nodes;
+  const run = async (line: string, expectedCode = 0) => {
+    const { code, out, err } = await runCli([...line.split(" "), "--api", `127.0.0.1:${apiAddress.port}`]);
+    assert.equal(code, expectedCode, out + err);
+    return out || err;
+  };
+  const fileOf = (volume: string) => `${dataDir}/volumes/${volume}/data/file`;
+  const write = () => Deno.writeTextFile(fileOf("photos"), randomBytes(100_000).toString("hex"));
+  const backUpAndRestore = async () => {
+    await run("offsite backup");
+    const restored = (await run("offsite restore photos")).trim();
+    assert.equal(await Deno.readTextFile(fileOf(restored)), await Deno.readTextFile(fileOf("photos")));
+    await run(`volume rm ${restored}`);
+  };
+  await run("spawn web:1 --volume photos:/data");
+  await Deno.mkdir(`${dataDir}/volumes/photos/data`, { recursive: true });
+  await write();
+  await Deno.mkdir(`${target.url}/lost+found`);
+  await run(`offsite set ${target.url}`);
+  await run("offsite backup");
+
+  await t.step("the data of a file that was cut short is uploaded again", async () => {
+    await Deno.truncate(dataFiles(target.url)[0], 1_000);
+    await backUpAndRestore();
+    await run("offsite status");
+  });
+  await t.step("a changed byte fails each backup, until its file is moved away", async () => {
+    const [path] = dataFiles(target.url), bytes = await Deno.readFile(path);
+    bytes[1_000] ^= 1;
+    await Deno.writeFile(path, bytes);
+    // restic assigns a file to a part by the first byte of its name.
+    const readPart = parseInt(basename(path).slice(0, 2), 16) % READ_PARTS;
+    await offsiteRecords.putProgress({ ...offsiteRecords.progress(target), readPart, readAtMs: 1n });
+    for (const line of ["offsite backup", "offsite backup", "offsite status"]) {
+      assert.match(await run(line, 1), new RegExp(`has a damaged file .*${basename(path)}`));
+    }
+    await Deno.remove(path);
+    await backUpAndRestore();
+    await run("offsite status");
+  });
+  await t.step("lost data of earlier backups fails the status until they expire", async () => {
+    for (const path of dataFiles(target.url)) await Deno.remove(path);
+    await write();
+    await backUpAndRestore();
+    assert.match(
+      await run("offsite status", 1),
+      /lost data of earlier backups, but the newest one is intact/,
+    );
+    await run("offsite set --keep 1 --keep-daily 0");
+    await run("offsite backup");
+    await run("offsite status");
+  });
+});

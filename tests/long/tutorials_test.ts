@@ -1,0 +1,165 @@
+/**
+ * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
+ * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/guides/offsite.md.
+ * `HYPERCORE_STEPS=networks,jobs` selects pages.
+ *
+ * @module
+ */
+import assert from "node:assert/strict";
+import { codeBlocks, commandsOf } from "../support/documents.ts";
+import { busyboxImage } from "../support/images.ts";
+import { TestLan } from "../support/lan.ts";
+import { nginxImage } from "../support/nginx.ts";
+import { postgresImage } from "../support/postgres.ts";
+import { DEADLINE_MS, until } from "../support/until.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
+import { listOn, LiveCluster, step } from "../e2e/support/live_cluster.ts";
+import { sshMachine } from "../e2e/support/ssh_machine.ts";
+
+const EXAMPLES = new URL("../../examples", import.meta.url).pathname;
+
+/** How to follow a page. */
+interface Tutorial {
+  /** Commands that cannot run here; all others must succeed. */
+  omitted?: RegExp;
+  /** What the prose tells the reader to do, by a part of the command that needs it. */
+  before?: Record<string, string>;
+  /** What the output must contain, by a part of the command. */
+  prints?: Record<string, RegExp>;
+  /** Removes what would be in the way of the next page. */
+  after?: string;
+}
+
+const composeFileOf = (page: string) => codeBlocks(page).find(({ language }) => language === "yaml")!.text;
+const COMPOSE_FILE = composeFileOf("README.md");
+const IN_GUESTBOOK = "export COMPOSE_FILE=examples/guestbook/compose.yaml";
+const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
+const SPAWN_DATABASE = commandsOf("docs/guides/postgresql.md").find((command) => command.includes("spawn"));
+
+const TUTORIALS: Record<string, Tutorial> = {
+  "README.md": {
+    omitted: /install|node add|--from-docker|agent --join|chmod|make /,
+    before: { "hypercore up": `echo '${COMPOSE_FILE}' >compose.yaml` },
+    prints: { "curl ": /"web"/, " ps": /db\.1 .* running/, "ssh://": /^n3 .* alive/m },
+    after: "curl -f http://10.77.0.2/ http://10.77.0.3:8080/; hypercore down -v; rm compose.yaml",
+  },
+  "docs/reference/api.md": {
+    omitted: /n1:800/,
+    prints: { "/Spawn": /"id"/, "token list": /^ci /m },
+  },
+  "docs/reference/workloads.md": {
+    before: {
+      "gzip": "date >access.log",
+      "cp web:": "hypercore spawn nginx:1 --name web; hypercore exec web mkdir /srv; mkdir html",
+      "--volume pgdata": "! hypercore inspect db || hypercore stop db",
+    },
+    prints: { "curl ": /Welcome to nginx/ },
+    after: "hypercore stop db; hypercore volume remove pgdata",
+  },
+  "docs/guides/cluster.md": { omitted: /node add/, prints: { "members": /^n3 .* alive/m } },
+  "docs/guides/applications.md": {
+    before: { "hypercore deploy": IN_GUESTBOOK },
+    prints: { "apps guestbook": /guestbook: running/ },
+    after: "hypercore remove guestbook --volumes",
+  },
+  "docs/guides/backups.md": {
+    before: { "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}` },
+    prints: { "volume restore": /old-data/ },
+    after: "hypercore remove guestbook --volumes",
+  },
+  "docs/guides/single-container.md": {
+    before: { "curl ": "until curl http://127.0.0.1:8080/; do sleep 1; done" },
+    prints: { "curl ": /Welcome to nginx/ },
+    // n1 can learn of the removal a moment after the command has ended.
+    after: `until [ -z "$(hypercore list --quiet)" ]; do sleep 1; done`,
+  },
+  "docs/guides/jobs.md": { prints: { "list": /report/ } },
+  "docs/guides/secrets.md": {
+    before: { "secret set": "echo s3cret >password.txt" },
+    prints: { "secret list": /^shop_password .*web/m },
+    after: `echo '${composeFileOf("docs/guides/secrets.md")}' >compose.yaml; hypercore up
+      hypercore exec db cat /run/secrets/shop_password | grep s3cret; hypercore down -v; rm compose.yaml`,
+  },
+  "docs/guides/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
+  "docs/guides/postgresql.md": {
+    before: {
+      "spawn": "hypercore cordon n3",
+      "create table": `hypercore uncordon n3; ${DATABASE_IS_UP}`,
+      "move db": `${SPAWN_DATABASE}; ${DATABASE_IS_UP}`,
+      "count(*)": DATABASE_IS_UP,
+    },
+    prints: { "count(*)": /1000/ },
+  },
+  // The exit code of `check` depends on this machine's disk.
+  "docs/guides/monitoring.md": { omitted: /check/, prints: { "info": /3 alive/ } },
+  "docs/guides/maintenance.md": {
+    before: {
+      "move web": "hypercore cordon n3; hypercore spawn nginx:1 --name web; hypercore uncordon n3",
+      "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,
+    },
+  },
+  // It revokes n3, so it is the last page.
+  "docs/guides/secure.md": {},
+};
+
+Deno.test("the commands of the README and the tutorials succeed", async (t) => {
+  await using cluster = await LiveCluster.start(3);
+  const [n1] = cluster.agents;
+  const nginx = await nginxImage(), postgres = await postgresImage();
+  const images = {
+    "nginx:1": nginx,
+    "nginx:2": nginx,
+    "busybox:1": busyboxImage(),
+    "postgres:15": postgres,
+    "postgres:17": postgres,
+  };
+  for (const [name, image] of Object.entries(images)) await n1.load(image, name);
+  const shell = await readerShell(n1);
+  for (const [page, { omitted, before = {}, prints = {}, after = "" }] of Object.entries(TUTORIALS)) {
+    if (!(Deno.env.get("HYPERCORE_STEPS") ?? "").split(",").some((part) => page.includes(part))) continue;
+    await step(t, page, async () => {
+      const commands = commandsOf(page).filter((command) => !omitted?.test(command));
+      for (const part of Object.keys({ ...before, ...prints })) {
+        assert(commands.some((each) => each.includes(part)), part);
+      }
+      const assignments: string[] = [];
+      for (const command of commands) {
+        const entry = <T>(table: Record<string, T>) =>
+          Object.entries(table).find(([part]) => command.includes(part))?.[1];
+        const script = [...assignments, `{ ${entry(before) ?? ":"}; } >&2`, command].join("\n");
+        assert.match(await shell(script), entry(prints) ?? /^/, command);
+        if (/^(export )?\w+=/.test(command)) assignments.push(command);
+      }
+      await shell(after);
+      for (const { id } of await listOn(n1)) await n1.ok("stop", id);
+      await until("no workload is left", async () => (await n1.list()).length === 0);
+    });
+  }
+});
+
+/** Returns a function that runs a script on a node, in a new folder. That returns the output, or throws. */
+async function readerShell(agent: LiveAgent): Promise<(script: string) => Promise<string>> {
+  const { env } = await sshMachine(agent);
+  const dir = `${agent.dir}/shop`;
+  await Deno.mkdir(dir);
+  return async (script) => {
+    const here = script.replaceAll("/var/lib/hypercore", agent.dataDir).replaceAll(
+      "10.0.0.1",
+      TestLan.address(0),
+    )
+      .replaceAll("examples/", `${EXAMPLES}/`);
+    const { code, stdout, stderr } = await agent.host.runCommand({
+      program: "bash",
+      args: [
+        "-eo",
+        "pipefail",
+        "-c",
+        `cd ${dir}; sudo() { "$@"; }; curl() { command curl -fsS "$@"; }\n${here}`,
+      ],
+      env: agent.cliEnv({ ...env, POSTGRES_PASSWORD: "example" }),
+      timeoutMs: 5 * DEADLINE_MS,
+    });
+    assert.equal(code, 0, `${script}\n${stdout}${stderr}`);
+    return stdout;
+  };
+}
