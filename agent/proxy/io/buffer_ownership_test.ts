@@ -9,6 +9,7 @@ import { DEFAULT_LIMITS } from "../limits.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
 import { Shares } from "./shares.ts";
+import { Clients } from "../rules/clients.ts";
 import { PasswordChecks } from "../rules/password_checks.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { Counters } from "../telemetry/counters.ts";
@@ -153,6 +154,7 @@ function relay(): Relay {
     sites: new Sites({ domains: [] }, { plainPorts: [80], httpsPort: 443 }),
     now,
     isTrustedProxy: () => false,
+    clients: new Clients([]),
     passwords: new PasswordChecks(() => Promise.resolve(false)),
   };
   const conn = fake<Deno.Conn>(client);
