@@ -22,7 +22,7 @@ services:
   web:
     image: "${WEB}"
     mem_limit: 64m
-    ports: [{ published: 8080, target: 8080, app_protocol: http }]
+    ports: ["8080"]
     volumes: ["${uploads}:/uploads", "./pages:/pages"]
     secrets: [shop_key]
     x-hypercore: { routes: [{ domain: shop.test }, { domain: shop.test, path: /admin, allow: [192.0.2.1] }] }
@@ -61,6 +61,11 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
       await run("exec shop/web cat /uploads/first /uploads/second /pages/home /run/secrets/shop_key"),
       "copied\nuploaded\nedited\nhidden",
     );
+  const hasRoutes = async () => {
+    const get = (path: string) => n2.request({ port: 80, path, headers: { host: "shop.test" } });
+    await cluster.until("its domain is served", async () => (await get("/")).status === 200);
+    assert.equal((await get("/admin")).status, 403);
+  };
   let token = "", savedAt = "";
 
   await step(t, "0.2.0 gets a mirrored database, folders, a secret, backups and a token", async () => {
@@ -80,6 +85,7 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
     await runOld("secret set shop_key", { stdin: "hidden" });
     await runOld(`deploy -f ${project}/compose.yaml --yes --copies 2 --backup every=1h`);
     await n1.ok("exec", "shop/web", "sh", "-c", "echo uploaded >/uploads/second; echo edited >/pages/home");
+    await hasRoutes();
     await table.create();
     await table.insert();
     await runOld("backup shop");
@@ -128,18 +134,7 @@ Deno.test("three nodes of 0.2.0 are upgraded, and have all their data", async (t
     await run("start shop");
     await table.isComplete();
     await hasFiles();
-    const status = (path: string) =>
-      n2.curl(
-        "-o",
-        "/dev/null",
-        "-w",
-        "%{http_code}",
-        "-H",
-        "Host: shop.test",
-        `http://127.0.0.1:8080${path}`,
-      );
-    await cluster.until("its domain is served", async () => await status("/") === "200");
-    assert.equal(await status("/admin"), "403");
+    await hasRoutes();
   });
 
   await t.step("workloads of spawn run again, and the token keeps its scope", async () => {
