@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
+import { LEASE_MS } from "../../../agent/storage/volumes/leases.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
@@ -14,8 +15,10 @@ const CHANGE_MS = 1_500;
 export interface Fault {
   /** Infinity if the database may stay down until the fault ends. */
   maxWaitMs: number;
-  /** How often the database may start anew. `spared` means never, unless `min_copies` needs the mirror; by default any number. */
-  maxStarts?: number | "spared";
+  /** How often the database may start anew; by default any number. */
+  maxStarts?: number;
+  /** Other bounds if `min_copies` needs all copies, so that the loss of a mirror ends the database. */
+  withoutSpareCopy?: Pick<Fault, "maxWaitMs" | "maxStarts">;
   /** The machines whose copies must get every write, if they have one. */
   keeps?: (keyof Roles)[];
   /** Whether the bounds hold for a volume with these settings; by default for all. */
@@ -26,9 +29,16 @@ export interface Fault {
 const UNNOTICED = { maxWaitMs: NO_WAIT_MS, maxStarts: 0, keeps: ["mirror", "third"] } satisfies Partial<
   Fault
 >;
-const MIRROR_DROPPED = { maxWaitMs: BRIEF_MS, maxStarts: "spared", keeps: ["third"] } satisfies Partial<
+const MIRROR_DROPPED = {
+  maxWaitMs: BRIEF_MS,
+  maxStarts: 0,
+  withoutSpareCopy: { maxWaitMs: BRIEF_MS, maxStarts: 1 },
+  keeps: ["third"],
+} satisfies Partial<
   Fault
 >;
+/** If the node of a needed mirror is alive, writes wait for the time of a lease before another node gets a copy. */
+const LIVE_MIRROR_DROPPED = { ...MIRROR_DROPPED, withoutSpareCopy: { maxWaitMs: LEASE_MS + AILING_MS } };
 const FAILOVER = { maxWaitMs: BRIEF_MS, maxStarts: 1 } satisfies Partial<Fault>;
 const PLANNED = { maxWaitMs: PLANNED_MS, maxStarts: 1 } satisfies Partial<Fault>;
 
@@ -138,11 +148,11 @@ const OF_LINKS = {
   "a mirror loses packets": {
     ...MIRROR_DROPPED,
     maxWaitMs: AILING_MS,
+    withoutSpareCopy: { maxWaitMs: AILING_MS },
     story: (_, { mirror }) => mirror.losePackets(0.3),
   },
   "the link between the holder and a mirror breaks": {
-    ...MIRROR_DROPPED,
-    maxWaitMs: AILING_MS,
+    ...LIVE_MIRROR_DROPPED,
     story: (_, { holder, mirror }) => holder.severed.add(mirror),
   },
   "the holder's firewall blocks the mirrors' ports": {
@@ -153,8 +163,8 @@ const OF_LINKS = {
 } satisfies Record<string, Fault>;
 
 const OF_DISKS = {
-  "a mirror's disk hangs": { ...MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.hangs = true },
-  "a mirror's disk fills": { ...MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.freeBytes = 0 },
+  "a mirror's disk hangs": { ...LIVE_MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.hangs = true },
+  "a mirror's disk fills": { ...LIVE_MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.freeBytes = 0 },
   "the holder's disk hangs": {
     ...FAILOVER,
     maxWaitMs: AILING_MS,
@@ -189,6 +199,8 @@ const OPERATIONS = {
   },
   "the holder shuts down": {
     ...PLANNED,
+    // After the hand-over it is the mirror.
+    withoutSpareCopy: { maxWaitMs: BRIEF_MS, maxStarts: 2 },
     async story(_, { holder }) {
       await holder.stopAgent({ isShutdown: true });
       holder.powerOff();

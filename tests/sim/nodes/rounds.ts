@@ -43,7 +43,8 @@ export async function runRounds({ seed, faults, isVerbose }: RunOptions): Promis
 
 async function runRound(world: World, { fault, roles }: { fault: Fault; roles: Roles }): Promise<void> {
   const { database, options: { copies, minCopies } } = world,
-    { maxWaitMs, maxStarts = Infinity, keeps = [] } = fault;
+    { keeps = [], withoutSpareCopy = fault } = fault;
+  const { maxWaitMs, maxStarts = Infinity } = minCopies < copies ? fault : withoutSpareCopy;
   const kept = keeps.map((role) => roles[role]).filter((machine) => database.copies.includes(machine));
   database.observe();
   await fault.story(world, roles);
@@ -58,10 +59,9 @@ async function runRound(world: World, { fault, roles }: { fault: Fault; roles: R
     longestWaitMs <= maxWaitMs,
     `the client waits for ${seconds(longestWaitMs)}, of ${seconds(maxWaitMs)} allowed`,
   );
-  const allowed = maxStarts !== "spared" ? maxStarts : minCopies < copies ? 0 : Infinity;
   assert(
-    starts <= allowed,
-    `the database is restarted without need: ${starts} starts, of ${allowed} allowed`,
+    starts <= maxStarts,
+    `the database is restarted without need: ${starts} starts, of ${maxStarts} allowed`,
   );
   for (const machine of kept) assert(!skipped.has(machine), `the healthy copy on ${machine.name} is dropped`);
   await checkReports(world);
