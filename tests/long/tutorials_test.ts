@@ -1,6 +1,6 @@
 /**
  * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
- * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/guides/offsite.md.
+ * stand-ins. tests/machine has the commands that install, and recovery/ those of docs/guides/offsite.md.
  * `HYPERCORE_STEPS=networks,jobs` selects pages.
  *
  * @module
@@ -51,6 +51,7 @@ const TUTORIALS: Record<string, Tutorial> = {
     before: {
       "gzip": "date >access.log",
       "cp web:": "hypercore spawn nginx:1 --name web; hypercore exec web mkdir /srv; mkdir html",
+      "backup.db": "date >backup.db",
       "--volume pgdata": "! hypercore inspect db || hypercore stop db",
     },
     prints: { "curl ": /Welcome to nginx/ },
