@@ -24,6 +24,8 @@ export const TAG = {
   entry: "hc.entry",
   /** Whose logs the node has; see `agent/scheduling/logs/log_tag.ts`. Only in the signed state. */
   logs: "hc.logs",
+  /** The node's conditions, separated by commas; absent without any. Only in the signed state. */
+  conditions: "hc.conditions",
 } as const;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
