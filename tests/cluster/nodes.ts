@@ -234,7 +234,8 @@ async function startTestNode(
   };
 }
 
-function handlesOf({ features }: RunningNode): Handles {
+/** Finds the components of a node that tests reach into. */
+export function handlesOf({ features }: RunningNode): Handles {
   const having = <T>(key: string) => features.find((feature) => key in feature) as T;
   const { offsite, offsiteRecords } = having<Handles>("offsite");
   const { registers } = having<Handles>("registers");

@@ -21,8 +21,10 @@ export class Containers extends MemoryEngine {
   readonly #host: Host;
   readonly #program: () => Promise<void>;
   readonly #tasks = new Map<string, Process>();
+  /** The name of each container's image, without its tag. */
+  readonly #imageNames = new Map<string, string>();
 
-  /** All containers run `program`, and fail when it returns. */
+  /** Containers of the image `web` do nothing. All others run `program`, and fail when it returns. */
   constructor(host: Host, program: () => Promise<void>) {
     super();
     this.#host = host;
@@ -50,6 +52,21 @@ export class Containers extends MemoryEngine {
     super.exit(id, exitCode);
   }
 
+  override async remove(...[id, options]: Parameters<MemoryEngine["remove"]>): Promise<void> {
+    await super.remove(id, options);
+    this.#imageNames.delete(id);
+  }
+
+  /** Reports whether a container of an image exists, with any tag. */
+  has(image: string): boolean {
+    return this.#imageNames.values().some((name) => name === image);
+  }
+
+  /** Reports whether a container of an image runs, with any tag. */
+  runs(image: string): boolean {
+    return this.#tasks.keys().some((id) => this.#imageNames.get(id) === image);
+  }
+
   /** Kills a container, if it runs. */
   kill(id: string): void {
     if (this.#tasks.has(id)) this.exit(id, EXIT_KILLED);
@@ -63,6 +80,8 @@ export class Containers extends MemoryEngine {
   #launch(info: ContainerInfo): ContainerInfo {
     const task = this.#host.spawn();
     this.#tasks.set(info.id, task);
+    this.#imageNames.set(info.id, info.image.split(":")[0]);
+    if (info.image.startsWith("web:")) return info;
     task.after(0, () => task.receive(this.#program()).then(() => this.exit(info.id, EXIT_FAILED)));
     return info;
   }

@@ -1,3 +1,4 @@
+import assert from "node:assert/strict";
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { diskFull } from "../../../runtime/lib/errors.ts";
 import { HANG_MS } from "../../../runtime/mirror/back_end.ts";
@@ -36,6 +37,7 @@ interface Flow {
 export class DataPath extends MemoryBlockStore {
   override stepMs = STEP_MS;
   readonly #host: Host;
+  readonly #network: Set<MemoryBlockStore>;
   readonly #images: Map<string, MemoryImage>;
   readonly #copies = new Map<string, Flow & { copy: MemoryCopy }>();
   /** The last round trip of each connection to an export, by its key. */
@@ -49,6 +51,7 @@ export class DataPath extends MemoryBlockStore {
   ) {
     super(network);
     this.#host = host;
+    this.#network = network;
     this.#images = images;
     host.kernel!.run(() => setInterval(() => this.#sample(), SAMPLE_MS));
     host.kernel!.resources.add(() => network.delete(this));
@@ -115,8 +118,12 @@ export class DataPath extends MemoryBlockStore {
           isIdle: () => false,
           check: (stallMs?: number) => this.#check(copy, stallMs!),
           unansweredMs: () => Promise.resolve(scheduler.nowMs - flow.heartbeatMs),
-          mount: (peers, identity) =>
-            this.#requireDisk().then(() => slowly(() => holder.mount(peers.map(via), identity))),
+          mount: async (peers, identity) => {
+            await this.#requireDisk();
+            await slowly(() => holder.mount(peers.map(via), identity));
+            // Not awaited, because the agent would catch the failure.
+            void this.#checkEqual(copy, peers);
+          },
           unmount: () => slowly(() => holder.unmount()),
           serve: (peers) => slowly(() => holder.serve(peers.map(via))),
           grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
@@ -143,6 +150,15 @@ export class DataPath extends MemoryBlockStore {
         },
       }),
     };
+  }
+
+  /** Asserts that a mount begins with equal copies. Its first write would hide a difference, because all files are in one block. */
+  async #checkEqual({ image }: MemoryCopy, peers: readonly Peer[]): Promise<void> {
+    const mirrors = [...this.#network].flatMap((store) =>
+      peers.flatMap(({ id }) => (store as DataPath).#images.get(id) ?? [])
+    );
+    const [own, ...others] = await Promise.all([image, ...mirrors].map((each) => each.read([0])));
+    assert(others.every((other) => other.equals(own)), `${this.#host.name} mounts copies that differ`);
   }
 
   async #requireDisk(): Promise<void> {

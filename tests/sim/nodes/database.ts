@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { sleep } from "../../../runtime/lib/async.ts";
+import { mirrorsInSync } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { LEASE_MS } from "../../../agent/storage/volumes/leases.ts";
 import { DATA_DIR, type Machine } from "./machine.ts";
 import { between } from "./os/random.ts";
@@ -117,6 +118,14 @@ export class Database {
     if (names(copies) !== names(this.copies)) record("client", `its writes are stored on ${names(copies)}`);
     if (this.waitMs > NO_WAIT_MS || names(copies) !== names(this.copies)) this.#changedMs = scheduler.nowMs;
     assert(copies.length >= this.#minCopies, "a write is confirmed on fewer copies than min_copies");
+    for (
+      const { nodeName } of primary.registers.filter(({ name }) => name === VOLUME).flatMap(mirrorsInSync)
+    ) {
+      assert(
+        copies.some(({ name }) => name === nodeName),
+        `${nodeName} may take over, but lacks a confirmed write`,
+      );
+    }
     for (const each of this.#machines) if (!copies.includes(each)) this.#seen.skipped.add(each);
     this.#seen.longestWaitMs = Math.max(this.#seen.longestWaitMs, this.waitMs);
     [this.primary, this.copies, this.#confirmedMs] = [primary, copies, scheduler.nowMs];

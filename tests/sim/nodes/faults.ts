@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { LEASE_MS } from "../../../agent/storage/volumes/leases.ts";
 import { NO_WAIT_MS } from "./database.ts";
+import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import type { Roles, World, WorldOptions } from "./world.ts";
@@ -82,6 +83,13 @@ const OF_MACHINES = {
 } satisfies Record<string, Fault>;
 
 const OF_AGENTS = {
+  "a mirror suspects the healthy holder": {
+    ...FAILOVER,
+    async story(world, { holder, mirror }) {
+      mirror.suspect(holder);
+      await world.until("the mirror takes over", () => world.database.primary === mirror);
+    },
+  },
   "the holder's agent stays away": {
     ...FAILOVER,
     async story(world, { holder }) {
@@ -163,6 +171,17 @@ const OF_LINKS = {
 } satisfies Record<string, Fault>;
 
 const OF_DISKS = {
+  "the holder returns from a snapshot": {
+    maxWaitMs: AILING_MS,
+    story: (world, { holder }) => rollBack(world, holder, { maxOffMs: 1_000 }),
+  },
+  "a machine returns from a snapshot that precedes a move": {
+    maxWaitMs: AILING_MS,
+    story(world, { mirror, third }) {
+      void world.move(third, mirror);
+      return rollBack(world, shuffled(world.machines)[0], { maxOffMs: 15_000 });
+    },
+  },
   "a mirror's disk hangs": { ...LIVE_MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.hangs = true },
   "a mirror's disk fills": { ...LIVE_MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.freeBytes = 0 },
   "the holder's disk hangs": {
@@ -197,6 +216,8 @@ const OPERATIONS = {
       await world.until(`the database runs on ${target.name}`, () => world.database.primary === target);
     },
   },
+  "moves of the database are interrupted": { maxWaitMs: Infinity, story: interruptDatabaseMoves },
+  "moves of a web server are interrupted": { maxWaitMs: Infinity, story: interruptWebMoves },
   "the holder shuts down": {
     ...PLANNED,
     // After the hand-over it is the mirror.
@@ -246,6 +267,7 @@ const STORM: Fault = {
         () => machine.killAgent(),
         () => machine.starveAgent(between(0, 30_000)),
         () => machine.losePackets(shuffled([0.1, 0.3, 1])[0]),
+        () => machine.suspect(other),
         () => void world.move(machine, other),
         () => void world.deploy(machine),
         () => void world.grow(machine),
@@ -268,6 +290,15 @@ export const FAULTS = {
 };
 
 export type FaultName = keyof typeof FAULTS;
+
+/** Takes a snapshot of a machine, and later boots it from that. */
+async function rollBack(world: World, machine: Machine, { maxOffMs }: { maxOffMs: number }): Promise<void> {
+  const restore = machine.snapshot();
+  await world.pass(PLANNED_MS, BRIEF_MS);
+  restore();
+  await world.pass(0, maxOffMs);
+  machine.start();
+}
 
 /** Acts on each machine, with up to half a minute after each. */
 async function inAnyOrder(world: World, act: (machine: Machine) => unknown): Promise<void> {

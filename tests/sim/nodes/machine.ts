@@ -2,13 +2,16 @@ import { OwnSubnet } from "../../../agent/cluster/subnets/own_subnet.ts";
 import type { AgentConfig, ClusterConfig } from "../../../agent/config.ts";
 import { openKeys } from "../../../agent/node/keys.ts";
 import { type NodeOptions, type RunningNode, startNode } from "../../../agent/node/mod.ts";
+import type { Mirrors } from "../../../agent/storage/mirrors/mod.ts";
+import type { Register } from "../../../agent/storage/volumes/core/register.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
+import { FakeProxy } from "../../../agent/workloads/testing.ts";
 import { type CliResult, runCli } from "../../../cli/testing/run_cli.ts";
 import { diskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
 import type { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
-import { fakeMachine, TEST_CONFIG } from "../../cluster/nodes.ts";
+import { fakeMachine, handlesOf, TEST_CONFIG } from "../../cluster/nodes.ts";
 import { Containers } from "./containers.ts";
 import { DataPath } from "./data_path.ts";
 import { Host } from "./os/host.ts";
@@ -43,6 +46,8 @@ export class Machine extends Host {
   joining: Partial<ClusterConfig> = {};
   /** A new one after each boot. */
   dataPath!: DataPath;
+  /** A new one for each run of the agent. */
+  proxy = new FakeProxy();
   readonly #options: MachineOptions;
   readonly #identity = memoryIdentity();
   #watchdog!: Watchdog;
@@ -52,6 +57,11 @@ export class Machine extends Host {
     super(name, options.hosts);
     this.#options = options;
     this.containers = new Containers(this, () => options.program(this));
+  }
+
+  /** The registers of all volumes, as far as its agent knows them; none without an agent. */
+  get registers(): Register[] {
+    return this.#agent?.node ? handlesOf(this.#agent.node).volumeRecords.registers() : [];
   }
 
   /** Whether its agent has completed its start. */
@@ -85,6 +95,30 @@ export class Machine extends Host {
     super.powerOff();
     this.containers.losePower();
     kernel?.run(async () => await Promise.all((await dataPath.active()).map((id) => dataPath.abort(id))));
+  }
+
+  /** Takes a snapshot of the agent's files and the copies. Returns a function that turns the machine off and restores them. */
+  snapshot(): () => void {
+    const files = this.disk.get(DATA_DIR).snapshot();
+    const images = Array.from(this.images, ([id, image]) => [id, image.clone()] as const);
+    record(this.name, "* a snapshot is taken");
+    return () => {
+      this.powerOff();
+      record(this.name, "* the disk returns to its snapshot");
+      this.disk.remove(DATA_DIR, { recursive: true });
+      this.disk.link(DATA_DIR, files);
+      this.images.clear();
+      for (const [id, image] of images) this.images.set(id, image);
+    };
+  }
+
+  /** Makes its agent believe that a witness has blamed the holder of its copies. */
+  suspect(holder: Machine): void {
+    record(this.name, `* the agent suspects ${holder.name}`);
+    const { takeovers } = this.#agent!.node!.features.find((feature) => "takeovers" in feature) as Mirrors;
+    this.#agent!.process.run(() =>
+      takeovers.relieve({ holder: holder.#identity.nodeId, witness: this.#identity.nodeId })
+    );
   }
 
   /** Makes its link lose a share of the packets, from 0 to 1. */
@@ -149,6 +183,7 @@ export class Machine extends Host {
       ...fakeMachine(),
       engine: this.containers,
       blocks: this.dataPath.openFor(process),
+      proxy: this.proxy = new FakeProxy(),
       fence: this.#watchdog,
       ballast: this.#ballast(),
       ownSubnet: await OwnSubnet.open(config, { routes: [], assigned: keys.enrolment?.subnet }),

@@ -27,6 +27,7 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "a mirror loses packets",
     "the machines reboot in turn",
     "the holder and a mirror die",
+    "moves of a web server are interrupted",
   ]);
 });
 
@@ -34,6 +35,7 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
   await survive(1, [
     "a mirror dies",
     "the holder loses packets, and then dies",
+    "the holder returns from a snapshot",
     "the database moves",
     "the database is updated",
   ]);

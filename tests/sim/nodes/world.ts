@@ -101,8 +101,8 @@ export class World {
     return this.operate(machine, `move shop/db.1 --to ${target.name}`);
   }
 
-  /** Ends all faults, and waits until the database has served with all its copies for a while. */
-  async heal(): Promise<void> {
+  /** Ends all faults, and waits until the database has served with all its copies for a while. A move leaves an extra copy at first. */
+  async heal({ allowsExtraCopy = false } = {}): Promise<void> {
     const { machines, database } = this;
     record("world", "* all faults end");
     for (const machine of machines) {
@@ -114,7 +114,8 @@ export class World {
     }
     let troubledMs = scheduler.nowMs;
     await this.until("the database serves with all its copies", () => {
-      const isWhole = database.waitMs < NO_WAIT_MS && database.copies.length === this.options.copies;
+      const extra = database.copies.length - this.options.copies;
+      const isWhole = database.waitMs < NO_WAIT_MS && (allowsExtraCopy ? extra >= 0 : extra === 0);
       if (!isWhole || !machines.every(({ isReady }) => isReady)) troubledMs = scheduler.nowMs;
       return scheduler.nowMs - troubledMs >= CALM_MS && database.steadyMs >= CALM_MS;
     });

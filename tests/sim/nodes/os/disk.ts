@@ -20,6 +20,13 @@ export class Inode {
   modifiedMs = Date.now();
 
   constructor(public mode: number, readonly entries?: Map<string, Inode>) {}
+
+  /** Returns a deep copy, without what has not been synced. */
+  snapshot(): Inode {
+    const entries = this.entries &&
+      new Map(this.entries.entries().map(([name, each]) => [name, each.snapshot()]));
+    return Object.assign(new Inode(this.mode), this, { entries, data: this.synced });
+  }
 }
 
 /** A machine's file system in memory. Contents are durable after a sync, and names at once. It has no symbolic links. */

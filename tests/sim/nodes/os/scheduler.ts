@@ -18,10 +18,16 @@ class Scheduler {
   readonly #timers = new TimerHeap();
   readonly #due: (() => void)[] = [];
   readonly #holds: Promise<unknown>[] = [];
+  #countdown: { left: number; resolve: () => void } | undefined;
 
   /** Schedules an event that belongs to no process, such as the arrival of a packet. */
   after(delayMs: number, event: () => void): Timer {
     return this.#timers.set(this.nowMs + delayMs, () => this.#due.push(event));
+  }
+
+  /** Resolves after this many events of any process. Only one caller can wait at a time. */
+  passEvents(count: number): Promise<void> {
+    return new Promise((resolve) => this.#countdown = { left: Math.ceil(count) || 1, resolve });
   }
 
   /** Stops the clock until real work has settled. */
@@ -39,6 +45,7 @@ class Scheduler {
         this.#timers.run(this.nowMs);
       }
       this.#due.shift()!();
+      if (this.#countdown && --this.#countdown.left === 0) this.#countdown.resolve();
     }
     return await story;
   }
