@@ -1,5 +1,8 @@
 import { setTimeout } from "node:timers/promises";
 import { MIRROR_PORTS } from "../../runtime/mirror/requirements.ts";
+import { commandLine } from "../e2e/support/processes.ts";
+import type { TestDisk } from "../support/disk.ts";
+import { TestLan } from "../support/lan.ts";
 import { WeakMachine } from "../support/weak_machine.ts";
 import type { Harm } from "./availability.ts";
 import type { Machines } from "./machines.ts";
@@ -22,6 +25,8 @@ const LIFETIMES_MS = [500, 4_000, 1_500, 7_000];
 const RESTART_MS = 1_000;
 /** CPU quota of a weak machine's agent, containerd and storage daemons. */
 const WEAK_CORES = 0.3;
+/** Size of the largest IP packet that a link with small frames passes, bytes. */
+const SMALL_PACKET_BYTES = 1_000;
 const LOSS = "numgen random mod 100 < 30 drop";
 
 /** The faults of one node, by their names. */
@@ -87,6 +92,21 @@ export const FAULTS = {
   "lost answers": filter(
     `chain in { type filter hook input priority 0; tcp sport ${MIRROR_PORTS.first}-${MIRROR_PORTS.last} drop; };`,
   ),
+  // The receivers drop the frames, before they join fragments, so that no sender gets an error.
+  "small frames": fault("machine", async ({ lan }, node) => {
+    const rules = ["saddr", "daddr"].map((end) =>
+      `iifname lan0 ip ${end} ${TestLan.address(node)} meta length > ${SMALL_PACKET_BYTES} drop;`
+    ).join(" ");
+    const onAll = (script: string) => Promise.all(lan.hosts.map((host) => host.run("nft", script)));
+    await onAll(`table ip frames { chain in { type filter hook prerouting priority -450; ${rules} }; }`);
+    return () => onAll("delete table ip frames");
+  }),
+  "hung containerd": fault("machine", (machines, node) => {
+    const { containerdPid, dataDir } = machines.agent(node)!;
+    signalAll([containerdPid], "SIGSTOP");
+    // The agent may have replaced it.
+    return () => commandLine(containerdPid).join().includes(dataDir) && signalAll([containerdPid], "SIGCONT");
+  }),
   "killed front end": killed("front"),
   "killed back end": killed("back"),
   "killed export": killed("export"),
@@ -103,6 +123,8 @@ export const FAULTS = {
       await machines.revive(node);
     };
   }),
+  "read-only disk": failedDisk((disk) => disk.turnReadOnly()),
+  "disk with only errors": failedDisk((disk) => disk.cutPower()),
 } satisfies Record<string, Fault>;
 
 /** Name of a fault. */
@@ -116,6 +138,14 @@ function endedAgent(signal: Deno.Signal): Fault {
   return fault("agent", async (machines, node) => {
     await machines.endAgent(node, signal);
     return () => machines.startAgent(node);
+  });
+}
+
+/** Returns a fault of a file system, which only a reboot ends. */
+function failedDisk(fail: (disk: TestDisk) => void | Promise<void>): Fault {
+  return fault("machine", async (machines, node) => {
+    await fail(machines.disk(node));
+    return () => machines.powerOff([node]).then(() => machines.powerOn(node));
   });
 }
 

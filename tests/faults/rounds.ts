@@ -8,7 +8,7 @@ import { DATA } from "../e2e/support/postgres_table.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import type { FaultName } from "./faults.ts";
 import { allEnded } from "./machines.ts";
-import { daemonsOf, findVolume, imagesOf, inSync, type Roles } from "./mirrors/copies.ts";
+import { daemonsOf, findVolume, imagesOf, inSync, type Roles, signalAll } from "./mirrors/copies.ts";
 import { givesSpaceBack, growsByCommand, growsByItself } from "./mirrors/space.ts";
 import { nodeName } from "./model.ts";
 import { everyOperation, type Mix, oneOf, shuffled } from "./schedule.ts";
@@ -53,6 +53,8 @@ const REFUSAL = /has a copy in sync, so it waits for node/g;
 const CUTS = ["cut cable", "cut input", "cut output"] as const;
 const OF_MACHINE = ["power cut", "killed agent", "stopped agent", "stalled agent", "full disk"] as const;
 const OF_ANY_NODE = ["power cut", "killed agent", "stalled agent", ...CUTS] as const;
+/** Faults of a machine whose agent still answers. */
+const AILMENTS = ["read-only disk", "disk with only errors", "hung containerd", "small frames"] as const;
 const DURING_CATCH_UP: Record<keyof Roles, readonly FaultName[]> = {
   holder: [...OF_ANY_NODE, "killed front end", "killed back end"],
   mirror: [...OF_ANY_NODE, "killed export", "full disk"],
@@ -90,6 +92,7 @@ export const KINDS: readonly Kind[] = [
     "hanging disk",
   ]),
   ...survived("voter", ["power cut"]),
+  ...(["holder", "mirror", "voter"] as const).flatMap(ailing),
   ...passing("holder", ["killed agent", "stopped agent", "stalled agent", "cut input", "cut output"]),
   ...passing("mirror", ["stalled agent"]),
   {
@@ -163,6 +166,28 @@ function survived(role: keyof Roles, names: readonly FaultName[]): Kind[] {
       ]);
     },
   }));
+}
+
+/** Returns kinds in which a node lives but cannot serve. The services must answer, and still do so when the cluster has had time to react. */
+function ailing(role: keyof Roles): Kind[] {
+  return AILMENTS.map((name) => ({
+    name: `ailing ${role}: ${name}`,
+    victims: role,
+    mix: "gentle",
+    async play(stage, cast) {
+      await stage.begin(name, cast[role]);
+      // A running service does not need containerd.
+      if (name === "hung containerd") crashServices(stage, cast[role]);
+      await setTimeout(EFFECT_MS);
+      await allEnded([stage.expectAnswers(), setTimeout(LONG_MS).then(() => stage.expectAnswers())]);
+    },
+  }));
+}
+
+function crashServices({ machines, lab, reporter }: Stage, node: number): void {
+  const pids = lab.services.ids.flatMap((id) => machines.agent(node)!.workloadPids(id));
+  signalAll(pids, "SIGKILL");
+  reporter.log(`${pids.length} processes of services crash on ${nodeName(node)}`);
 }
 
 /** Returns kinds whose fault ends at a random time. */

@@ -75,6 +75,13 @@ export class TestDisk implements AsyncDisposable {
     if (result !== 0) throw new Error(`Cannot shut down the file system "${this.path}"`);
   }
 
+  /** Reports an error to the file system, which then refuses all writes until {@linkcode restorePower}. */
+  async turnReadOnly(): Promise<void> {
+    const script = `mount -o remount,errors=remount-ro "$0" && device=$(findmnt -fno SOURCE "$0") &&
+      echo test >"/sys/fs/ext4/$(basename "$device")/trigger_fs_error" && ! touch "$0"`;
+    await run("sh", "-c", script, this.path);
+  }
+
   /** Mounts what has survived {@linkcode cutPower}. */
   async restorePower(): Promise<void> {
     await run("umount", "--lazy", this.path);

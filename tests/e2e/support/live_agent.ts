@@ -93,6 +93,7 @@ export class LiveAgent implements AsyncDisposable {
   readonly #isUrgent: boolean;
   readonly #umask: string;
   #process?: Deno.ChildProcess;
+  #token?: string;
   #cli?: CliProcess;
 
   private constructor(readonly host: TestHost, readonly dir: string, options: LiveAgentOptions) {
@@ -404,7 +405,13 @@ export class LiveAgent implements AsyncDisposable {
 
   /** The node's own API token. */
   get token(): string {
-    return Deno.readTextFileSync(`${this.dataDir}/token`).trim();
+    try {
+      return this.#token = Deno.readTextFileSync(`${this.dataDir}/token`).trim();
+    } catch (error) {
+      // A client still has its token when the node's disk has failed.
+      if (this.#token === undefined || error instanceof Deno.errors.NotFound) throw error;
+      return this.#token;
+    }
   }
 
   /** Sends an HTTP request to a port of this node. */
