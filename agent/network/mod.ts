@@ -149,6 +149,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       nodeId,
       cluster,
       isHealthy: () => (options.runtimeCheck.failure ?? tunnel?.failure) === undefined,
+      tunnel,
       machineNetwork: () => options.addresses.read(),
       publish: options.later.onChange,
       onMoved(address, isAssigned) {

@@ -30,6 +30,22 @@ const FAULTS: Record<string, Fault> = {
   stop: { begin: (world, machine) => world.stop(machine), end: restart, maxGapMs: 0 },
 };
 
+/** Time in which the address leaves a node that lives but cannot serve, milliseconds. */
+const LEAVE_MS = 30_000;
+/** Troubles of a node that lives. `service` is another node, which has workloads. */
+const TROUBLES: Record<string, (world: EntryWorld, service: Machine) => Partial<Machine>> = {
+  "no route": () => ({ router: "none" }),
+  "silent router": () => ({ router: "silent" }),
+  "cut from a service": (_, service) => ({ cutFrom: [service] }),
+  "small frames": ({ nowMs }) => ({ smallFramesMs: nowMs }),
+};
+const WELL: Partial<Machine> = { router: "answered", cutFrom: [], smallFramesMs: Infinity };
+
+/** Returns the machines without the address, the next in line first. */
+function standbys({ machines, target }: EntryWorld): Machine[] {
+  return machines.filter((each) => each !== target).sort((a, b) => a.id.localeCompare(b.id));
+}
+
 function forSeeds(play: (world: EntryWorld, what: string) => void, sizes: readonly number[]): void {
   for (let seed = SEED; seed < SEED + SEEDS; seed++) {
     const world = new EntryWorld(sizes[seed % sizes.length], seededRandom(seed));
@@ -75,6 +91,13 @@ Deno.test("the address leaves a troubled holder soon, and stays when that return
 Deno.test("after overlapping faults of any length there is one holder again", () => {
   forSeeds((world, what) => {
     const { random, machines } = world, faults = Object.values(FAULTS);
+    for (const trouble of Object.values(TROUBLES)) {
+      faults.push({
+        ...setting({}, WELL),
+        begin: (_, machine) => Object.assign(machine, trouble(world, machines[0])),
+        maxGapMs: 0,
+      });
+    }
     world.loss = 0.05;
     for (let round = 0; round < 5; round++) {
       const active = new Map<Machine, Fault>();
@@ -89,6 +112,75 @@ Deno.test("after overlapping faults of any length there is one holder again", ()
       assertSettled(world, machines, `${what}, round ${round}`);
     }
   }, [2, 3, 5, 1, 4, 6]);
+});
+
+Deno.test("the address leaves a holder that cannot serve, and does not return", () => {
+  forSeeds((world, seed) => {
+    for (const [name, trouble] of Object.entries(TROUBLES)) {
+      const what = `${seed}, ${name}`, first = world.target!, others = standbys(world);
+      world.longestGapMs = 0;
+      Object.assign(first, trouble(world, others[world.random.int(others.length)]));
+      world.run(LEAVE_MS);
+      assert.deepEqual(world.having, [world.target], what);
+      assert.ok(![first, ...first.cutFrom].includes(world.target!), what);
+      world.moves = 0;
+      world.run(SETTLE_MS);
+      Object.assign(first, WELL);
+      world.run(SETTLE_MS);
+      assertSettled(world, world.machines, what);
+      assert.deepEqual([world.moves, world.longestGapMs], [0, 0], what);
+    }
+  }, [3, 4]);
+});
+
+Deno.test("a trouble that all have moves nothing, and a dead holder is still replaced", () => {
+  forSeeds((world, seed) => {
+    for (const [name, trouble] of Object.entries(TROUBLES)) {
+      const what = `${seed}, ${name}`, holder = world.target!, service = standbys(world).at(-1)!;
+      const change = (state: Partial<Machine>, forMs: number) => {
+        for (const machine of world.machines) Object.assign(machine, state);
+        world.run(forMs);
+      };
+      world.moves = world.longestGapMs = 0;
+      for (const limitMs of [8_000, 20_000, 60_000]) {
+        change(trouble(world, service), world.random.int(limitMs));
+        change(WELL, world.random.int(limitMs));
+      }
+      change(trouble(world, service), 60_000);
+      assert.deepEqual([world.moves, world.longestGapMs], [0, 0], what);
+      world.cutPower(holder);
+      world.run(LEAVE_MS);
+      assert.deepEqual([world.moves, world.having], [1, [world.target]], what);
+      world.start(holder);
+      change(WELL, 60_000);
+    }
+  }, [4]);
+});
+
+Deno.test("the address stays with a holder that is cut from a node without workloads", () => {
+  forSeeds((world, what) => {
+    world.target!.cutFrom = [Object.assign(standbys(world).at(-1)!, { workloads: 0 })];
+    world.moves = 0;
+    world.run(SETTLE_MS);
+    assert.equal(world.moves, 0, what);
+  }, [3]);
+});
+
+Deno.test("a drained node holds the address until the router of a ready one is steady", () => {
+  forSeeds((world, what) => {
+    const ready = world.target!;
+    for (const machine of standbys(world)) machine.isCordoned = true;
+    world.moves = 0;
+    for (let flaps = 0; flaps < 4; flaps++) {
+      ready.router = "silent";
+      world.run(LEAVE_MS);
+      ready.router = "answered";
+      world.run(5_000);
+    }
+    assert.equal(world.moves, 1, what);
+    world.run(LEAVE_MS);
+    assert.deepEqual(world.having, [ready], what);
+  }, [2, 3]);
 });
 
 Deno.test("a minority holds no address, but one of two nodes does", () => {

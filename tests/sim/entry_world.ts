@@ -4,15 +4,22 @@ import { CommandCore } from "../../agent/network/entry/core/command_core.ts";
 import {
   type Ballot,
   FITNESS,
+  holderAmong,
   isHandingOver,
   type Standing,
 } from "../../agent/network/entry/core/election.ts";
 import { COMMAND_TIMEOUT_MS, HAND_OVER_MS, TICK_MS } from "../../agent/network/entry/core/limits.ts";
+import { NodeReach } from "../../agent/network/entry/core/node_reach.ts";
 import type { Random } from "../../gossip/random.ts";
+import type { RouterAnswer } from "../../runtime/network/floating/contract.ts";
 
 const STEP_MS = 50;
 /** Times after which gossip gives up a silent machine, and a silent agent on a machine that answers, milliseconds. */
 const [SILENT_MACHINE_MS, SILENT_AGENT_MS] = [6_000, 16_000];
+/** Time after which a probe through the tunnel has failed, and the interval of the tunnel's own probes, milliseconds. */
+const [ECHO_MS, TUNNEL_PROBE_MS] = [1_500, 30_000];
+/** Time after which the nodes have found that a link passes only small frames, milliseconds. */
+const CONDITION_MS = 20_000;
 const START_MS = 2_000;
 /** Interval at which the client asks again who has the address, milliseconds. */
 const CLIENT_CACHE_MS = 20_000;
@@ -29,6 +36,10 @@ interface Known extends Record<Subject, Standing> {
 interface Agent {
   address: AddressCore;
   command: CommandCore;
+  reach: NodeReach;
+  /** Ids of the machines whose last probe through the tunnel has failed. */
+  silent: Set<string>;
+  tunnelProbeMs: number;
   known: Map<Machine, Known>;
   answers: string[];
   servesMs: number;
@@ -48,6 +59,12 @@ export class Machine {
   isCordoned = false;
   /** Machines hear each other's gossip only within a side. The LAN is not affected. */
   side = 0;
+  router: RouterAnswer = "answered";
+  workloads = 1;
+  /** The machines with which it exchanges no packets. Gossip finds a way around that. */
+  cutFrom: readonly Machine[] = [];
+  /** Time since which its link passes heartbeats and ARP, but no standings. */
+  smallFramesMs = Infinity;
   /** Time at which the kernel removes the address. */
   expiresMs = 0;
 
@@ -63,6 +80,8 @@ export class EntryWorld {
   longestGapMs = 0;
   /** The machine to which the client sends. */
   target?: Machine;
+  /** Number of times that a machine has got the address; set it to 0 to begin anew. */
+  moves = 0;
   /** Whether a machine that is no member answers for the address. */
   hasStranger = false;
   /** Share of lost ARP packets. */
@@ -87,6 +106,9 @@ export class EntryWorld {
     machine.agent = {
       address: new AddressCore(),
       command: new CommandCore(),
+      reach: new NodeReach(),
+      silent: new Set(),
+      tunnelProbeMs: tickMs,
       known: new Map(),
       answers: [],
       servesMs,
@@ -129,6 +151,7 @@ export class EntryWorld {
   #tick(machine: Machine, agent: Agent): void {
     agent.tickMs = this.nowMs + TICK_MS;
     const ballots = { address: this.#ballot(machine, "address"), command: this.#ballot(machine, "command") };
+    this.#probePaths(machine, ballots.address);
     const link = machine.noticesCable && !machine.isPlugged ? { problem: "no link" } : { mac: machine.id };
     const lan = { link, answers: agent.answers.splice(0) };
     for (const effect of agent.address.tick(this.nowMs, ballots.address, lan)) this.#perform(machine, effect);
@@ -156,16 +179,40 @@ export class EntryWorld {
       const receiver = other.agent;
       this.#later(STEP_MS + this.random.int(400), () => {
         if (other.isFrozen || heardMs < (receiver?.known.get(machine)?.heardMs ?? 0)) return;
-        receiver?.known.set(machine, { ...standings, takesClients, hasLeft, heardMs });
+        const isLost = Math.min(machine.smallFramesMs, other.smallFramesMs) <= heardMs;
+        const state = isLost ? receiver?.known.get(machine) : { ...standings, takesClients };
+        if (state !== undefined) receiver?.known.set(machine, { ...state, hasLeft, heardMs });
       });
     }
   }
 
+  #probePaths(machine: Machine, { others }: Ballot): void {
+    const agent = machine.agent!, isTunnelDue = this.nowMs >= agent.tunnelProbeMs;
+    if (isTunnelDue) agent.tunnelProbeMs = this.nowMs + TUNNEL_PROBE_MS;
+    const due = agent.reach.tick(this.nowMs, {
+      members: () =>
+        this.machines.filter((each) => others.some(({ id, isLive }) => isLive && id === each.id)),
+      isSilent: (id) => agent.silent.has(id),
+      isHolder: agent.address.standing.term !== undefined,
+      holders: [holderAmong(others) ?? []].flat(),
+    });
+    for (const other of this.machines.filter(({ id }) => isTunnelDue || due.includes(id))) {
+      if (other.isOn && this.#reaches(machine, other) && !isCut(machine, other)) {
+        agent.silent.delete(other.id);
+      } else this.#later(ECHO_MS, () => agent.silent.add(other.id));
+    }
+  }
+
+  #hasSmallFrames({ smallFramesMs }: Machine): boolean {
+    return this.nowMs >= smallFramesMs + CONDITION_MS;
+  }
+
   #ballot(machine: Machine, subject: Subject): Ballot {
-    const { known, stopsMs } = machine.agent!;
+    const { known, stopsMs, reach } = machine.agent!, hasSmallFrames = this.#hasSmallFrames(machine);
     const others = [...known].map(([other, { heardMs, hasLeft, [subject]: standing }]) => {
       const limitMs = this.#reaches(machine, other) && other.isOn ? SILENT_AGENT_MS : SILENT_MACHINE_MS;
-      return { ...standing, id: other.id, isLive: !hasLeft && this.nowMs - heardMs < limitMs };
+      const isStale = !hasSmallFrames && this.#hasSmallFrames(other);
+      return { ...standing, id: other.id, isLive: !hasLeft && !isStale && this.nowMs - heardMs < limitMs };
     });
     const alive = 1 + others.filter(({ isLive }) => isLive).length, size = this.#size(machine);
     const hasQuorum = size <= 2 || 2 * alive > size;
@@ -174,7 +221,7 @@ export class EntryWorld {
       : machine.isCordoned
       ? FITNESS.lastResort
       : FITNESS.ready;
-    return { selfId: machine.id, fitness, hasQuorum, others };
+    return { selfId: machine.id, fitness, hasQuorum, unreached: reach.unreached, hasSmallFrames, others };
   }
 
   #size({ agent }: Machine): number {
@@ -184,9 +231,12 @@ export class EntryWorld {
   #perform(machine: Machine, effect: AddressEffect): void {
     const arrives = () => machine.isPlugged && this.random.float() >= this.loss;
     const agent = machine.agent!,
-      others = this.machines.filter((other) => other !== machine && other.isPlugged);
+      others = this.machines.filter((other) =>
+        other !== machine && other.isPlugged && !isCut(machine, other)
+      );
     switch (effect.kind) {
       case "assign":
+        if (machine.expiresMs <= this.nowMs) this.moves++;
         return void (machine.expiresMs = this.nowMs + effect.lifetimeS * 1_000);
       case "remove":
         return void (machine.expiresMs = 0);
@@ -195,9 +245,14 @@ export class EntryWorld {
         for (const other of others) if (arrives()) other.agent?.answers.push(machine.id);
         return;
       case "ask": {
-        const ids = [...this.having.map(({ id }) => id), ...this.hasStranger ? ["stranger"] : []];
-        const asked = ids.filter((id) => id !== machine.id && id === (effect.mac ?? id) && arrives());
+        const having = this.having.filter((each) => others.includes(each));
+        const ids = [...having.map(({ id }) => id), ...this.hasStranger ? ["stranger"] : []];
+        const asked = ids.filter((id) => id === (effect.mac ?? id) && arrives());
         return void agent.answers.push(...asked);
+      }
+      case "probe-router": {
+        const isLost = machine.router === "answered" && !(arrives() || arrives());
+        return agent.address.routerProbed(isLost ? "silent" : machine.router);
       }
       case "roll-call": {
         const alive = 1 + others.filter((other) => other.isOn && this.#reaches(machine, other)).length;
@@ -213,4 +268,8 @@ export class EntryWorld {
   #later(delayMs: number, run: () => void): void {
     this.#timers.push({ atMs: this.nowMs + delayMs, run });
   }
+}
+
+function isCut(a: Machine, b: Machine): boolean {
+  return a.cutFrom.includes(b) || b.cutFrom.includes(a);
 }

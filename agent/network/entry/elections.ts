@@ -75,6 +75,8 @@ export class AddressElection implements Election {
         return lan.announce();
       case "ask":
         return lan.ask(effect.mac);
+      case "probe-router":
+        return this.#core.routerProbed(lan.probeRouter());
       case "roll-call":
         return void reachesMajority().then((isReached) => isReached && this.#core.majorityAnswered());
     }

@@ -53,3 +53,26 @@ Deno.test("a machine notices who has an address, and gives up only a floating on
   ]);
   assert.doesNotMatch((await lan.hosts[0].run("ip", "address")).stdout, /[.:]100\//);
 });
+
+Deno.test("a machine finds out whether its router answers, also if that ignores pings", async () => {
+  await using lan = await TestLan.create(2);
+  for (const [i, host] of lan.hosts.entries()) {
+    await host.run("ip", "address", "add", `fd77::${i + 1}/64`, "dev", "lan0", "nodad");
+    await host.run("sysctl", "net.ipv4.icmp_echo_ignore_all=1", "net.ipv6.icmp.echo_ignore_all=1");
+  }
+  const script = `import assert from "node:assert/strict";
+    import { execSync } from "node:child_process";
+    import { LanAddress } from "${import.meta.resolve("../../../runtime/network/floating/mod.ts")}";
+    import { until } from "${import.meta.resolve("../../../tests/support/until.ts")}";
+    for (const net of ["10.77.0.", "fd77::"]) {
+      const lan = new LanAddress(net + 100), probe = () => (lan.locate(), lan.probeRouter());
+      assert.equal(probe(), "none");
+      execSync("ip route add default metric 16 via " + net + 2);
+      await until("the router answers twice", () => probe() === "answered" && probe() === "answered");
+      execSync("ip route add default metric 9 via " + net + 3);
+      assert.deepEqual([probe(), probe()], ["silent", "silent"]);
+    }
+    console.log("done");`;
+  const { stdout } = await lan.hosts[0].run(Deno.execPath(), "eval", "--config", CONFIG, script);
+  assert.equal(stdout, "done\n");
+});

@@ -8,14 +8,17 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
 import type { ClusterWing } from "../../cluster/mod.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { isMajority } from "../../cluster/state/core/rank.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { measureLoss } from "../../cluster/state/machine_probe.ts";
 import type { MachineNetwork } from "../../cluster/state/own_address.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { type Ballot, FITNESS, isHandingOver, type Standing } from "./core/election.ts";
+import { type Ballot, FITNESS, holderAmong, isHandingOver, type Standing } from "./core/election.ts";
 import { HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
+import { NodeReach } from "./core/node_reach.ts";
 import { publicAddresses } from "./core/public_addresses.ts";
 import {
   candidatesFor,
@@ -40,6 +43,8 @@ export interface EntryOptions {
   cluster: Pick<ClusterWing, "core" | "membership" | "members" | "durable" | "events">;
   /** Reports whether this node can start containers, and reach those of other nodes. */
   isHealthy: () => boolean;
+  /** This node's paths to the workloads of others, by node id; see `NodeTunnel`. Absent for nodes that share one network. */
+  tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
   /** Returns the machine's addresses, without floating ones. */
   machineNetwork: () => MachineNetwork;
   /** Publishes this node's state, with {@linkcode Entry.tags}. */
@@ -57,6 +62,8 @@ export class Entry implements Feature {
   readonly #ticks = new Mutex();
   /** By subject. */
   readonly #elections = new Map<string, Election>();
+  readonly #reach = new NodeReach();
+  #hasSmallFrames = false;
   #published: PublishedEntry = { standings: {}, addresses: [] };
   #others: readonly EntryNode[] = [];
   #ownAddresses = { list: [] as string[], atMs: -Infinity };
@@ -139,7 +146,10 @@ export class Entry implements Feature {
   #tick(): Promise<void> {
     return this.#ticks.runExclusive(async () => {
       if (this.#signal.aborted) return;
-      this.#others = entryNodes(this.#options.cluster.core.nodes()).filter(({ isSelf }) => !isSelf);
+      const [self, ...others] = this.#options.cluster.core.nodes();
+      this.#others = entryNodes(others);
+      this.#hasSmallFrames = conditionsOf(self).includes("network");
+      this.#probePaths(others);
       await Promise.all(this.#elections.entries().map(([subject, each]) => each.tick(this.#ballot(subject))));
       const before = this.#published, now = this.#published = this.#own();
       if (JSON.stringify(before) === JSON.stringify(now)) return;
@@ -150,9 +160,27 @@ export class Entry implements Feature {
     });
   }
 
+  #probePaths(others: readonly NodeSummary[]): void {
+    const { tunnel, config: { entry } } = this.#options;
+    if (tunnel === undefined || !entry?.addresses.length) return;
+    const due = this.#reach.tick(performance.now(), {
+      members: () => others.filter(({ life }) => life === "live" || life === "stale"),
+      isSilent: (id) => (tunnel.pathTo(id)?.status ?? "up") !== "up",
+      isHolder: entry.addresses.some((each) => this.#published.standings[each].term !== undefined),
+      holders: entry.addresses.flatMap((each) => holderAmong(candidatesFor(each, this.#others)) ?? []),
+    });
+    for (const id of due) tunnel.suspect(id);
+  }
+
   #ballot(subject: string): Ballot {
-    const others = candidatesFor(subject, this.#others);
-    return { selfId: this.#options.nodeId, fitness: this.#fitness, hasQuorum: this.#hasQuorum, others };
+    return {
+      selfId: this.#options.nodeId,
+      fitness: this.#fitness,
+      hasQuorum: this.#hasQuorum,
+      unreached: this.#reach.unreached,
+      hasSmallFrames: this.#hasSmallFrames,
+      others: candidatesFor(subject, this.#others),
+    };
   }
 
   get #hasQuorum(): boolean {
@@ -206,6 +234,10 @@ export class Entry implements Feature {
     const { config: { nodeName }, cluster: { events }, log } = this.#options;
     if (now.problem !== undefined && now.problem !== before.problem) {
       log.warn("the way in has a problem", { subject, reason: now.problem });
+    }
+    const { router, unreached } = now;
+    if (router !== before.router || unreached?.join() !== before.unreached?.join()) {
+      log.info("the reach of the way in has changed", { subject, router, unreached: unreached?.join() });
     }
     if ((now.term === undefined) === (before.term === undefined)) return;
     const what = subject === COMMAND ? "runs the entry command" : `holds the floating address ${subject}`;

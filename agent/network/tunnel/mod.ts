@@ -131,7 +131,7 @@ export class NodeTunnel implements Feature {
     return ids.flatMap((id) => this.pathTo(id) ?? []);
   }
 
-  /** Probes a node whose heartbeat is late, so that the result is there when it is declared failed. */
+  /** Probes a node out of turn: for example one whose heartbeat is late, so that the result is there when it is declared failed. */
   suspect(nodeId: string): void {
     void this.#paths.probe(nodeId);
   }

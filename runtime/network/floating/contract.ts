@@ -1,3 +1,6 @@
+/** Result of a probe of the router. `none` means that the machine has no default route through a router on this LAN. */
+export type RouterAnswer = "answered" | "silent" | "none";
+
 /** A floating address on this machine's LAN, whether or not the machine has it now. */
 export interface FloatingAddress extends Disposable {
   /** Looks for the interface whose network has the address. Returns its MAC address, or why the machine cannot hold the address now. */
@@ -14,4 +17,6 @@ export interface FloatingAddress extends Disposable {
   ask(mac?: string): void;
   /** Returns the MAC addresses of the other machines that have answered or announced the address since the last call. */
   answers(): string[];
+  /** Probes the LAN's router, and returns the result of the probe before. Never throws. */
+  probeRouter(): RouterAnswer;
 }

@@ -1,14 +1,15 @@
 /**
- * Floating addresses: addresses of a LAN that one machine after another has. networks.ts finds their interface, and neighbor_socket.ts
- * speaks ARP and Neighbor Discovery. See docs/explanations/network.md.
+ * Floating addresses: addresses of a LAN that one machine after another has. networks.ts finds their interface, neighbor_socket.ts
+ * speaks ARP and Neighbor Discovery, and router.ts probes the router. See docs/explanations/network.md.
  */
 
 import { isIPv6 } from "node:net";
 import { type RunCommand, runCommand } from "../../lib/command.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
-import type { FloatingAddress } from "./contract.ts";
+import type { FloatingAddress, RouterAnswer } from "./contract.ts";
 import { type Link, NeighborSocket } from "./neighbor_socket.ts";
 import { networkOf } from "./networks.ts";
+import { RouterProbe } from "./router.ts";
 
 const TIMEOUT_MS = 10_000;
 
@@ -24,6 +25,7 @@ export class LanAddress implements FloatingAddress {
   readonly #cidr: string;
   readonly #run: RunCommand;
   #socket: NeighborSocket | undefined;
+  #router: RouterProbe | undefined;
 
   /** `address` is in the notation of RFC 5952. */
   constructor(address: string, run = runCommand) {
@@ -42,6 +44,10 @@ export class LanAddress implements FloatingAddress {
     const link = { name: found.name.split(":")[0], mac: found.mac };
     try {
       const state = this.#socketOn(link).state();
+      if (this.#router?.source !== found.address) {
+        this.#router?.[Symbol.dispose]();
+        this.#router = new RouterProbe(link, found.address);
+      }
       if (state === "up") return link;
       return { problem: `${link.name} ${state === "without-neighbors" ? "is no Ethernet" : "has no link"}` };
     } catch (error) {
@@ -86,9 +92,18 @@ export class LanAddress implements FloatingAddress {
     return this.#socket?.answers() ?? [];
   }
 
+  probeRouter(): RouterAnswer {
+    try {
+      return this.#router?.probe() ?? "none";
+    } catch {
+      return "silent"; // a machine that lacks descriptors or memory for long cannot serve clients either
+    }
+  }
+
   [Symbol.dispose](): void {
+    this.#router?.[Symbol.dispose]();
     this.#socket?.[Symbol.dispose]();
-    this.#socket = undefined;
+    this.#socket = this.#router = undefined;
   }
 
   #socketOn(link: Link): NeighborSocket {

@@ -89,9 +89,12 @@ export class NeighborSocket implements Disposable {
     else this.#sendIcmp({ type: ADVERTISEMENT, flags: OVERRIDE, option: TARGET_MAC }, ipv6Bytes("ff02::1"));
   }
 
-  /** Sends an ARP probe to `mac`, or a neighbor solicitation, which only machines with a similar address receive. */
-  ask(mac = BROADCAST): void {
-    if (this.#isIpv4) return this.#sendArp([0, 0, 0, 0], mac);
+  /**
+   * Sends an ARP request from the address `source` to `mac`, or a neighbor solicitation, which only machines with a similar address
+   * receive.
+   */
+  ask(mac = BROADCAST, source = "0.0.0.0"): void {
+    if (this.#isIpv4) return this.#sendArp([...parseAddress(source)!], mac);
     const group = [...ipv6Bytes("ff02::1:ff00:0").slice(0, 13), ...this.#address.slice(13)];
     this.#sendIcmp({ type: SOLICITATION, flags: 0, option: SOURCE_MAC }, group);
   }

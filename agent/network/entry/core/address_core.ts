@@ -1,5 +1,17 @@
-import { type Ballot, elect, FITNESS, holderAmong, nextTerm, type Role, type Standing } from "./election.ts";
+import type { RouterAnswer } from "../../../../runtime/network/floating/contract.ts";
 import {
+  type Ballot,
+  elect,
+  FITNESS,
+  holderAmong,
+  nextTerm,
+  type Reach,
+  type Role,
+  shortfallOf,
+  type Standing,
+} from "./election.ts";
+import {
+  ADVANTAGE_TICKS,
   ANNOUNCE_MS,
   ASSIGN_RETRY_MS,
   CONFIRMING_PROBES,
@@ -7,7 +19,11 @@ import {
   LONE_LIFETIME_S,
   PROBE_COPIES,
   PROBE_MS,
+  PROBES_PER_RANK,
+  REACH_MISSES,
+  REACH_MS,
   RENEW_MS,
+  SMALL_FRAMES_PROBES,
   STEADY_LINK_MS,
   TICK_MS,
   UNUSED_PROBES,
@@ -20,6 +36,8 @@ export type AddressEffect =
   | { kind: "remove" }
   | { kind: "announce" }
   | { kind: "ask"; mac?: string }
+  /** Result, always: `routerProbed`. */
+  | { kind: "probe-router" }
   /** Finds out whether the machines of a majority answer now. Result, if they do: `majorityAnswered`. */
   | { kind: "roll-call" };
 
@@ -42,13 +60,16 @@ interface Watch {
   mac?: string;
   /** Value of `unanswered` when a majority last answered a roll call. */
   reachedAt?: number;
+  /** Number of consecutive ticks in which this node has reached more than the holder. */
+  ticksAhead: number;
 }
 
 /**
  * One node's part in the election for one floating address, as a state machine without I/O. Times are on a monotonic clock.
  *
  * A node takes no address that a stranger answers for. The successor probes the address all the time, and takes it when it falls silent,
- * which is sooner than gossip reports a dead machine, and much sooner than a frozen agent.
+ * which is sooner than gossip reports a dead machine, and much sooner than a frozen agent. It also takes it from a holder that has
+ * reached less than itself for a while.
  */
 export class AddressCore {
   #standing: Standing = { fitness: FITNESS.unfit };
@@ -63,6 +84,7 @@ export class AddressCore {
   #failure: { problem: string; untilMs: number } | undefined;
   /** Time from which the link counts as steady again. */
   #steadyMs = -Infinity;
+  readonly #router = { dueMs: -Infinity, misses: 0, isAbsent: false };
 
   /** What this node publishes, as of the last tick. */
   get standing(): Standing {
@@ -84,37 +106,63 @@ export class AddressCore {
     }
   }
 
+  routerProbed(answer: RouterAnswer): void {
+    this.#router.isAbsent = answer === "none";
+    this.#router.misses = answer === "silent" ? this.#router.misses + 1 : 0;
+  }
+
   /** Call it every {@linkcode TICK_MS}. */
   tick(nowMs: number, ballot: Ballot, { link, answers }: LanView): AddressEffect[] {
     if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
     const obstacle = "problem" in link ? link.problem : this.#failure?.problem;
-    if ("problem" in link) this.#steadyMs = nowMs + STEADY_LINK_MS;
+    const reach = this.#reach(ballot);
+    if ("problem" in link || isPassedOver(reach, ballot)) this.#steadyMs = nowMs + STEADY_LINK_MS;
     const fitness = obstacle === undefined ? this.#fitness(nowMs, ballot) : FITNESS.unfit;
     const hadAddress = this.#term !== undefined || this.#isLeftOver;
     // After a stall of this agent, the address has expired, and what it knows of the others is outdated.
     const hasExpired = nowMs - this.#renewal.atMs >= this.#renewal.lifetimeS * 1_000;
-    if (obstacle !== undefined || hasExpired) this.#term = undefined;
+    if (obstacle !== undefined || hasExpired || isDisplaced(ballot, answers)) this.#term = undefined;
     if (this.#isLeftOver && obstacle === undefined && holderAmong(ballot.others) === undefined) {
       this.#term = nextTerm(ballot.others);
     }
     this.#isLeftOver = false;
     this.#noteStranger(nowMs, ballot, answers);
-    const effects: AddressEffect[] = [];
-    let role = elect({ fitness, term: this.#term }, ballot);
+    const effects: AddressEffect[] = this.#probeRouter(nowMs);
+    let role = roleOf({ ...reach, fitness, term: this.#term }, ballot);
     if (role.kind !== "elected" && role.kind !== "successor") this.#watch = undefined;
     else if (this.#mayTake(nowMs, { role, ballot, answers, effects })) {
       this.#take(role.term);
-      role = elect({ fitness, term: this.#term }, ballot);
+      role = roleOf({ ...reach, fitness, term: this.#term }, ballot);
     }
     if (role.kind === "holder") effects.push(...this.#hold(nowMs, role, ballot));
     else this.#term = undefined;
     if (hadAddress && this.#term === undefined) effects.unshift({ kind: "remove" });
     const problem = obstacle ?? (this.#stranger && strangerProblem(this.#stranger.mac));
-    this.#standing = { fitness, term: this.#term, mac: "mac" in link ? link.mac : undefined, problem };
+    this.#standing = {
+      ...reach,
+      fitness,
+      term: this.#term,
+      mac: "mac" in link ? link.mac : undefined,
+      problem,
+    };
     return effects;
   }
 
-  /** A node whose link has just returned lets the others go first, or it would take the address back between all outages. */
+  #probeRouter(nowMs: number): AddressEffect[] {
+    if (nowMs < this.#router.dueMs) return [];
+    this.#router.dueMs = nowMs + REACH_MS;
+    return [{ kind: "probe-router" }];
+  }
+
+  #reach({ unreached }: Ballot): Reach {
+    const { isAbsent, misses } = this.#router;
+    return {
+      router: isAbsent ? "none" : misses >= REACH_MISSES ? "silent" : undefined,
+      unreached: unreached?.length ? unreached : undefined,
+    };
+  }
+
+  /** A node whose link or reach has just returned lets the others go first, or it would take the address back between all outages. */
   #fitness(nowMs: number, { fitness }: Ballot): number {
     const yields = nowMs < this.#steadyMs && this.#term === undefined;
     return yields ? Math.min(fitness, FITNESS.lastResort) : fitness;
@@ -140,18 +188,25 @@ export class AddressCore {
   }): boolean {
     if (role.kind === "elected" && role.isHandOver) return true;
     const subject = role.kind === "successor" ? `${role.holder.id} ${role.holder.term}` : "";
-    if (this.#watch?.subject !== subject) this.#watch = { subject, askedMs: -Infinity, unanswered: 0 };
+    if (this.#watch?.subject !== subject) {
+      this.#watch = { subject, askedMs: -Infinity, unanswered: 0, ticksAhead: 0 };
+    }
     const watch = this.#watch;
+    const isAhead = role.kind === "successor" && shortfallOf(this.#reach(ballot)) < shortfallOf(role.holder);
+    watch.ticksAhead = isAhead ? watch.ticksAhead + 1 : 0;
+    if (watch.ticksAhead >= ADVANTAGE_TICKS) return true;
     // A member that was declared dead has lost its right, even if its machine, or a switch in its name, still answers.
-    const mac = answers.find((answer) => !ballot.others.some(({ mac, isLive }) => mac === answer && !isLive));
+    const dead = ballot.hasSmallFrames ? [] : ballot.others.filter(({ isLive }) => !isLive);
+    const mac = answers.find((answer) => !dead.some(({ mac }) => mac === answer));
     if (mac !== undefined) Object.assign(watch, { mac, unanswered: 0, reachedAt: undefined });
     if (nowMs - watch.askedMs < (watch.unanswered === 0 ? PROBE_MS : TICK_MS)) return false;
-    if (role.kind === "elected" && watch.unanswered >= UNUSED_PROBES) return true;
+    if (role.kind === "elected" && watch.unanswered >= probesUntilUnused(ballot)) return true;
     if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
     effects.push(...probesOf(watch));
     watch.askedMs = nowMs;
     // Silence proves nothing if the holder has never answered, or if this node's own cable is out.
-    if (++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined && watch.reachedAt === undefined) {
+    const hasFallenSilent = ++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined;
+    if (role.kind === "successor" && hasFallenSilent && watch.reachedAt === undefined) {
       effects.push({ kind: "roll-call" });
     }
     return false;
@@ -164,11 +219,16 @@ export class AddressCore {
     this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
   }
 
-  #hold(nowMs: number, { hasSuccessor }: { hasSuccessor: boolean }, { others }: Ballot): AddressEffect[] {
+  #hold(
+    nowMs: number,
+    { hasSuccessor }: { hasSuccessor: boolean },
+    { others, hasSmallFrames }: Ballot,
+  ): AddressEffect[] {
     const effects: AddressEffect[] = [], lifetimeS = hasSuccessor ? LIFETIME_S : LONE_LIFETIME_S;
     if (nowMs - this.#renewal.atMs >= RENEW_MS || lifetimeS !== this.#renewal.lifetimeS) {
       this.#renewal = { atMs: nowMs, lifetimeS };
       effects.push({ kind: "assign", lifetimeS });
+      if (hasSmallFrames) effects.push({ kind: "ask" });
     }
     // Another holder may have led clients to itself.
     const rivals = others.filter(({ isLive, term }) => isLive && term !== undefined).map(({ id }) => id)
@@ -180,6 +240,29 @@ export class AddressCore {
     this.#announcement = { dueMs: nowMs + intervalMs, intervalMs: Math.min(2 * intervalMs, ANNOUNCE_MS) };
     return [...effects, { kind: "announce" }, { kind: "ask" }];
   }
+}
+
+/** Like `elect`. A node with small frames has outdated standings, so it goes by the LAN alone: it has the address if nobody else does. */
+function roleOf(own: Standing, ballot: Ballot): Role {
+  if (!ballot.hasSmallFrames || own.fitness === FITNESS.unfit) return elect(own, ballot);
+  if (own.term !== undefined) return { kind: "holder", hasSuccessor: true };
+  return { kind: "elected", term: nextTerm(ballot.others), isHandOver: false };
+}
+
+/** Reports whether a node with small frames sees on the LAN that another member has the address. */
+function isDisplaced({ hasSmallFrames = false, others }: Ballot, answers: readonly string[]): boolean {
+  return hasSmallFrames && answers.some((answer) => others.some(({ mac }) => mac === answer));
+}
+
+/** Reports whether a less fit node has the address because this one reaches less. */
+function isPassedOver(reach: Reach, { fitness, others }: Ballot): boolean {
+  const holder = holderAmong(others);
+  return holder !== undefined && holder.fitness < fitness && shortfallOf(holder) < shortfallOf(reach);
+}
+
+function probesUntilUnused({ hasSmallFrames, selfId, others }: Ballot): number {
+  if (!hasSmallFrames) return UNUSED_PROBES;
+  return SMALL_FRAMES_PROBES + PROBES_PER_RANK * others.filter(({ id }) => id < selfId).length;
 }
 
 /** Returns the packets of the next probe. After an unanswered one it asks all machines, and repeatedly the one that answered last. */

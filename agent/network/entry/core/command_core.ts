@@ -32,7 +32,9 @@ export class CommandCore {
       ballot.fitness,
       this.#problem === undefined ? FITNESS.ready : FITNESS.lastResort,
     );
-    const role = elect({ fitness, term: this.#term }, ballot);
+    // With small frames it would not hear of a successor, and undo the calls of that one.
+    const hasQuorum = ballot.hasQuorum && !ballot.hasSmallFrames;
+    const role = elect({ fitness, term: this.#term }, { ...ballot, hasQuorum });
     if (role.kind === "elected") {
       [this.#term, this.#sent, this.#isPending] = [role.term, undefined, true];
       // The earlier holder can begin a call until it hears of this one.

@@ -1,6 +1,7 @@
 import { compareTexts } from "../../../../runtime/lib/text.ts";
+import { MAX_UNREACHED } from "./limits.ts";
 
-/** How well a node can be the holder. A holder hands over to a node with a higher value. */
+/** How well a node can be the holder. A holder hands over to a node with a higher value, unless that reaches less. */
 export const FITNESS = {
   /** It starts or stops, or has no majority or no link. */
   unfit: 0,
@@ -9,8 +10,16 @@ export const FITNESS = {
   ready: 2,
 } as const;
 
+/** What a candidate for a floating address fails to reach. */
+export interface Reach {
+  /** Present if it has no router on that LAN, or one that does not answer. */
+  router?: "none" | "silent";
+  /** Ids of nodes with workloads; absent if it reaches all. */
+  unreached?: readonly string[];
+}
+
 /** What a node publishes for one election. */
-export interface Standing {
+export interface Standing extends Reach {
   /** A value of {@linkcode FITNESS}. */
   fitness: number;
   /** Present while it is a holder: a number above those of all earlier holders that it knew of. */
@@ -36,6 +45,10 @@ export interface Ballot {
   fitness: number;
   /** Whether this node sees a majority, or needs none. */
   hasQuorum: boolean;
+  /** Ids of the nodes with workloads that this one does not reach. */
+  unreached?: readonly string[];
+  /** Whether this node's link passes only small frames. Standings then no longer travel to it or from it. */
+  hasSmallFrames?: boolean;
   /** The other nodes with their last known standings. */
   others: readonly Candidate[];
 }
@@ -60,11 +73,11 @@ export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Rol
   const [next] = [self, ...others].filter((each) =>
     each.isLive && each !== holder && each.fitness > FITNESS.unfit
   )
-    .sort((a, b) => b.fitness - a.fitness || compareTexts(a.id, b.id));
+    .sort((a, b) => shortfallOf(a) - shortfallOf(b) || b.fitness - a.fitness || compareTexts(a.id, b.id));
   if (holder === self) return { kind: "holder", hasSuccessor: next !== undefined };
   if (next !== self || own.term !== undefined) return { kind: "none" };
   const term = nextTerm(others);
-  return holder === undefined || holder.fitness < own.fitness
+  return holder === undefined || yieldsTo(holder, own)
     ? { kind: "elected", term, isHandOver: holder !== undefined }
     : { kind: "successor", term, holder };
 }
@@ -83,5 +96,16 @@ export function nextTerm(others: readonly Candidate[]): number {
 /** Reports whether a node with the standing `own` must wait before it stops, because another one is about to take over from it. */
 export function isHandingOver(own: Standing, { others }: Ballot): boolean {
   if (own.term === undefined) return holderAmong(others)?.isPending === true;
-  return others.some(({ isLive, fitness }) => isLive && fitness > own.fitness);
+  return others.some((each) => each.isLive && yieldsTo(own, each));
+}
+
+/** Returns how much a node fails to reach; 0 if nothing. The router outweighs all nodes. It only ranks nodes, and excludes none. */
+export function shortfallOf({ router, unreached = [] }: Reach): number {
+  return (router === undefined ? 0 : MAX_UNREACHED + 1) + unreached.length;
+}
+
+/** Reports whether a holder hands over to another node at once. */
+function yieldsTo(holder: Standing, other: Standing): boolean {
+  return other.fitness > holder.fitness &&
+    (holder.fitness === FITNESS.unfit || shortfallOf(other) <= shortfallOf(holder));
 }

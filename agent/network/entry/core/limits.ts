@@ -27,6 +27,23 @@ export const PROBE_COPIES = 4;
 export const UNUSED_PROBES = 3;
 /** Number of further unanswered probes after which a successor that is not cut off itself takes the address of a live holder. */
 export const CONFIRMING_PROBES = 2;
+/**
+ * Number of unanswered probes after which a node whose link passes only small frames takes an address, and further ones for each
+ * node with a lower id. So healthy nodes go first, and the others one at a time.
+ */
+export const SMALL_FRAMES_PROBES = 20, PROBES_PER_RANK = 4;
+
+/** Interval at which a node probes its router, and looks at its paths to the nodes with workloads, milliseconds. */
+export const REACH_MS = 2_000;
+/** Number of such rounds without an answer after which a router or node counts as unreached. One answer ends that. */
+export const REACH_MISSES = 3;
+/** Maximum number of unreached nodes in a node's state. Further ones do not count. */
+export const MAX_UNREACHED = 8;
+/**
+ * Number of ticks for which a node must reach more than the holder before it takes the address. That is longer than it needs to find
+ * that it has the same trouble, and than the holder needs to find that a common trouble has ended.
+ */
+export const ADVANTAGE_TICKS = 48;
 
 /** Timeout of the operator's program, milliseconds. */
 export const COMMAND_TIMEOUT_MS = 30_000;

@@ -2,7 +2,7 @@ import { isIP } from "node:net";
 import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { type Candidate, holderAmong, type Standing } from "./election.ts";
-import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH } from "./limits.ts";
+import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH, MAX_UNREACHED } from "./limits.ts";
 
 /** Subject of the election for `--entry-command`. That of any other election is its floating address. */
 export const COMMAND = "command";
@@ -96,13 +96,17 @@ export function parseEntry(text: string | undefined): PublishedEntry | undefined
   }
 }
 
-function parseStanding({ fitness, term, isPending, mac, problem }: Record<string, unknown>): Standing {
+function parseStanding(
+  { fitness, term, isPending, mac, problem, router, unreached }: Record<string, unknown>,
+): Standing {
   return {
     fitness: typeof fitness === "number" ? fitness : 0,
     term: Number.isSafeInteger(term) ? term as number : undefined,
     isPending: isPending === true,
     mac: typeof mac === "string" ? mac : undefined,
     problem: typeof problem === "string" ? problem.slice(0, MAX_PROBLEM_LENGTH) : undefined,
+    router: router === "none" || router === "silent" ? router : undefined,
+    unreached: Array.isArray(unreached) ? unreached.slice(0, MAX_UNREACHED).map(String) : undefined,
   };
 }
 

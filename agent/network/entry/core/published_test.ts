@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH } from "./limits.ts";
+import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH, MAX_UNREACHED } from "./limits.ts";
 import { publicAddresses } from "./public_addresses.ts";
 import { type EntryNode, parseEntry, servingAddresses } from "./published.ts";
 
@@ -7,7 +7,7 @@ Deno.test("a member's standings are limited, and it can name only addresses", ()
   for (const text of [undefined, "", "null", "{}", '{"standings":{"command":null},"addresses":[]}']) {
     assert.equal(parseEntry(text), undefined);
   }
-  const standing = { fitness: 2, term: 1e300, problem: "x".repeat(1_000) };
+  const standing = { fitness: 2, term: 1e300, problem: "x".repeat(1_000), unreached: Array(50).fill("n") };
   const standings = Object.fromEntries(
     ["--yes", ...Array.from({ length: 50 }, (_, at) => `10.0.0.${at}`)].map((key) => [key, standing]),
   );
@@ -16,7 +16,8 @@ Deno.test("a member's standings are limited, and it can name only addresses", ()
   )!;
   assert.deepEqual(parsed.addresses, ["192.0.2.1"]);
   assert.equal(Object.keys(parsed.standings).length, MAX_FLOATING_ADDRESSES + 1);
-  const { term, problem } = parsed.standings["10.0.0.0"];
+  const { term, problem, unreached } = parsed.standings["10.0.0.0"];
+  assert.equal(unreached?.length, MAX_UNREACHED);
   assert.deepEqual([parsed.standings["--yes"], term, problem?.length], [
     undefined,
     undefined,

@@ -10,6 +10,17 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, type Snapshot, someOf } from "./snapshot.ts";
 
+const ROUTER_TROUBLES = {
+  none: {
+    reason: "this LAN has no default route, so clients behind the router would get no answer",
+    remedy: "restore the default route there",
+  },
+  silent: {
+    reason: "the router does not answer",
+    remedy: "repair the router or the link to it, or correct the default route",
+  },
+};
+
 /** The addresses in a domain's A and AAAA records. */
 export interface DomainAddresses {
   domain: string;
@@ -32,6 +43,7 @@ export function entryFindings(
   const isAlone = members.length === 1;
   return [
     ...subjects.map((subject) => electionFinding(subject, { entries, isAlone })),
+    ...subjects.flatMap((subject) => reachFindings(subject, { entries, nodes })),
     ...isAlone ? [] : domains.flatMap((domain) => domainFindings(domain, { members, entries })),
   ];
 }
@@ -77,6 +89,34 @@ function electionFinding(
       ? `bring back ${someOf(absent)}`
       : `run "hypercore install ${flag}" on the other nodes`,
   };
+}
+
+/** Returns a warning for each reason why nodes could not serve all clients of a floating address. */
+function reachFindings(
+  subject: string,
+  { entries, nodes }: Pick<Snapshot, "nodes"> & { entries: EntryNode[] },
+): Finding[] {
+  const able = candidatesFor(subject, entries).filter(({ isLive, fitness }) =>
+    isLive && fitness > FITNESS.unfit
+  );
+  const hasRouter = able.some(({ router }) => router === undefined);
+  const troubles = able.flatMap(({ name, router, unreached = [] }) => {
+    if (router === "silent" || (router === "none" && hasRouter)) return { name, ...ROUTER_TROUBLES[router] };
+    // A node that has failed has a finding of its own.
+    const missed = unreached.flatMap((id) => nodes.get(id) ?? []).filter(({ life }) => life === "live");
+    if (missed.length === 0) return [];
+    const reason = `clients would not reach the workloads of ${
+      someOf(missed.map(({ name }) => name).sort())
+    }`;
+    return { name, reason, remedy: "repair the network between these nodes" };
+  });
+  return Array.from(Map.groupBy(troubles, ({ reason }) => reason), ([reason, group]): Finding => ({
+    topic: "entry",
+    subject,
+    status: "warning",
+    text: `on ${someOf(group.map(({ name }) => name))}, ${reason}`,
+    remedy: group[0].remedy,
+  }));
 }
 
 function domainFindings(

@@ -39,6 +39,16 @@ Deno.test("check names the holder, and warns if no other node can take over", ()
   assert.match(lines([{ [FLOATING]: { fitness: 0 } }, {}])[0], /^critical 10.0.0.100: no node holds it/);
 });
 
+Deno.test("check says what a node does not reach, but accepts a LAN without a router", () => {
+  const warnings = (holder: Partial<Standing>, standby: Partial<Standing>) =>
+    lines([{ [FLOATING]: { ...HOLDER, ...holder } }, { [FLOATING]: { ...STANDBY, ...standby } }]).slice(1)
+      .join();
+  assert.match(warnings({}, { router: "none" }), /^warning 10.0.0.100: on n2, this LAN has no default route/);
+  assert.match(warnings({ router: "silent" }, { router: "silent" }), /on n1, n2, the router does not answer/);
+  assert.match(warnings({ unreached: ["n2"] }, {}), /on n1, clients would not reach the workloads of n2\./);
+  assert.equal(warnings({ router: "none" }, { router: "none", unreached: ["gone"] }), "");
+});
+
 Deno.test("a failing program is a warning on a standby node, and critical on the holder", () => {
   const failing = { fitness: 1, problem: "it has failed" };
   assert.match(
