@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Downloads the certificate authority pebble of the next Debian suite into .tools/pebble/trixie/. Unlike Debian 12's version it suggests renewal
-# times (RFC 9773), which tests/long/renewal_information_test.ts needs.
+# times (RFC 9773), which tests/long/certificates/renewal_information_test.ts needs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source tools/later_package.sh

@@ -17,16 +17,14 @@ export interface EngineUnderTest extends AsyncDisposable {
   restartContainerd(): Promise<void>;
 }
 
-/** Registers the tests that every {@linkcode ContainerEngine} must pass, or those whose names match `only`. All use the same engine. */
+/** Registers the tests that every {@linkcode ContainerEngine} must pass. All use the same engine. */
 export function engineContract(
   name: string,
   open: () => Promise<EngineUnderTest>,
-  { only = /./ } = {},
 ): void {
   Deno.test(`${name}: the contract of container engines`, async (t) => {
     await using under = await open();
     for (const [sentence, check] of Object.entries(CONTRACT)) {
-      if (!only.test(sentence)) continue;
       await t.step(sentence, async () => {
         try {
           await check(under);

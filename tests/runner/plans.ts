@@ -18,16 +18,10 @@ export function systemGroups(files: readonly string[]): string[][] {
   const sharesAgent = {
     test: (file: string) => /_e2e_/.test(file) && Deno.readTextFileSync(file).includes("sharedAgent"),
   };
-  // In reverse, the test of the build follows that of the demo, whose executable it compares with its own.
   return divide(files.toReversed(), [
-    [/^tests\/interop\//, 6],
-    [/\/(demo|build)_e2e/, 2],
-    [
-      /\/(cluster_workloads|trust_cluster|postgres_restore_cluster|application_cluster|faults_cluster|recorded)_e2e/,
-      1,
-    ],
+    [/\/(site\/story|cluster_workloads|trust_cluster|recorded|microvm)_e2e/, 1],
+    [/^tests\/interop\//, 3],
     [/^tests\/cluster\//, 5],
-    [/^runtime\/vm\/.*_e2e/, 2],
     [sharesAgent, 4],
     [/^runtime\/container\//, 4],
     [/^tests\/.*cluster/, 1],

@@ -32,7 +32,7 @@ type Artefact = keyof typeof ARTEFACTS;
 Deno.test("kill -9 of any part during a spawn leaks nothing", async (t) => {
   const agent = await sharedAgent();
   const before = await agent.inventory();
-  // runtime/container/faults_e2e_test.ts kills both at each step of the engine.
+  // tests/long/runtimes/engine_faults_test.ts kills both at each step of the engine.
   const rounds: [Victim, Artefact][] = [
     ["agent", "record"],
     ["agent", "address"],

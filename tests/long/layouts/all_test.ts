@@ -3,14 +3,14 @@
  *
  * @module
  */
-import { followStory } from "../../e2e/network/layouts/story.ts";
-import { LAYOUTS } from "../../e2e/network/layouts/table.ts";
+import { followStory } from "./story.ts";
+import { LAYOUTS } from "./table.ts";
 
 const selected = Deno.env.get("HYPERCORE_LAYOUTS")?.split(",");
 for (const [name, layout] of Object.entries(LAYOUTS)) {
   Deno.test({
     name: `a cluster forms, serves and fails over in the layout "${name}"`,
     ignore: selected?.includes(name) === false,
-    fn: (t) => followStory(t, layout, { hasFailover: true }),
+    fn: (t) => followStory(t, layout),
   });
 }

@@ -16,8 +16,8 @@ import {
 } from "../../e2e/support/firewall_steps.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { isWhole, joinAddress, step } from "../../e2e/support/live_cluster.ts";
-import { buildProvider } from "../../e2e/network/layouts/provider.ts";
-import type { Layout } from "../../e2e/network/layouts/table.ts";
+import { buildProvider } from "./provider.ts";
+import type { Layout } from "./table.ts";
 
 const IMAGE = "test/web:1";
 const at = (node: string) => `deploy: { placement: { constraints: [node.hostname == ${node}] } }`;

@@ -13,8 +13,8 @@ import { listedMembers } from "../../e2e/support/listed.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { joinAddress, step } from "../../e2e/support/live_cluster.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
-import { buildProvider } from "../../e2e/network/layouts/provider.ts";
-import { type Layout, LAYOUTS } from "../../e2e/network/layouts/table.ts";
+import { buildProvider } from "./provider.ts";
+import { type Layout, LAYOUTS } from "./table.ts";
 
 const COMPOSE = `
 services:
