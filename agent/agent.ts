@@ -157,7 +157,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
   const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
-  const [proxy, { engine, images, networks, check: runtimeCheck, adopted, watchResolvers }] =
+  const [proxy, { engine, images, networks, check: runtimeCheck, processes, adopted, watchResolvers }] =
     await openTogether(stack, [
       openProxy({
         bindHosts: config.proxyBindHosts,
@@ -199,6 +199,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         engine,
         adopted,
         runtimeCheck,
+        processes,
         images,
         fence,
         blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, diskReserve: config.diskReserve, log })),

@@ -34,6 +34,7 @@ import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { FolderMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
 import { Allowlist } from "./allowlist.ts";
+import { type RuntimeProcesses, runtimeProcesses } from "./container/runtime_processes.ts";
 
 export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   /** Absolute path of the directory for persistent data: images, logs, network records, and a private containerd's data. */
@@ -99,6 +100,7 @@ export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDispos
   readonly containerd: ContainerdInfo;
   /** Check whether containers can be started. The caller starts it. */
   readonly check: RuntimeCheck;
+  readonly processes: RuntimeProcesses;
   /** The containers that existed when the runtime was opened. */
   readonly adopted: readonly ContainerInfo[];
   /** Keeps the resolv.conf of containers in step with the host's, until disposal. It begins by visiting each container. */
@@ -247,6 +249,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     io,
     containerd,
     check,
+    processes: runtimeProcesses(supervisor, { engine, namespace: containerdNamespace }),
     adopted,
     watchResolvers: () => watchResolvers((host, signal) => engine.renewResolvers(host, signal), log),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),

@@ -1,7 +1,7 @@
 /**
  * A node is its wings, opened in the order that {@linkcode startNode} shows. Each wing's mod.ts opens the features in it.
  * later_wings.ts has the calls against that order. cluster_gossip.ts passes what gossip hears to the wings, and cluster_effects.ts what
- * the cluster's core decides.
+ * the cluster's core decides. conditions/ finds out whether the node can do its work.
  */
 
 import type { Ballast } from "../../runtime/ballast.ts";
@@ -42,6 +42,8 @@ import { connectGossip, sayHowToJoin } from "./cluster_gossip.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
 import { LaterWings } from "./later_wings.ts";
 import { AgentMetrics } from "./metrics.ts";
+import type { RuntimeProcesses } from "../../runtime/container/runtime_processes.ts";
+import { NodeConditions } from "./conditions/mod.ts";
 
 /** What a node needs from its machine. agent.ts passes the real ones, tests pass fakes. */
 export interface NodeOptions {
@@ -50,6 +52,7 @@ export interface NodeOptions {
   adopted?: readonly ContainerInfo[];
   /** Result of the check whether the engine can start containers. */
   runtimeCheck: Readonly<Pick<RuntimeCheck, "failure" | "hasResult">>;
+  processes: RuntimeProcesses;
   images: Images;
   /** Ends workloads whose volumes have lost their lease. */
   fence: Fence;
@@ -95,7 +98,7 @@ export interface NodeOptions {
   stop: () => void;
   /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
   restart: () => void;
-  /** Ends the agent at once, because its disk hangs or its machine is a clone. */
+  /** Ends the agent at once, because its machine is a clone. */
   crash: () => void;
   log: Log;
 }
@@ -196,6 +199,7 @@ export async function startNode(
     addresses,
     later,
   });
+  stack.add(new NodeConditions(node, { ...machine, cluster, manager, storage, apps: desired.apps }));
   const tokens = openAccess(node, { cluster, audit });
   later.opened.wings = { cluster, network, scheduling };
 

@@ -115,8 +115,6 @@ export async function openStorageRecords(
 }
 
 export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "images" | "manager" | "audit"> {
-  /** Ends the agent at once, because its disk hangs. */
-  crash: () => void;
   ballast: MirrorsOptions["ballast"];
   cluster: ClusterWing;
   localTrust: { policies: { gate: Pick<ShareImagesOptions, "signatureRules"> } };
@@ -134,6 +132,8 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   backups: NodeBackups;
   takeovers: Takeovers;
   volumeFailover: VolumeFailover;
+  /** See `Mirrors.failedVolumes`. */
+  failedVolumes(): string[];
   /** Loads the restores that the last agent left unfinished. After the join, call the result: it lets workloads mount volumes. */
   prepareJoin(): Promise<() => Promise<void>>;
   /** Deletes the copies of failed moves and unused images periodically, until the agent stops. */
@@ -193,7 +193,6 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     records,
     registers,
     files: disk.copyFiles,
-    crash: options.crash,
     ballast: options.ballast,
     manager,
     volumes,
@@ -223,6 +222,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     ...stored,
     backups,
     takeovers: mirrors.takeovers,
+    failedVolumes: mirrors.failedVolumes,
     volumeFailover: new VolumeFailover(mirrors.takeovers, backups.lostVolumes),
     async prepareJoin() {
       const continueRestores = await backups.inPlace.load();

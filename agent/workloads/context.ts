@@ -31,6 +31,7 @@ import {
 import type { VolumeProvider } from "./volume_provider.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { Allowlist } from "../../runtime/allowlist.ts";
+import type { Condition } from "../cluster/state/core/liveness/conditions.ts";
 
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
@@ -71,6 +72,8 @@ export interface WorkloadManagerOptions {
   backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
+  /** Returns the conditions of this node. With any, it admits no workload. */
+  conditions?: () => readonly Condition[];
   /** Disk space for the time when the disk is full; absent for none. */
   ballast?: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
   /** What workloads may use of this node. */

@@ -8,7 +8,9 @@ import type { Workload } from "./workload.ts";
 
 /** Converts a workload to its API message. Redacts arguments and the values of environment variables, which may be secret. */
 export function workloadState(workload: Workload, url: string, restoreNotice = ""): WorkloadState {
-  const { id, phase, reason, record } = workload;
+  const { id, record, givenUp } = workload,
+    hasEndedUnseen = workload.phase === "running" && givenUp?.hasEnded;
+  const { phase, reason } = hasEndedUnseen ? { phase: "backing-off", reason: givenUp.reason } : workload;
   return create(WorkloadStateSchema, {
     id,
     sourceRequest: redactRequest(record.request),
@@ -18,6 +20,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     generation: BigInt(record.generation),
     restarts: record.restarts,
     crashes: workload.crashes,
+    givenUp: givenUp?.reason,
     url,
     address: workload.address,
     memoryShareBytes: BigInt(workload.memoryShareBytes ?? 0),

@@ -52,7 +52,14 @@ export interface WorkloadsOptions extends
   disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
   later: Pick<
     WorkloadManagerOptions,
-    "addressSupply" | "transfers" | "dependenciesOf" | "groupOf" | "isRemoving" | "routes" | "onChange"
+    | "addressSupply"
+    | "conditions"
+    | "transfers"
+    | "dependenciesOf"
+    | "groupOf"
+    | "isRemoving"
+    | "routes"
+    | "onChange"
   >;
 }
 
@@ -80,6 +87,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     secrets,
     backupProgram,
     runtimeCheck,
+    conditions: options.later.conditions,
     ballast,
     addressSupply,
     transfers,

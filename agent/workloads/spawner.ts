@@ -29,6 +29,7 @@ import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 import { parseContainerOptions } from "../spec/container_options.ts";
+import { conditionText } from "../cluster/state/core/liveness/conditions.ts";
 
 /** Maximum number of volumes that a warning lists by path. */
 export const MAX_NAMED_VOLUMES = 8;
@@ -108,14 +109,13 @@ export async function checkAdmission(
 }
 
 /**
- * Throws if this node admits no workload at all: it cannot start containers, it is stopping, or its disk is full. Also throws if
+ * Throws if this node admits no workload at all: it has a condition, it is stopping, or its disk is full. Also throws if
  * `runtime` selects a virtual machine that it cannot run.
  */
 export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
   const { runtimeCheck, ballast, engine } = context.options;
-  if (runtimeCheck?.failure !== undefined) {
-    throw new RuntimeError("precondition", `Cannot admit the workload: ${runtimeCheck.failure}`);
-  }
+  const failure = runtimeCheck?.failure ?? conditionText(context.options.conditions?.() ?? []);
+  if (failure !== undefined) throw new RuntimeError("precondition", `Cannot admit the workload: ${failure}`);
   checkRunning(context);
   await ballast?.requireRoom("spawn the workload");
   if (runtime !== undefined && isVm({ runtime })) await engine.checkRuntime(runtime);

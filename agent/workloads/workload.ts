@@ -50,6 +50,13 @@ export interface WorkloadBackup {
   problem: string;
 }
 
+/** Why a node cannot serve a workload, and asks the others to take it over. */
+export interface GivenUp {
+  reason: string;
+  /** Whether its processes have ended, which the runtime may be unable to report. */
+  hasEnded: boolean;
+}
+
 /** The instance of a workload on the destination node of a move. */
 export interface Successor {
   nodeId: string;
@@ -70,7 +77,7 @@ export interface Hold extends Successor {
 
 /**
  * In-memory state of a workload on this node. Only the code of this folder modifies it; other code sets only
- * `proof`.
+ * `proof` and `givenUp`.
  */
 export class Workload {
   phase: Phase = "starting";
@@ -103,6 +110,8 @@ export class Workload {
   bootedFromMs?: number;
   /** Warning that the workload is near its disk limit; absent otherwise. */
   diskWarning?: string;
+  /** Set while a fault of the node keeps it from serving. */
+  givenUp?: GivenUp;
   /** Stop in progress, shared by concurrent stop calls; absent otherwise. */
   stopping?: Promise<void>;
   /** Lease that keeps the process stopped while another node copies the latest changes of the volumes; absent otherwise. */
@@ -228,6 +237,13 @@ export class Workload {
     this.#changed(this);
   }
 
+  setGivenUp(givenUp: GivenUp | undefined): void {
+    if (this.givenUp?.reason === givenUp?.reason && this.givenUp?.hasEnded === givenUp?.hasEnded) return;
+    this.givenUp = givenUp;
+    this.version++;
+    this.#changed(this);
+  }
+
   setDiskWarning(warning: string | undefined): void {
     if (this.diskWarning === warning) return;
     this.diskWarning = warning;
@@ -281,7 +297,7 @@ export class Workload {
       createdAtMs,
       startedAtMs,
       spec,
-      address: isServing ? containerAddress : undefined,
+      address: isServing && !this.givenUp?.hasEnded ? containerAddress : undefined,
       containerAddress,
     };
   }

@@ -186,6 +186,7 @@ export function memberJson(member: Member) {
     workloads,
     rttMs,
     isSelf,
+    ...member.conditions.length > 0 && { conditions: member.conditions },
     ...member.tunnel && { tunnel: pathJson(member.tunnel) },
     ...member.entry.length > 0 &&
       { entry: member.entry.map(({ subject, isHolder, problem }) => ({ subject, isHolder, problem })) },

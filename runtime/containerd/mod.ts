@@ -6,6 +6,7 @@
 
 import { sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
+import { signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
@@ -85,6 +86,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
   #supervising?: Promise<void>;
   #info?: ContainerdInfo;
   #restarts = 0;
+  #isRestarting = false;
 
   constructor(options: ContainerdSupervisorOptions) {
     this.#options = options;
@@ -106,6 +108,19 @@ export class ContainerdSupervisor implements AsyncDisposable {
   /** Number of restarts of the private containerd. */
   get restarts(): number {
     return this.#restarts;
+  }
+
+  /** Process id of the private containerd; undefined while none runs. */
+  get pid(): number | undefined {
+    return this.#process?.hasEnded ? undefined : this.#process?.pid;
+  }
+
+  /** Kills the private containerd because it hangs, so that it is started again. Spares one whose start has time left. */
+  kill(): void {
+    const { pid } = this;
+    if (pid === undefined || this.#isRestarting) return;
+    this.#options.log.warn("containerd does not answer, killing it", { pid });
+    signalProcess(pid, "SIGKILL");
   }
 
   /** Describes the containerd in use. Throws an Error before {@linkcode start}. */
@@ -201,7 +216,9 @@ export class ContainerdSupervisor implements AsyncDisposable {
         if (signal.aborted) return;
         startedMs = performance.now();
         this.#restarts++;
+        this.#isRestarting = true;
         process = await this.#restart();
+        this.#isRestarting = false;
       }
     } finally {
       clearInterval(bounding);

@@ -257,10 +257,11 @@ export function handlesOf({ features }: RunningNode): Handles {
 
 /** Returns the options of a node that needs no token and no keys, on a machine of fakes whose disk is never full. */
 export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
-  const done = () => Promise.resolve();
+  const done = () => Promise.resolve(), no = () => Promise.resolve(false);
   return {
     engine: new MemoryEngine(),
     runtimeCheck: { failure: undefined, hasResult: true },
+    processes: { ping: done, isBusy: no, restart() {}, hasEnded: no, kill: done },
     images: NO_IMAGES,
     fence: new MemoryFence(),
     blocks: Object.assign(new MemoryBlockStore(), { lacking: "qemu-storage-daemon is missing" }),

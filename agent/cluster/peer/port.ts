@@ -18,6 +18,7 @@ import type { PeerKeys } from "./handshake/peer_keys.ts";
 import { HandshakeError } from "./handshake/messages.ts";
 import { PEER_LIMITS, type PeerLimits } from "./limits.ts";
 import type { Observe } from "./metrics.ts";
+import { answerEcho, ECHO } from "./echo.ts";
 
 /**
  * First byte of a TLS connection: a handshake record (RFC 8446 §5.1). Memberlist streams never start with it.
@@ -70,7 +71,7 @@ export interface SelfAuthenticating {
 
 /**
  * Port of a node for gossip (UDP and TCP) and calls (TCP). The first byte of a TCP connection determines its protocol: TLS
- * connections carry calls of other agents; all others are memberlist streams for {@linkcode PeerPort.transport}.
+ * connections carry calls of other agents; all others but echoes are memberlist streams for {@linkcode PeerPort.transport}.
  */
 export class PeerPort implements AsyncDisposable {
   /** Transport for gossip: UDP packets and TCP streams. Gossip owns and disposes it. */
@@ -181,6 +182,7 @@ export class PeerPort implements AsyncDisposable {
       socket.off("end", ended);
       socket.unshift(bytes);
       if (bytes[0] === TLS_HANDSHAKE) return this.#begin(socket, place);
+      if (bytes[0] === ECHO) return answerEcho(socket);
       place.release();
       observe?.({ kind: "stream" });
       this.transport.accept(nodeStream(socket), plainAddress(socket.remoteAddress ?? ""));

@@ -26,6 +26,7 @@ import { clientName } from "../../rpc/principal.ts";
 import { entryNodes, entryRoles } from "../../network/entry/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 /** Maximum timeout that a client may set for a Serf query, milliseconds. A request beyond the limit gets `invalid_argument`. */
 export const MAX_QUERY_MS = 600_000;
@@ -178,6 +179,7 @@ function memberMessage(
     kind: node?.kind === "hypercore" ? "hypercore" : header === undefined ? "serf" : "hypercore-go",
     agentVersion: header?.agentVersion ?? "",
     cordoned: header?.cordoned ?? false,
+    conditions: node !== undefined && status === "alive" ? conditionsOf(node) : [],
     workloads: node?.workloads ?? 0,
     verified: node?.isVerified ?? false,
     rttMs: id === membership.self.id ? undefined : membership.rttMs(name),

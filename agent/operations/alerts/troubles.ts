@@ -4,6 +4,7 @@ import { TROUBLES } from "../../scheduling/apps/core/troubles.ts";
 import { lateBackups, lateOffsite } from "../loss/core/findings.ts";
 import type { NodeInfo, Snapshot, VolumeInfo } from "../loss/core/snapshot.ts";
 import { copyAlarm, divergence } from "../../storage/volumes/core/mirroring.ts";
+import { conditionText } from "../../cluster/state/core/liveness/conditions.ts";
 
 /** Something that is wrong now. Its kind and subject identify it. */
 export type Trouble = Omit<TroubleMessage, "$typeName">;
@@ -58,7 +59,9 @@ function ofVolume({ register }: VolumeInfo, { nodes }: Snapshot): Trouble[] {
   return alarm ? [{ kind: "volume", subject, status, text: `${alarm.text}; ${alarm.remedy}` }] : [];
 }
 
-function ofNode({ name: subject, life }: NodeInfo): Trouble[] {
+function ofNode({ name: subject, life, conditions = [] }: NodeInfo): Trouble[] {
+  const text = conditionText(conditions);
+  if (text !== undefined) return [{ kind: "node", subject, status: "cannot serve", text }];
   if (life === "live" || life === "revoked") return [];
   return [{
     kind: "node",

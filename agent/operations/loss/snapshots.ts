@@ -39,7 +39,7 @@ import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from 
 const MAX_ASKED = 32;
 
 export interface SnapshotsOptions {
-  core: Pick<ClusterCore, "nodes" | "list" | "replicas" | "find" | "headcount" | "isStopped">;
+  core: Pick<ClusterCore, "nodes" | "list" | "reads" | "replicas" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
   requestRecords: Pick<StoredRequests, "ofNode">;
@@ -180,6 +180,7 @@ export class Snapshots {
         tags: { ...member?.tags, ...header?.tags },
         version: header?.agentVersion ?? "",
         isCordoned: header?.cordoned ?? false,
+        ...member?.status === "alive" && { conditions: core.reads.conditions(id) },
         capabilities: header?.beacon?.nodeCapabilities,
         free: {
           milliCpus: Math.max(0, milliCpus - usedMilliCpus),

@@ -25,6 +25,7 @@ import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import type { AbsentHolder, AppStep } from "./core/situation.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -314,7 +315,9 @@ export class LiveAppsView implements AppsView {
       const live = this.#options.core.nodes().filter(({ life, kind }) =>
         life === "live" && kind === "hypercore"
       );
-      this.#ranking = { nodes: new Rendezvous(live.map(({ id }) => id)), atMs: nowMs };
+      // A controller must store the progress of its rollouts.
+      const able = live.filter((node) => !conditionsOf(node).includes("disk"));
+      this.#ranking = { nodes: new Rendezvous(able.map(({ id }) => id)), atMs: nowMs };
     }
     const rank = this.#ranking.nodes.position(`app/${application}`, this.#options.nodeId, { most: MAX_RANK });
     return rank < 0 || rank >= MAX_RANK ? Infinity : rank;

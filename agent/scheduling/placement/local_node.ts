@@ -313,7 +313,9 @@ export class LocalNode {
     const { manager, config, policyContext, beacon } = this.#options;
     const { capacity, usage } = manager;
     return {
-      workloads: manager.list().map((workload) => this.#state(workload)),
+      // A container that this node cannot remove must hold up no update.
+      workloads: manager.list().filter(({ phase, givenUp }) => phase !== "stopping" || !givenUp?.hasEnded)
+        .map((workload) => this.#state(workload)),
       capacity: {
         $typeName: "cluster.services.api.Capacity",
         milliCpus: capacity.milliCpus,

@@ -37,8 +37,8 @@ export interface MirrorContext {
   moveAway: (id: string) => Promise<void>;
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
   evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
-  /** Ends the agent at once, without using a disk, so that the other nodes take this one for failed. */
-  crash: () => void;
+  /** Returns the requests of the workloads that a node has given up. */
+  givenUpBy: (nodeId: string) => VmSpawnRequest[];
   /** Emits a message to `hypercore events`. */
   note: (text: string) => void;
   /** Aborts when the agent stops. */

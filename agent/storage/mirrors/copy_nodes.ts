@@ -16,6 +16,8 @@ import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
 import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { echoes, FULL_ECHO_BYTES } from "../../cluster/peer/echo.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -46,15 +48,26 @@ export class CopyNodes {
     return this.#live().some(({ id }) => id === nodeId);
   }
 
+  /** Reports whether a node is live, and can write to its disk. */
+  canStore(nodeId: string): boolean {
+    return this.#live().some((node) => node.id === nodeId && !conditionsOf(node).includes("disk"));
+  }
+
   /** Probes a node's machine; see {@linkcode measureLoss}. */
   async loss(nodeId: string, options: ProbeSeries & { signal: AbortSignal }): Promise<number> {
     const address = this.#options.membership.locate(nodeId);
     return address === undefined ? 1 : await measureLoss(address, options);
   }
 
-  /** Reports whether a node's agent answers a call before `signal` aborts. */
-  isResponsive(nodeId: string, signal: AbortSignal): Promise<boolean> {
-    return this.#options.network.peer(nodeId).checkNodes({}, { signal }).then(() => true, () => false);
+  /** Reports whether a node's agent answers a call, and a message of full size, before `signal` aborts. */
+  async isResponsive(nodeId: string, signal: AbortSignal): Promise<boolean> {
+    const { core, membership, network } = this.#options, address = membership.locate(nodeId);
+    const [self] = core.nodes(), sizeBytes = conditionsOf(self).includes("network") ? 1 : FULL_ECHO_BYTES;
+    const answers = await Promise.all([
+      network.peer(nodeId).checkNodes({}, { signal }).then(() => true, () => false),
+      address !== undefined && echoes(address, { sizeBytes, signal }),
+    ]);
+    return !answers.includes(false);
   }
 
   /** Throws `unavailable` if the link to a node loses too many packets for a mirror. */
@@ -99,10 +112,12 @@ export class CopyNodes {
     const chosen: Candidate[] = [], reasons: string[] = [];
     for (const candidate of candidates) {
       if (chosen.length >= count) break;
-      const reason = await this.client(candidate.id).probe({ neededBytes }).then(
-        ({ refusal }) => refusal,
-        reasonOf,
-      );
+      const reason = !this.canStore(candidate.id)
+        ? "it cannot write to its disk"
+        : await this.client(candidate.id).probe({ neededBytes }).then(
+          ({ refusal }) => refusal,
+          reasonOf,
+        );
       if (reason === "") chosen.push(candidate);
       else reasons.push(`${candidate.name}: ${reason}`);
     }

@@ -37,6 +37,8 @@ export class HeldVolume {
   readonly conversions: Conversions;
   /** Result of the latest measurement. */
   usage: CopyUsage | undefined;
+  /** Whether this node's own copy took no writes when it was last mounted. The node then gives up the volume's workloads. */
+  hasDiskFailed = false;
   readonly #context: MirrorContext;
   readonly #ended = new AbortController();
   /** Error of the latest iteration of each background loop, by the name of the loop. */
@@ -220,6 +222,7 @@ export class HeldVolume {
       if (mount.copy.holder.isIdle() && performance.now() < this.#healthyUntilMs) return;
       this.#healthyUntilMs = 0;
       const state = await mount.dropFailedMirrors();
+      this.hasDiskFailed = state?.kind === "disk-hangs" || (state?.kind === "disk-failed" && !state.isFull);
       if (state?.kind === "serving" && state.stalled.length === 0) {
         // Ends between two ticks.
         this.#healthyUntilMs = performance.now() + IDLE_WATCH_MS - WATCH_MS / 2;
@@ -230,16 +233,12 @@ export class HeldVolume {
       if (state?.kind === "read-only") {
         await this.#restart("its file system has turned read-only after an error, and is checked");
       }
-      if (state?.kind === "disk-hangs") {
-        if (this.#canLeave()) this.#crash();
-        throw new Error("the disk of its node hangs");
-      }
+      if (state?.kind === "disk-hangs") throw new Error("the disk of its node hangs");
       if (state?.kind === "disk-failed") {
-        const reason = state.isFull
-          ? "the disk of its node is full; free space there"
-          : `the disk of its node fails: ${state.reason}`;
+        if (!state.isFull) throw new Error(`the disk of its node fails: ${state.reason}`);
+        const reason = "the disk of its node is full; free space there";
         if (this.#canLeave()) return await this.#restart(reason, () => this.#leave());
-        if (state.isFull) await mount.retryWrites();
+        await mount.retryWrites();
         throw new Error(reason);
       }
       this.#servedMs = performance.now();
@@ -308,7 +307,7 @@ export class HeldVolume {
   /** Reports whether `min_copies` needs a new copy, which can be made only without a mount. */
   #hasLostNeededMirror(): boolean {
     const { value } = this.mount;
-    return mirrorsInSync(value).filter(({ nodeId }) => this.#context.nodes.isLive(nodeId)).length + 1 <
+    return mirrorsInSync(value).filter(({ nodeId }) => this.#context.nodes.canStore(nodeId)).length + 1 <
       minCopiesOf(value);
   }
 
@@ -334,15 +333,6 @@ export class HeldVolume {
     this.#nextMoveMs = performance.now() + RETRY_MS;
     const [user] = manager.usersOf(this.mount.name);
     if (user !== undefined) await moveAway(user.id);
-  }
-
-  /** Crashes the agent so that a mirror takes over. An orderly move would have to write to the hanging disk. */
-  #crash(): void {
-    const { log, crash } = this.#context;
-    log.error("the agent exits, because its disk hangs and a mirror can take over", {
-      volume: this.mount.name,
-    });
-    crash();
   }
 
   /** Creates the directory of a volume that this node has taken over. */

@@ -48,7 +48,7 @@ export function openCopyFiles(
 
 export interface MirrorsOptions
   extends
-    Pick<MirrorContext, "nodeId" | "registers" | "files" | "ballast" | "manager" | "crash" | "log">,
+    Pick<MirrorContext, "nodeId" | "registers" | "files" | "ballast" | "manager" | "log">,
     Pick<CopyNodesOptions, "network" | "enrolled"> {
   config: AgentConfig;
   cluster: Cluster;
@@ -63,6 +63,8 @@ export interface MirrorsOptions
 /** The mirrored volumes of a node. */
 export interface Mirrors extends Feature {
   takeovers: Takeovers;
+  /** Returns the names of the volumes that this node holds, and whose writes its disk fails. */
+  failedVolumes(): string[];
   /** Ends all mounts and exports after the workloads have stopped, because the machine shuts down. Never throws. */
   shutDown(): Promise<void>;
 }
@@ -81,6 +83,8 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   let upkeep: Promise<void> | undefined;
   return {
     takeovers,
+    failedVolumes: () =>
+      held.list().filter(({ hasDiskFailed }) => hasDiskFailed).map(({ mount }) => mount.name),
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),
       access: {
@@ -164,7 +168,10 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
         .map(({ workload }) => workload.id);
       options.cluster.driver.input((nowMs) => core.evacuate(nowMs, { ids, from }));
     },
-    crash: options.crash,
+    givenUpBy: (from) =>
+      core.reads.workloadIds(from).flatMap((id) => core.reads.instances(id))
+        .filter(({ nodeId, workload }) => nodeId === from && workload.givenUp !== "")
+        .flatMap(({ workload }) => workload.sourceRequest ?? []),
     note(text) {
       log.info("mirrors", { note: text });
       events.emit(config.nodeName, { case: "note", value: text });

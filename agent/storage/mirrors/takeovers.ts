@@ -40,7 +40,7 @@ export class Takeovers {
 
   /**
    * Takes the volumes of a failed node's workload and of its group, all or none. Does nothing if none is mirrored. Throws `precondition`
-   * if that would lose writes or their holder is reachable, and `unavailable` without a majority. `signal` ends only the wait for its turn.
+   * if that would lose writes or their holder still serves them, and `unavailable` without a majority. `signal` ends only the wait for its turn.
    */
   async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">, signal?: AbortSignal): Promise<void> {
     const { groups, apps, takeoverQueue: queue } = this.#context;
@@ -64,7 +64,9 @@ export class Takeovers {
   async #takeLost(known: readonly Register[]): Promise<boolean> {
     const { nodes, nodeId } = this.#context;
     const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
-    const kept = lost.find(({ holder }) => nodes.isLive(holder) && !this.#isBlamed(holder));
+    const kept = lost.find((value) =>
+      nodes.isLive(value.holder) && !this.#isBlamed(value.holder) && !this.#isGivenUp(value)
+    );
     if (kept !== undefined) {
       throw refusal(kept.name, {
         action: "take over",
@@ -189,6 +191,13 @@ export class Takeovers {
       if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);
     }
     await allDone(values.map(({ name }) => this.#held.require(name).open({ isPromoted: true })));
+  }
+
+  #isGivenUp({ id, holder }: Register): boolean {
+    const { groups, givenUpBy } = this.#context;
+    return givenUpBy(holder).some((request) =>
+      groups.ofWorkload(requestedVolumes(request), request.replica).some((value) => value.id === id)
+    );
   }
 
   #isBlamed(holder: string): boolean {

@@ -323,7 +323,7 @@ export class VolumeMount {
     const refused = this.#refused, minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
     await this.#run(
-      mount(this.primary, { isUsable: ({ nodeId }) => nodes.isLive(nodeId), newId: randomId }),
+      mount(this.primary, { isUsable: ({ nodeId }) => nodes.canStore(nodeId), newId: randomId }),
     ).catch((error) => {
       if (error instanceof CopiesMissingError && minCopies > 1) {
         this.#refused = { error, minCopies, untilMs: performance.now() + REMOUNT_MS };

@@ -50,7 +50,11 @@ export async function members(
       member.isSelf ? `${member.name}*` : member.name,
       member.id,
       member.address,
-      member.cordoned ? `${member.status},cordoned` : member.status,
+      [
+        member.status,
+        ...member.conditions.map((each) => `bad-${each}`),
+        ...member.cordoned ? ["cordoned"] : [],
+      ].join(),
       ...hasEntry ? [entryText(member)] : [],
       member.kind,
       member.agentVersion,

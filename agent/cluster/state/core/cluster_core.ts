@@ -36,6 +36,7 @@ import { StateTracker } from "./state_tracker.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./witnesses.ts";
+import { conditionText, type ProbeResults } from "./liveness/conditions.ts";
 
 /** Least time between two effects `message-refused`, so that a member cannot fill the log; milliseconds. */
 const REFUSAL_REPORT_MS = 60_000;
@@ -123,6 +124,20 @@ export class ClusterCore {
     return this.#input(nowMs, () => {
       this.#local = local;
       this.#updateOwn();
+    });
+  }
+
+  /** Handles a change of the results of this node's probes. */
+  probed(nowMs: number, results: ProbeResults): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      const before = this.#context.probes;
+      this.#context.probes = results;
+      this.#updateOwn();
+      // Only a heartbeat is small enough for a bad link.
+      if (results.failed.includes("network") !== before.failed.includes("network")) {
+        this.#heartbeats.ask(this.#context.ring.watchers().map(({ id }) => id));
+        this.#announcer.refute(this.#context.nowMs);
+      }
     });
   }
 
@@ -261,6 +276,8 @@ export class ClusterCore {
 
   /** Handles the result of the effect `ask-witness`. */
   witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
+    // A small answer can pass a bad link, and does not show that its node can serve.
+    if (this.#context.table.get(question.nodeId)?.hasBadLink) return [];
     return this.#input(nowMs, () => this.#failover.witnesses.answered(question, unreachable));
   }
 
@@ -329,6 +346,11 @@ export class ClusterCore {
     return this.#reads.nodes(this.#selfMember);
   }
 
+  /** Returns the addresses of the few live nodes that watch this one. */
+  watcherAddresses(): ClusterMember["address"][] {
+    return this.#context.ring.watchers().map(({ member }) => member.address);
+  }
+
   /** Returns the reachability of another node; undefined if it is not in the member list. */
   lifeOf(nodeId: string): NodeSummary["life"] | undefined {
     return this.#context.table.get(nodeId)?.life;
@@ -340,7 +362,7 @@ export class ClusterCore {
   }
 
   /** Further queries, for the history of incidents. */
-  get reads(): Pick<Reads, "instances" | "presence" | "tag" | "workloadIds"> {
+  get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "tag" | "workloadIds"> {
     return this.#reads;
   }
 
@@ -536,7 +558,8 @@ export class ClusterCore {
   }
 
   #lifeChanged(view: NodeView): void {
-    const change = view.life === "live" ? "sends heartbeats again" : "sends no heartbeats";
+    const fault = view.hasBadLink ? `counts as failed: ${conditionText(["network"])}` : "sends no heartbeats";
+    const change = view.life === "live" ? "sends heartbeats again" : fault;
     this.#context.note(view.id, `Node "${view.member.name}" ${change}`);
     this.#context.touch(view);
     this.#context.absent.changed([view]);

@@ -21,6 +21,7 @@ import { TAG } from "./tags.ts";
 import { Tombstones } from "./tombstones.ts";
 import { WatchRing } from "./liveness/watch_ring.ts";
 import { changeOf } from "./workload_change.ts";
+import { type Condition, conditionsOf, type ProbeResults } from "./liveness/conditions.ts";
 
 export interface ClusterCoreOptions {
   node: { id: string; name: string; ip: string };
@@ -82,6 +83,8 @@ export class CoreContext {
   refresh: (nodeId: string) => void = () => {};
   /** Asks the live nodes that were not heard from after `sinceMs` for a heartbeat. Set by `Heartbeats`. */
   callRoll: (sinceMs: number) => void = () => {};
+  /** Latest results of the probes of this node. */
+  probes: ProbeResults = { failed: [], inDoubt: [] };
   #effects: ClusterEffect[] = [];
   readonly #counts = new Map<ClusterEffect["kind"], number>();
   #rankings: { all?: Rendezvous; standalone?: Rendezvous } = {};
@@ -176,7 +179,9 @@ export class CoreContext {
     const before = new Map(own.workloads);
     const rankBefore = own.header.rank;
     const workloads = rank.state(local.workloads, nowMs);
-    const updates = own.update({ ...local, workloads, rank: rank.rank }, {
+    const { failed } = this.probes;
+    const tags = failed.length === 0 ? local.tags : { ...local.tags, [TAG.conditions]: failed.join() };
+    const updates = own.update({ ...local, workloads, tags, rank: rank.rank }, {
       steadyMs: nowMs,
       wallMs,
     });
@@ -195,6 +200,13 @@ export class CoreContext {
     const effects = this.#effects;
     this.#effects = [];
     return effects;
+  }
+
+  /** Returns the conditions that a node has last reported, which may be this one. */
+  conditions(nodeId: string): readonly Condition[] {
+    if (nodeId === this.selfId) return this.probes.failed;
+    const view = this.table.get(nodeId);
+    return conditionsOf({ header: view?.state?.header, hasBadLink: view?.hasBadLink });
   }
 
   /** Returns the ids of the live Hypercore nodes, including this one. */

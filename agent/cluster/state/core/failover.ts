@@ -37,7 +37,7 @@ export interface FailoverOptions {
 }
 
 /**
- * Reschedules this node's share of the workloads of failed nodes, including all replicas of applications. Also decides which spawn
+ * Reschedules this node's share of the workloads of failed nodes, and of those that live nodes have given up. Also decides which spawn
  * requests are stored for that, and when they are removed.
  */
 export class Failover implements RescheduleView {
@@ -112,7 +112,7 @@ export class Failover implements RescheduleView {
     const { absent, table, selfId } = this.#context;
     for (const id of this.#expiring) {
       const best = this.#best(id), overdueMs = this.#overdueMs(id);
-      if (best === undefined || overdueMs < 0) continue;
+      if (best === undefined || overdueMs < 0 || this.#isGivenUp(best)) continue;
       const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
       if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;
       const { nodeId: from, state: { generation } } = best, view = table.get(from);
@@ -235,7 +235,8 @@ export class Failover implements RescheduleView {
     if (best === undefined || this.#overdueMs(id) >= 0) return undefined;
     // The workloads of an absent node are known only from the records. It is awaited if it may just have shut down.
     const absent = this.#context.absent.get(best.nodeId);
-    const view = this.#context.table.get(best.nodeId), failedMs = (absent ?? view)?.deadMs;
+    const view = this.#context.table.get(best.nodeId), isGivenUp = this.#isGivenUp(best);
+    const failedMs = isGivenUp ? 0 : (absent ?? view)?.deadMs;
     // The earliest possible failover. While a node still writes to its mirrors, `isAllowed` holds it back.
     const failover = this.#decide(best.state, {
       agent: failedMs === undefined ? "stopped" : "failed",
@@ -244,8 +245,9 @@ export class Failover implements RescheduleView {
     if (!failover.failsOver) return undefined;
     const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
     if (failover.data === "backup" && !hasBackup) return undefined;
-    // A clean shutdown must not cause a restore, which would lose writes.
-    if (failover.data === "backup" && absent?.isAwaited) return undefined;
+    // Neither a clean shutdown nor a condition may cause a restore, which would lose writes.
+    const isAlive = isGivenUp || (view?.life === "stale" && view.hasBadLink);
+    if (failover.data === "backup" && (absent?.isAwaited || isAlive)) return undefined;
     const deadMs = failedMs ?? view?.heardMs ?? 0;
     // Nobody may have seen an absent node fail: it can be the last one to start.
     const waitMs = Math.max(failover.afterMs, absent === undefined ? 0 : QUORUM_REGAINED_MS);
@@ -268,6 +270,10 @@ export class Failover implements RescheduleView {
   }
 
   isAllowed(lost: LostWorkload): boolean {
+    const { rank, probes, nowMs } = this.#context;
+    if (this.#isGivenUp(this.#best(lost.id)!)) {
+      return probes.inDoubt.length === 0 && (this.#quorum === "none" || rank.isSteady(nowMs));
+    }
     // Both are evaluated, so that mirrors and witnesses are asked at the same time.
     const isDue = this.unattended.isDue(this.#best(lost.id)!);
     return this.#isConfirmed(lost) && isDue;
@@ -316,13 +322,23 @@ export class Failover implements RescheduleView {
     return failoverOf(state, { group: this.#context.requests.sharersOf(state), absence });
   }
 
-  /** Returns the highest-ranked instance of a workload on failed nodes; undefined if a reachable node has an instance in any state. */
+  /** Reports whether a live node has given an instance up. Its signed state says so, which needs no witnesses. */
+  #isGivenUp({ nodeId, state }: Instance): boolean {
+    return state.givenUp !== "" && this.#context.instances.isLive(nodeId);
+  }
+
+  /**
+   * Returns the highest-ranked instance of a workload that is on a failed node, or is given up. Returns undefined if a reachable node
+   * keeps an instance, in any state.
+   */
   #best(id: string): Instance | undefined {
     const { instances, selfId, table } = this.#context;
     const dead: Instance[] = [];
     for (const instance of instances.of(id)) {
       const view = table.get(instance.nodeId);
-      if (instance.nodeId === selfId || view?.life === "live") return undefined;
+      if (instance.nodeId === selfId || (view?.life === "live" && !this.#isGivenUp(instance))) {
+        return undefined;
+      }
       if (view?.kind === "foreign" || instance.state.status === "stopping") continue;
       dead.push(instance);
     }
@@ -379,7 +395,7 @@ export class Failover implements RescheduleView {
     this.#isRankingStale = false;
     this.#replanMs = nowMs + REPLAN_MS;
     for (const view of table.nodes.values()) {
-      if (view.life === "live") continue;
+      if (view.life === "live" && this.#context.conditions(view.id).length === 0) continue;
       for (const id of view.state?.workloads.keys() ?? []) this.check(id);
     }
     absent.touch();

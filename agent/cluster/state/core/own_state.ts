@@ -32,6 +32,7 @@ import type { LocalState, StateSigner, StateVersion } from "./contract.ts";
 import { hashText } from "./rendezvous.ts";
 import { headerDigest, rootHash, signedBytes, stateRoot } from "./state_digest.ts";
 import { type PublishedWorkload, publishedWorkload } from "./published_workload.ts";
+import { conditionsOf } from "./liveness/conditions.ts";
 
 export interface OwnStateOptions {
   node: { id: string; name: string; ip: string };
@@ -283,6 +284,7 @@ export class OwnState {
       incarnation: this.#incarnation,
       version: this.#version,
       hash: rootHash(this.#root),
+      hasBadLink: conditionsOf(this).includes("network"),
     });
   }
 

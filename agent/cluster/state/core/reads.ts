@@ -7,6 +7,7 @@ import type { ClusterMember, StateVersion } from "./contract.ts";
 import { isRunning } from "./instances.ts";
 import { headerDigest, stateRoot } from "./state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
+import type { Condition } from "./liveness/conditions.ts";
 
 /** A node of the cluster as this node sees it. */
 export interface NodeSummary {
@@ -23,6 +24,8 @@ export interface NodeSummary {
   readonly workloads: number;
   /** Whether the signature of the node's state was verified; always true for this node. */
   isVerified: boolean;
+  /** For `conditionsOf`. */
+  hasBadLink?: boolean;
 }
 
 /** An instance of a workload, with the name and reachability of its node. */
@@ -80,23 +83,27 @@ export class Reads {
       workloads: own.workloads.size,
       isVerified: true,
     };
-    const others = Array.from(table.nodes.values(), ({ id, kind, life, member, state }): NodeSummary => ({
-      id,
-      name: member.name,
-      isSelf: false,
-      kind,
-      life,
-      member,
-      header: state?.header,
-      get workloads() {
-        let count = 0;
-        for (const workload of state?.workloads.keys() ?? []) {
-          if (instances.of(workload).some(({ nodeId }) => nodeId === id)) count++;
-        }
-        return count;
-      },
-      isVerified: state?.isVerified ?? false,
-    }));
+    const others = Array.from(
+      table.nodes.values(),
+      ({ id, kind, life, member, state, hasBadLink }): NodeSummary => ({
+        id,
+        name: member.name,
+        isSelf: false,
+        kind,
+        life,
+        member,
+        header: state?.header,
+        hasBadLink,
+        get workloads() {
+          let count = 0;
+          for (const workload of state?.workloads.keys() ?? []) {
+            if (instances.of(workload).some(({ nodeId }) => nodeId === id)) count++;
+          }
+          return count;
+        },
+        isVerified: state?.isVerified ?? false,
+      }),
+    );
     return [self, ...others];
   }
 
@@ -121,6 +128,11 @@ export class Reads {
       lastAliveMs: isKnown ? clock.toWallMs(lastAliveMs) : undefined,
       isUnconfirmed: kind === "hypercore" && !isCurrent,
     };
+  }
+
+  /** Returns the conditions that a node has last reported, which may be this one. */
+  conditions(nodeId: string): readonly Condition[] {
+    return this.#context.conditions(nodeId);
   }
 
   /** Returns a tag of another node's signed state; undefined if it has none. */

@@ -17,7 +17,7 @@ import {
 import { NextDeadline } from "../../../../runtime/lib/next_deadline.ts";
 import type { Rendezvous } from "./rendezvous.ts";
 
-/** A workload that has no live instance because its node failed. */
+/** A workload that has no live instance because its node failed, or that its node has given up. */
 export interface LostWorkload {
   id: string;
   /** Id of the failed node that ran the workload. */
@@ -124,7 +124,7 @@ export class Rescheduler {
   /** Re-evaluates a workload after a change of its instances or the members. */
   check(id: string, nowMs: number): void {
     const lost = this.#options.view.lost(id);
-    const position = lost === undefined ? -1 : this.#position(id);
+    const position = lost === undefined ? -1 : this.#position(lost);
     const known = this.#cases.get(id);
     if (lost === undefined || position < 0) {
       if (known === undefined) return;
@@ -255,10 +255,12 @@ export class Rescheduler {
   }
 
   /** Returns this node's position among the nodes that can reschedule a workload; -1 if it is not one of them. */
-  #position(id: string): number {
+  #position({ id, from }: LostWorkload): number {
     const { selfId, view } = this.#options;
-    const position = view.ranking(id).position(id, selfId, { most: MAX_RESCHEDULERS });
-    return position < MAX_RESCHEDULERS ? position : -1;
+    const ranking = view.ranking(id), position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
+    if (position >= MAX_RESCHEDULERS) return -1;
+    // A live node takes no turn for a workload that it has given up.
+    return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;
   }
 
   #newCase(id: string): Case {

@@ -53,6 +53,8 @@ export interface NodeView {
   state: KnownState | undefined;
   /** Whether `state` is the node's latest state. False after a change of `life`, until the node has confirmed the version. */
   isCurrent: boolean;
+  /** Whether its latest heartbeat has said that its link passes only small packets. */
+  hasBadLink?: boolean;
   /** What the node contributes to the table's {@linkcode VersionSummary}. */
   summand: number;
 }

@@ -139,6 +139,7 @@ export class StateTracker {
     this.#compareRecords(beat.nodeId, beat.records);
     const missing = table.compare(beat);
     if (!isOlder(beat, view.state)) {
+      view.hasBadLink = beat.hasBadLink;
       this.#heard(view, channel);
       view.isCurrent = missing === undefined;
     }

@@ -27,6 +27,7 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
+import { conditionRemedy, conditionText } from "../../../cluster/state/core/liveness/conditions.ts";
 
 const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
 const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
@@ -187,6 +188,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
   const live = [...snapshot.nodes.values()].filter(({ life }) => life === "live");
   return [
     ...majority(snapshot),
+    ...snapshot.nodes.values().flatMap(conditionFindings),
     ...unreachableNodes(snapshot),
     ...live.flatMap(ownProblems),
     ...limitFindings(live),
@@ -230,6 +232,12 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
       remedy: `${life === "revoked" ? "" : "bring it back; if it does not return, "}${adviseNodeLost(name)}`,
     }];
   });
+}
+
+function conditionFindings({ name: subject, conditions = [] }: NodeInfo): Finding[] {
+  const text = conditionText(conditions);
+  if (text === undefined) return [];
+  return [{ status: "critical", topic: "condition", subject, text, remedy: conditionRemedy(conditions) }];
 }
 
 function ownProblems({ name: subject, tags, probe, probeFailure }: NodeInfo): Finding[] {

@@ -16,6 +16,7 @@ import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
 import type { ProbeReport } from "../../connectivity/survey.ts";
+import type { Condition } from "../../../cluster/state/core/liveness/conditions.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;
@@ -46,6 +47,8 @@ export interface NodeInfo {
   tags: Readonly<Record<string, string>>;
   version: string;
   isCordoned: boolean;
+  /** What it reports that it cannot do; absent if its agent is not heard. */
+  conditions?: readonly Condition[];
   /** What its beacon announces, such as `runtime:vm/qemu`; absent if that is unknown. */
   capabilities?: readonly string[];
   /** What is not allocated to workloads. */

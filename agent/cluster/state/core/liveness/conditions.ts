@@ -20,14 +20,24 @@ const CONDITIONS = {
 /** The part of a node that fails its probe. */
 export type Condition = keyof typeof CONDITIONS;
 
+/** What a node has found out about itself. */
+export interface ProbeResults {
+  failed: readonly Condition[];
+  /** The parts that fail, or whose probes are late. Such a node relieves no other one, because it may have the same trouble. */
+  inDoubt: readonly Condition[];
+}
+
 /** A node as `ClusterCore.nodes` lists it. */
 interface ConditionSource {
   header?: { tags?: Readonly<Record<string, string>> };
+  /** What the latest heartbeat of another node has said. */
+  hasBadLink?: boolean;
 }
 
 /** Returns the conditions that a node has last reported; none if it is well. A node with any gets no new work. */
-export function conditionsOf({ header }: ConditionSource): Condition[] {
+export function conditionsOf({ header, hasBadLink }: ConditionSource): Condition[] {
   const names = header?.tags?.[TAG.conditions]?.split(",") ?? [];
+  if (hasBadLink && !names.includes("network")) names.push("network");
   return names.filter((name): name is Condition => Object.hasOwn(CONDITIONS, name));
 }
 

@@ -107,6 +107,12 @@ export class FailureDetector {
     view.heardMs = nowMs;
     if (channel === "gossip") view.gossipedMs = nowMs;
     if (channel === "direct") this.#doubtsLeft = Math.min(MAX_DOUBTS, this.#doubtsLeft + 1);
+    // Calls to such a node hang, so it is as good as unreachable, unless this node has the same trouble.
+    const isUseless = view.hasBadLink && !this.#context.probes.failed.includes("network");
+    if (isUseless && view.life === "stale") return;
+    if (isUseless && isWatchable(view) && !this.#context.probes.inDoubt.includes("network")) {
+      return this.#markStale(view, nowMs);
+    }
     if (view.life === "stale" && view.member.status === "alive" && table.setLife(view, "live", nowMs)) {
       this.#stale.delete(view);
       this.#mustChoose = true;

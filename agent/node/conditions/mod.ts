@@ -1,0 +1,97 @@
+/**
+ * Whether this node can do its work. probes.ts tests its disk, runtime and link, and prober.ts decides when one of them fails. The
+ * cluster's core publishes that as a condition, and unserved_workloads.ts gives up what it keeps from serving.
+ * See docs/explanations/failover.md.
+ */
+
+import { isDeepStrictEqual } from "node:util";
+import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
+import {
+  type Condition,
+  conditionText,
+  type ProbeResults,
+} from "../../cluster/state/core/liveness/conditions.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { StorageWing } from "../../storage/mod.ts";
+import type { NodeContext } from "../../wing.ts";
+import { Prober, TICK_MS } from "./prober.ts";
+import { diskProbe, networkProbe, runtimeProbe } from "./probes.ts";
+import { UnservedWorkloads, type UnservedWorkloadsOptions } from "./unserved_workloads.ts";
+
+export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
+  cluster: Pick<Cluster, "core" | "driver" | "events">;
+  storage: Pick<StorageWing, "failedVolumes">;
+  processes: RuntimeProcesses;
+  runtimeCheck: { readonly failure: string | undefined };
+}
+
+/** Probes this node from its start until disposal, and acts on the results. */
+export class NodeConditions implements Feature {
+  readonly #node: NodeContext;
+  readonly #options: NodeConditionsOptions;
+  readonly #closing = new AbortController();
+  readonly #probers: ReadonlyMap<Condition, Prober>;
+  readonly #unserved: UnservedWorkloads;
+  #results: ProbeResults = { failed: [], inDoubt: [] };
+  #running: Promise<void> | undefined;
+
+  constructor(node: NodeContext, options: NodeConditionsOptions) {
+    const { cluster: { core }, processes, runtimeCheck } = options;
+    this.#node = node;
+    this.#options = options;
+    this.#unserved = new UnservedWorkloads(options);
+    this.#probers = new Map([
+      ["disk", new Prober(diskProbe(node.config.dataDir))],
+      ["runtime", new Prober(runtimeProbe(processes, runtimeCheck))],
+      ["network", new Prober(networkProbe(() => core.watcherAddresses(), this.#closing.signal))],
+    ]);
+  }
+
+  start(): void {
+    this.#running = this.#run();
+  }
+
+  /** Does not wait for probes, which may hang. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#running;
+  }
+
+  async #run(): Promise<void> {
+    while (await nextTick(TICK_MS, this.#closing.signal)) {
+      try {
+        for (const prober of this.#probers.values()) await prober.tick();
+        this.#publish();
+        const failedVolumes = this.#options.storage.failedVolumes();
+        await this.#unserved.review({ conditions: this.#results.failed, failedVolumes });
+      } catch (error) {
+        this.#node.log.warn("cannot review this node's conditions", { reason: reasonOf(error) });
+      }
+    }
+  }
+
+  #publish(): void {
+    const { core, driver } = this.#options.cluster, before = this.#results;
+    const parts = (test: (prober: Prober) => boolean) =>
+      [...this.#probers].filter(([, prober]) => test(prober)).map(([part]) => part);
+    const results = this.#results = {
+      failed: parts(({ failure }) => failure !== undefined),
+      inDoubt: parts(({ isInDoubt }) => isInDoubt),
+    };
+    if (isDeepStrictEqual(results, before)) return;
+    driver.input((nowMs) => core.probed(nowMs, results));
+    if (!isDeepStrictEqual(results.failed, before.failed)) this.#report(results.failed);
+  }
+
+  #report(conditions: readonly Condition[]): void {
+    const { config: { nodeName }, log } = this.#node, text = conditionText(conditions);
+    const errors = Object.fromEntries(conditions.map((each) => [each, this.#probers.get(each)!.failure]));
+    if (text === undefined) log.info("this node can serve again");
+    else log.error("this node cannot serve", errors);
+    const value = `Node "${nodeName}" ${text === undefined ? "can serve again" : `cannot serve: ${text}`}`;
+    this.#options.cluster.events.emit(nodeName, { case: "note", value }, { isShared: true });
+  }
+}

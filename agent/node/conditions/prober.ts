@@ -1,0 +1,87 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+
+/** Interval at which {@linkcode Prober.tick} must be called, milliseconds. Time is counted in ticks, so a stall of the agent is none. */
+export const TICK_MS = 1_000;
+/** Interval of a probe that passes, milliseconds. One that fails is repeated at each tick. */
+const PROBE_MS = 8_000;
+/**
+ * Times without a pass after which a part is in doubt, is restarted, and fails; milliseconds. The first and {@linkcode PROBE_MS} are
+ * less than the last, so if all nodes get the same trouble, each doubts itself before any reports a condition.
+ */
+const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, 15_000];
+/** Factor by which a part that is merely slow gets more time. */
+const SLOW_FACTOR = 4;
+
+/** A test of one part of a node. */
+export interface Probe {
+  /** Resolves if the part works, and throws if it does not. It may take any time. */
+  run(): Promise<unknown>;
+  /** Reports whether the part shows signs of work while its answer is late. That is assumed by default. */
+  isBusy?(): Promise<boolean>;
+  /** Restarts the helper that does the part's work. */
+  restart?(): void;
+}
+
+/** The time since a probe has begun that has not passed yet. */
+interface Wait {
+  totalMs: number;
+  /** Like `totalMs`, but time in which the part was busy counts less. */
+  weightedMs: number;
+  /** Why the latest attempt has failed. */
+  error?: string;
+  hasRestarted?: boolean;
+}
+
+/** Repeats a probe, one attempt at a time, and tells a part that fails from one that is slow. */
+export class Prober {
+  readonly #probe: Probe;
+  #wait: Wait | undefined;
+  #isRunning = false;
+  #untilDueMs = PROBE_MS;
+
+  constructor(probe: Probe) {
+    this.#probe = probe;
+  }
+
+  /** Whether the part fails, or may turn out to. */
+  get isInDoubt(): boolean {
+    return (this.#wait?.totalMs ?? 0) >= DOUBT_MS;
+  }
+
+  /** Why the part fails; undefined if it does not. */
+  get failure(): string | undefined {
+    const { totalMs = 0, weightedMs = 0, error } = this.#wait ?? {};
+    if (error !== undefined) return totalMs >= FAILURE_MS ? error : undefined;
+    return weightedMs >= FAILURE_MS ? "it does not answer" : undefined;
+  }
+
+  /** Counts the time, and begins an attempt if one is due. Does not wait for it. */
+  async tick(): Promise<void> {
+    this.#untilDueMs -= TICK_MS;
+    if (this.#wait !== undefined) await this.#count(this.#wait);
+    if (!this.#isRunning && (this.#wait !== undefined || this.#untilDueMs <= 0)) void this.#attempt();
+  }
+
+  async #count(wait: Wait): Promise<void> {
+    const isBusy = await this.#probe.isBusy?.() ?? true;
+    wait.totalMs += TICK_MS;
+    wait.weightedMs += isBusy ? TICK_MS / SLOW_FACTOR : TICK_MS;
+    if (wait !== this.#wait || wait.weightedMs < RESTART_MS || wait.hasRestarted) return;
+    wait.hasRestarted = true;
+    this.#probe.restart?.();
+  }
+
+  async #attempt(): Promise<void> {
+    const wait = this.#wait ??= { totalMs: 0, weightedMs: 0 };
+    this.#isRunning = true;
+    this.#untilDueMs = PROBE_MS;
+    try {
+      await this.#probe.run();
+      this.#wait = undefined;
+    } catch (error) {
+      wait.error = reasonOf(error);
+    } finally {
+      this.#isRunning = false;
+    }
+  }
+}

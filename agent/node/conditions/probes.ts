@@ -1,0 +1,67 @@
+import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
+import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
+import { echoes, FULL_ECHO_BYTES } from "../../cluster/peer/echo.ts";
+import type { HostPort } from "../../config.ts";
+import type { Probe } from "./prober.ts";
+
+/** Name of the file in the data directory that the probe of the disk overwrites. */
+const PROBE_FILE = "disk-probe";
+/** ENOMEM, ENFILE and EMFILE, which say nothing about a disk. */
+const OUT_OF_RESOURCES = /os error (12|23|24)\b/;
+
+/** Writes a byte to the disk. It does so in place, so that it need not wait for the file system's journal. A full disk passes. */
+export function diskProbe(dataDir: string): Probe {
+  return {
+    async run() {
+      try {
+        using file = await Deno.open(`${dataDir}/${PROBE_FILE}`, { write: true, create: true, mode: 0o600 });
+        await file.write(new Uint8Array(1));
+        await file.syncData();
+      } catch (error) {
+        if (!isDiskFull(error) && !OUT_OF_RESOURCES.test(reasonOf(error))) throw error;
+      }
+    },
+  };
+}
+
+/** Calls containerd, and restarts it if it hangs. Also fails while `check` has found that runc starts no container. */
+export function runtimeProbe(
+  processes: RuntimeProcesses,
+  check: { readonly failure: string | undefined },
+): Probe {
+  let hasAnswered = false;
+  return {
+    async run() {
+      hasAnswered = false;
+      await processes.ping();
+      hasAnswered = true;
+      if (check.failure !== undefined) throw new Error(check.failure);
+    },
+    isBusy: () => processes.isBusy(),
+    restart() {
+      if (!hasAnswered) processes.restart();
+    },
+  };
+}
+
+/**
+ * Exchanges a full-sized message with the first of a few `peers`, or else with any. Fails only if one of them returns a small message
+ * meanwhile, because a peer that is slow or gone says nothing about this node's link.
+ */
+export function networkProbe(peers: () => HostPort[], signal: AbortSignal): Probe {
+  const anyEchoes = async (addresses: HostPort[], sizeBytes: number) =>
+    (await Promise.all(addresses.map((each) => echoes(each, { sizeBytes, signal })))).includes(true);
+  return {
+    async run() {
+      const addresses = peers();
+      if (await anyEchoes(addresses.slice(0, 1), FULL_ECHO_BYTES)) return;
+      const [large, small] = await Promise.all([
+        anyEchoes(addresses, FULL_ECHO_BYTES),
+        anyEchoes(addresses, 1),
+      ]);
+      if (small && !large) {
+        throw new Error(`other nodes answer small messages, but none of ${FULL_ECHO_BYTES} bytes`);
+      }
+    },
+  };
+}

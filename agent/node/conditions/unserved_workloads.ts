@@ -1,0 +1,102 @@
+import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
+import { type Condition, conditionText } from "../../cluster/state/core/liveness/conditions.ts";
+import { decideFailover } from "../../spec/failover.ts";
+import { volumeNames } from "../../spec/mounts.ts";
+import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+
+/** Time for which a replaced workload can finish its requests, before it is killed without the runtime; milliseconds. */
+const KILL_AFTER_MS = 10_000;
+
+export interface UnservedWorkloadsOptions {
+  manager: Pick<WorkloadManager, "list" | "isMirrored">;
+  processes: Pick<RuntimeProcesses, "hasEnded" | "kill">;
+  apps: ServiceGroups;
+}
+
+/** What keeps a node from serving. */
+export interface Faults {
+  conditions: readonly Condition[];
+  /** Names of its mirrored volumes whose own copies take no writes. */
+  failedVolumes: readonly string[];
+}
+
+/**
+ * Gives up the workloads that this node's faults keep from serving, and takes them back when these end. To give up is only to say so in
+ * the node's state, which needs neither disk nor runtime. A workload is ended only once another node has taken it over.
+ */
+export class UnservedWorkloads {
+  readonly #options: UnservedWorkloadsOptions;
+  /** Monotonic times at which workloads that cannot be stopped are killed, milliseconds. */
+  readonly #killAtMs = new WeakMap<Workload, number>();
+  #hasGivenUp = false;
+
+  constructor(options: UnservedWorkloadsOptions) {
+    this.#options = options;
+  }
+
+  /** Updates {@linkcode Workload.givenUp} of all workloads. Call it about once a second. */
+  async review(faults: Faults): Promise<void> {
+    const { manager, apps } = this.#options;
+    // Other nodes take a node with a bad link for failed.
+    const conditions = faults.conditions.filter((each) => each !== "network");
+    if (conditions.length + faults.failedVolumes.length === 0 && !this.#hasGivenUp) return;
+    const workloads = manager.list(), staying = workloads.filter(({ phase }) => phase !== "stopping");
+    for (const group of Map.groupBy(staying, ({ id, spec }) => groupKey(id, spec.replica, apps)).values()) {
+      await this.#reviewGroup(group, { ...faults, conditions });
+    }
+    for (const each of workloads) if (each.phase === "stopping") await this.#enforceStop(each, conditions);
+    this.#hasGivenUp = workloads.some(({ givenUp }) => givenUp !== undefined);
+  }
+
+  /** Workloads that share volumes can only leave together. */
+  async #reviewGroup(group: readonly Workload[], faults: Faults): Promise<void> {
+    const { processes } = this.#options, { conditions } = faults;
+    const ended = new Set<Workload>();
+    for (const each of conditions.length > 0 ? group : []) {
+      if (each.phase === "running" && await processes.hasEnded(each.id)) ended.add(each);
+    }
+    const movable = group.filter((each) => this.#canLeave(each));
+    const leaves = movable.some((each) => ended.has(each) || isAffected(each, faults));
+    const reason = reasonFor(conditions.length > 0 ? conditions : ["disk"]);
+    for (const each of group.filter(({ phase }) => phase !== "stopping")) {
+      const hasEnded = ended.has(each);
+      each.setGivenUp(hasEnded || (leaves && movable.includes(each)) ? { reason, hasEnded } : undefined);
+    }
+  }
+
+  #canLeave(workload: Workload): boolean {
+    const facts = { isMirrored: this.#options.manager.isMirrored(workload), status: workload.phase };
+    const failover = decideFailover(workload.record.request, facts);
+    return failover.failsOver && failover.data !== "backup";
+  }
+
+  /** A stop needs the disk and the runtime. Without them, the container is left for later, but its processes are not. */
+  async #enforceStop(workload: Workload, conditions: readonly Condition[]): Promise<void> {
+    const { givenUp, spec } = workload;
+    if (givenUp === undefined ? conditions.length === 0 : givenUp.hasEnded) return;
+    const graceMs = givenUp === undefined ? Math.max(KILL_AFTER_MS, spec.stopGraceMs) : KILL_AFTER_MS;
+    if (performance.now() < this.#killAtMs.getOrInsert(workload, performance.now() + graceMs)) return;
+    await this.#options.processes.kill(workload.id);
+    workload.setGivenUp({ reason: givenUp?.reason ?? reasonFor(conditions), hasEnded: true });
+  }
+}
+
+/** Reports whether faults keep a workload from serving, although its process may exist. */
+function isAffected(
+  { phase, spec, health, record }: Workload,
+  { conditions, failedVolumes }: Faults,
+): boolean {
+  const volumes = volumeNames(spec.mounts);
+  if (volumes.some((name) => failedVolumes.includes(name))) return true;
+  // Its own files are on that disk. Volumes may be on another one, and report their failure themselves.
+  if (conditions.includes("disk") && volumes.length === 0) return true;
+  const needsStart = phase !== "running" || (health?.status === "unhealthy" && spec.health.restarts);
+  // Until a move has ended, its source decides where the workload runs.
+  return conditions.length > 0 && needsStart && record.takenFrom === undefined;
+}
+
+function reasonFor(conditions: readonly Condition[]): string {
+  return `its node cannot serve: ${conditionText(conditions)}`;
+}

@@ -1,0 +1,51 @@
+import type { ContainerdSupervisor } from "../containerd/mod.ts";
+import type { ContainerEngine } from "../engine.ts";
+import { signalProcess } from "../lib/command.ts";
+import { directories } from "../lib/files.ts";
+import { cgroupHierarchies, cgroupTree, readCounters } from "./lost_processes.ts";
+
+/** The processes of containerd and its containers. Only `ping` needs containerd, and nothing needs a disk. */
+export interface RuntimeProcesses {
+  /** Resolves once containerd has answered a call. Throws `unavailable` or `timeout`. */
+  ping(): Promise<unknown>;
+  /** Reports whether a private containerd works, or waits for a core or the disk. One that hangs is asleep or stopped. */
+  isBusy(): Promise<boolean>;
+  /** Kills a private containerd, which is then started again. Its containers keep running. */
+  restart(): void;
+  /** Reports whether all processes of a container are known to have ended. */
+  hasEnded(id: string): Promise<boolean>;
+  /** Kills the processes of a container, if it has any. */
+  kill(id: string): Promise<void>;
+}
+
+/** Returns the processes of this machine's runtime. `namespace` is that of containerd. */
+export function runtimeProcesses(
+  supervisor: Pick<ContainerdSupervisor, "pid" | "kill">,
+  { engine, namespace }: { engine: Pick<ContainerEngine, "health">; namespace: string },
+): RuntimeProcesses {
+  return {
+    ping: () => engine.health(),
+    isBusy: async () => supervisor.pid !== undefined && await hasBusyThread(supervisor.pid),
+    restart: () => supervisor.kill(),
+    hasEnded: async (id) => (await pidsIn(`${namespace}/${id}`))?.length === 0,
+    async kill(id) {
+      for (const pid of await pidsIn(`${namespace}/${id}`) ?? []) signalProcess(pid, "SIGKILL");
+    },
+  };
+}
+
+async function hasBusyThread(pid: number): Promise<boolean> {
+  const threads = await directories(`/proc/${pid}/task`);
+  return threads.some((thread) => /\) [RD] /.test(readCounters(`/proc/${pid}/task/${thread}/stat`)));
+}
+
+/** Returns the processes of a cgroup and its descendants; undefined if it does not exist, as with some runtimes. */
+async function pidsIn(cgroup: string): Promise<number[] | undefined> {
+  for (const hierarchy of await cgroupHierarchies()) {
+    const groups = await cgroupTree(`${hierarchy}/${cgroup}`);
+    if (groups.length === 0) continue;
+    return groups.flatMap((group) => readCounters(`${group}/cgroup.procs`).split("\n")).map(Number).filter((
+      pid,
+    ) => pid > 0);
+  }
+}
