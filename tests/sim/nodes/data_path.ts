@@ -12,7 +12,7 @@ import {
 import { STEP_MS } from "../../../runtime/mirror/mod.ts";
 import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
 import { MemoryBlockStore, type MemoryCopy } from "../../../runtime/mirror/testing/memory_store.ts";
-import type { Host } from "./os/host.ts";
+import { type Host, MTU } from "./os/host.ts";
 import { between } from "./os/random.ts";
 import { type Process, scheduler } from "./os/scheduler.ts";
 import { MAX_RTO_MS, MIN_RTO_MS } from "./os/tcp.ts";
@@ -61,7 +61,8 @@ export class DataPath extends MemoryBlockStore {
   override reaches = (other: MemoryBlockStore, key: string): boolean => {
     const last = this.#trips.get(key), to = (other as DataPath).#host;
     if (last !== undefined && scheduler.nowMs < last.untilMs) return last.isAnswered;
-    const isAnswered = this.#host.reaches(to) && to.reaches(this.#host) && !(other as DataPath).#isFull;
+    const isAnswered = this.#host.reaches(to, MTU) && to.reaches(this.#host) &&
+      !(other as DataPath).#refusesWrites;
     const timeoutMs = isAnswered || last?.isAnswered !== false
       ? MIN_RTO_MS
       : Math.min(2 * last.timeoutMs, MAX_RTO_MS);
@@ -94,6 +95,10 @@ export class DataPath extends MemoryBlockStore {
 
   get #isFull(): boolean {
     return this.#host.disk.isFull;
+  }
+
+  get #refusesWrites(): boolean {
+    return this.#isFull || this.#host.disk.failure !== undefined;
   }
 
   #copyFor(id: string, { agent, died }: { agent: Process; died: AbortSignal }): BlockCopy {
@@ -144,8 +149,8 @@ export class DataPath extends MemoryBlockStore {
           write: (request) => this.#requireDisk().then(() => mirror.write(request)),
           idleMs: () => Promise.resolve(mirror.key ? scheduler.nowMs - flow.receivedMs : Infinity),
           state: () =>
-            mirror.key && this.#isFull
-              ? Promise.resolve({ kind: "failed", reason: "its disk is full" })
+            mirror.key && this.#refusesWrites
+              ? Promise.resolve({ kind: "failed", reason: this.#host.disk.failure ?? "its disk is full" })
               : mirror.state(),
         },
       }),
@@ -163,6 +168,7 @@ export class DataPath extends MemoryBlockStore {
 
   async #requireDisk(): Promise<void> {
     while (this.#host.disk.hangs) await sleep(SAMPLE_MS);
+    this.#host.disk.require("/var/lib", { isChange: true });
     if (this.#isFull) throw diskFull("write the copy");
   }
 
@@ -173,6 +179,8 @@ export class DataPath extends MemoryBlockStore {
       const state = await holder.check();
       if (state.kind !== "serving") return state;
       const { kind, peers, stalled, isGuess } = state;
+      const { failure } = this.#host.disk;
+      if (failure !== undefined) return { kind: "disk-failed", reason: failure, isFull: false };
       if (this.#isFull) return { kind: "disk-failed", reason: "it is full", isFull: true };
       if (scheduler.nowMs - this.#diskAnsweredMs > HANG_MS) return { kind: "disk-hangs" };
       silent = this.#host.disk.hangs ? [] : stalled.filter((id) => silent?.includes(id) ?? true);
@@ -184,7 +192,7 @@ export class DataPath extends MemoryBlockStore {
   }
 
   async #sample(): Promise<void> {
-    const { nowMs } = scheduler, { hangs } = this.#host.disk, isFrozen = hangs || this.#isFull;
+    const { nowMs } = scheduler, { hangs } = this.#host.disk, isFrozen = hangs || this.#refusesWrites;
     if (!hangs) this.#diskAnsweredMs = nowMs;
     for (const image of this.#images.values()) image.isFrozen = isFrozen;
     for (const flow of isFrozen ? [] : this.#copies.values()) {

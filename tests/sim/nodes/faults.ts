@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { LEASE_MS } from "../../../agent/storage/volumes/leases.ts";
+import { OF_AILING_MACHINES } from "./ailments.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import type { Machine } from "./machine.ts";
@@ -285,6 +286,7 @@ export const FAULTS = {
   ...OF_AGENTS,
   ...OF_LINKS,
   ...OF_DISKS,
+  ...OF_AILING_MACHINES,
   ...OPERATIONS,
   "a storm": STORM,
 };

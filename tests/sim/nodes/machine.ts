@@ -12,9 +12,10 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
 import type { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
 import { fakeMachine, handlesOf, TEST_CONFIG } from "../../cluster/nodes.ts";
+import { Containerd } from "./containerd.ts";
 import { Containers } from "./containers.ts";
 import { DataPath } from "./data_path.ts";
-import { Host } from "./os/host.ts";
+import { Host, MTU } from "./os/host.ts";
 import type { Process } from "./os/scheduler.ts";
 import { record } from "./timeline.ts";
 import { Watchdog } from "./watchdog.ts";
@@ -42,6 +43,7 @@ export class Machine extends Host {
   /** The copies of mirrored volumes on its disk, by their ids. */
   readonly images = new Map<string, MemoryImage>();
   readonly containers: Containers;
+  readonly containerd: Containerd;
   /** How its agent joins the cluster. */
   joining: Partial<ClusterConfig> = {};
   /** A new one after each boot. */
@@ -57,6 +59,7 @@ export class Machine extends Host {
     super(name, options.hosts);
     this.#options = options;
     this.containers = new Containers(this, () => options.program(this));
+    this.containerd = new Containerd(this, this.containers);
   }
 
   /** The registers of all volumes, as far as its agent knows them; none without an agent. */
@@ -69,8 +72,9 @@ export class Machine extends Host {
     return this.#agent?.node !== undefined;
   }
 
-  /** Whether its agent runs, and its link and disk work. */
+  /** Whether its agent runs, and its link, disk and runtime work. */
   get isHealthy(): boolean {
+    if (this.disk.failure || this.containerd.hangs || this.maxFrameBytes < MTU) return false;
     const isSevered = this.severed.size > 0 || this.#options.hosts.some(({ severed }) => severed.has(this));
     return this.isReady && this.loss === 0 && !isSevered && !this.disk.hangs && !this.disk.isFull;
   }
@@ -181,7 +185,8 @@ export class Machine extends Host {
     const keys = await openKeys(config, { identity, log, signal });
     return await startNode(config, {
       ...fakeMachine(),
-      engine: this.containers,
+      engine: this.containerd.engine,
+      processes: this.containerd,
       blocks: this.dataPath.openFor(process),
       proxy: this.proxy = new FakeProxy(),
       fence: this.#watchdog,

@@ -67,4 +67,6 @@ async function runRound(world: World, { fault, roles }: { fault: Fault; roles: R
   await checkReports(world);
   await world.heal();
   await checkReports(world);
+  await world.afterRound?.();
+  world.afterRound = undefined;
 }

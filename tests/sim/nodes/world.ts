@@ -5,7 +5,7 @@ import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import { Database, NO_WAIT_MS, VOLUME } from "./database.ts";
 import { Machine } from "./machine.ts";
 import { DISK_BYTES } from "./os/disk.ts";
-import type { Host } from "./os/host.ts";
+import { type Host, MTU } from "./os/host.ts";
 import { between, shuffled } from "./os/random.ts";
 import { scheduler } from "./os/scheduler.ts";
 import { record, seconds, timelineLog } from "./timeline.ts";
@@ -30,6 +30,8 @@ PortProber.prototype.probe = () => Promise.resolve("open");
 export class World {
   readonly machines: Machine[];
   readonly database: Database;
+  /** What a story leaves to do once its fault has ended. */
+  afterRound: (() => Promise<void>) | undefined;
   #version = 0;
   #sizeMib = 16;
 
@@ -107,6 +109,8 @@ export class World {
     record("world", "* all faults end");
     for (const machine of machines) {
       machine.loss = 0;
+      machine.maxFrameBytes = MTU;
+      machine.disk.failure = machine.containerd.hangs = undefined;
       machine.severed.clear();
       Object.assign(machine.disk, { hangs: false, freeBytes: DISK_BYTES / 2 });
       machine.start();

@@ -4,6 +4,8 @@ const ERRORS = {
   ENOENT: [Deno.errors.NotFound, "No such file or directory (os error 2)"],
   EEXIST: [Deno.errors.AlreadyExists, "File exists (os error 17)"],
   EISDIR: [Deno.errors.IsADirectory, "Is a directory (os error 21)"],
+  EIO: [Error, "Input/output error (os error 5)"],
+  EROFS: [Error, "Read-only file system (os error 30)"],
   ENOSPC: [Error, "No space left on device (os error 28)"],
   ENOTEMPTY: [Error, "Directory not empty (os error 39)"],
 } as const;
@@ -35,11 +37,21 @@ export class Disk {
   freeBytes = DISK_BYTES / 2;
   /** Whether changes and syncs wait. Reads come from the cache. */
   hangs = false;
+  /** Time that each change or sync takes in addition, milliseconds. */
+  delayMs = 0;
+  /** The error of all changes below /var. With `EIO`, reads fail too. */
+  failure: "EROFS" | "EIO" | undefined;
   readonly #root = new Inode(0o755, new Map());
 
   /** Whether only small files fit, if any. */
   get isFull(): boolean {
     return this.freeBytes < 2 ** 20;
+  }
+
+  /** Throws the {@linkcode failure}, if it applies to an access. */
+  require(path: string, { isChange = false } = {}): void {
+    if (this.failure === undefined || !path.startsWith("/var/")) return;
+    if (isChange || this.failure === "EIO") fail(this.failure, path);
   }
 
   find(path: string): Inode | undefined {

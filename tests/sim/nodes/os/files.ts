@@ -8,17 +8,32 @@ import { Process } from "./scheduler.ts";
 /** Longest duration of a read, and of a change or sync; interval at which a hanging disk is tried. Milliseconds. */
 const [READ_MS, CHANGE_MS, HANG_MS] = [0.2, 2, 500];
 
+/** What an operation does, and to which file if that is not its first argument. */
+interface Access {
+  isChange?: boolean;
+  path?: string;
+}
+
 /** Returns the disk of the running process. */
 export function disk(): Disk {
   return Process.current.host.disk;
 }
 
 /** Makes an operation asynchronous. It takes effect only at its end, so a process can die between any two operations. */
-export function delayed<A extends unknown[], R>(operation: (...args: A) => R, { isChange = false } = {}) {
+export function delayed<A extends unknown[], R>(operation: (...args: A) => R, access: Access = {}) {
+  const { isChange } = access;
   return async (...args: A): Promise<R> => {
     const wait = (ms: number) => new Promise<void>((resolve) => Process.current.after(ms, resolve));
-    await wait(between(0, isChange ? CHANGE_MS : READ_MS));
+    await wait(isChange ? between(0, CHANGE_MS) + disk().delayMs : between(0, READ_MS));
     while (isChange && disk().hangs) await wait(HANG_MS);
+    return fallible(operation, access)(...args);
+  };
+}
+
+/** Makes an operation fail with its disk. */
+function fallible<A extends unknown[], R>(operation: (...args: A) => R, access: Access = {}) {
+  return (...args: A): R => {
+    disk().require(access.path ?? String(args[0]), access);
     return operation(...args);
   };
 }
@@ -71,12 +86,12 @@ export function installFiles(): void {
 /** Returns each operation as `name` and as `nameSync`. */
 function inBothForms(
   operations: Record<string, (...args: never[]) => unknown>,
-  options?: { isChange: boolean },
+  options?: Access,
 ) {
   return Object.fromEntries(
     Object.entries(operations).flatMap((
       [name, each],
-    ) => [[name, delayed(each, options)], [`${name}Sync`, each]]),
+    ) => [[name, delayed(each, options)], [`${name}Sync`, fallible(each, options)]]),
   );
 }
 
@@ -85,6 +100,7 @@ function writeFile(path: string, data: string | Uint8Array, options: Deno.WriteF
 }
 
 function openFile(path: string, options: Deno.OpenOptions = {}) {
+  disk().require(path, { isChange: options.write || options.append });
   const inode = disk().open(path, options), sync = () => void (inode.synced = inode.data);
   let offset = 0;
   const reads = {
@@ -108,8 +124,8 @@ function openFile(path: string, options: Deno.OpenOptions = {}) {
     },
   };
   return {
-    ...inBothForms(reads),
-    ...inBothForms(changes, { isChange: true }),
+    ...inBothForms(reads, { path }),
+    ...inBothForms(changes, { isChange: true, path }),
     close() {},
     [Symbol.dispose]() {},
   };

@@ -6,6 +6,9 @@ import type { TcpEnd } from "./tcp.ts";
 /** Shortest and longest time that a packet travels, milliseconds. */
 const DELAY_MS = [0.1, 2] as const;
 
+/** Largest IP packet of each interface, and the size of the headers in one; bytes. */
+export const [MTU, HEADER_BYTES] = [1_500, 40];
+
 /** What the kernel shows of a machine with 8 GiB. */
 const PROC_FILES = {
   "meminfo": "MemTotal: 8388608 kB\nMemAvailable: 8000000 kB\n",
@@ -19,6 +22,8 @@ export class Host {
   readonly disk = new Disk();
   /** Share of the packets from and to this machine that are lost, from 0 to 1. */
   loss = 0;
+  /** Size above which its link drops IP packets without a notice, bytes. */
+  maxFrameBytes = MTU;
   /** Machines with which it can exchange no packets. */
   readonly severed = new Set<Host>();
   /** Listeners by port. */
@@ -64,15 +69,17 @@ export class Host {
     return this.#network.find(({ name, address }) => host === name || host === address);
   }
 
-  /** Decides whether one packet gets through to another machine. */
-  reaches(to: Host): boolean {
+  /** Decides whether one packet with this much data gets through to another machine. */
+  reaches(to: Host, dataBytes = 0): boolean {
+    const frameBytes = Math.min(MTU, HEADER_BYTES + dataBytes);
+    if (to !== this && frameBytes > Math.min(this.maxFrameBytes, to.maxFrameBytes)) return false;
     if (!this.kernel || !to.kernel || this.severed.has(to) || to.severed.has(this)) return false;
     return to === this || Math.random() < (1 - this.loss) * (1 - to.loss);
   }
 
   /** Sends a packet, which can overtake others. Returns false if it is lost. */
-  send(to: Host | undefined, arrive: (to: Host) => void): boolean {
-    if (to === undefined || !this.reaches(to)) return false;
+  send(to: Host | undefined, arrive: (to: Host) => void, dataBytes = 0): boolean {
+    if (to === undefined || !this.reaches(to, dataBytes)) return false;
     scheduler.after(between(...DELAY_MS), () => arrive(to));
     return true;
   }

@@ -167,7 +167,9 @@ function listenDatagram({ port }: Deno.ListenOptions) {
     },
     send(bytes: Uint8Array, to: Deno.NetAddr) {
       const packet = new Uint8Array(bytes);
-      if (owner.isAlive) host.send(host.resolve(to.hostname), ({ udp }) => udp.get(to.port)?.(packet, addr));
+      if (owner.isAlive) {
+        host.send(host.resolve(to.hostname), ({ udp }) => udp.get(to.port)?.(packet, addr), packet.length);
+      }
       return Promise.resolve(packet.length);
     },
     close() {

@@ -46,12 +46,16 @@ export class TcpEnd {
   }
 
   #transmit(timeoutMs: number): void {
-    if (!this.#kernel.isAlive || this.host.send(this.peer!.host, () => this.#arrive())) return;
+    const count = this.#unsent.length, largestBytes = Math.max(...this.#unsent.map(({ length }) => length));
+    if (!this.#kernel.isAlive || this.host.send(this.peer!.host, () => this.#arrive(count), largestBytes)) {
+      return;
+    }
     this.#kernel.after(timeoutMs, () => this.#transmit(Math.min(2 * timeoutMs, MAX_RTO_MS)));
   }
 
-  #arrive(): void {
-    const peer = this.peer!, segments = this.#unsent.splice(0);
+  #arrive(count: number): void {
+    const peer = this.peer!, segments = this.#unsent.splice(0, count);
+    if (this.#unsent.length > 0) this.#transmit(MIN_RTO_MS);
     if (!peer.#kernel.isAlive) peer.host.send(this.host, () => this.onSegment("ECONNRESET"));
     else if (!peer.#isClosed) segments.forEach((segment) => peer.onSegment(segment));
     else if (segments.some((segment) => segment instanceof Uint8Array)) peer.send("ECONNRESET");
