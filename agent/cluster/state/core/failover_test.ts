@@ -11,6 +11,7 @@ import { MAX_HEARTBEAT_GAP_MS } from "../../../../runtime/mirror/contract.ts";
 import { AGENT_GRACE_MS } from "../../../spec/failover.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS, TAKEOVER_MS } from "./limits.ts";
 import { Bench, local, member, spawnRequest, START_MS, workload } from "./testing.ts";
+import type { ProbeResults } from "./liveness/conditions.ts";
 
 const ID = "aaaaaaaaaaaa";
 const DIGEST = `sha256:${"a".repeat(64)}`;
@@ -435,4 +436,32 @@ Deno.test("an extension during a move reaches the new instance", () => {
   bench.advance(1_000);
   assert.deepEqual(bench.seen("b", "extend")[0], { kind: "extend", id: ID, untilMs: START_MS + 90_000 });
   assert.deepEqual(bench.seen("a", "extend"), []);
+});
+
+function probed(bench: Bench, id: string, results: Partial<ProbeResults>): void {
+  bench.feed(id, bench.cores.get(id)!.probed(bench.nowMs, { failed: [], inDoubt: [], ...results }));
+}
+
+Deno.test("rule 4g: a workload that is given up waits for a node whose own probes pass", () => {
+  const bench = cluster([withSecret()]);
+  for (const id of ["b", "c"]) probed(bench, id, { inDoubt: ["disk"] });
+  run(bench, "a", [{ ...withSecret(), givenUp: "no disk" }]);
+  bench.advance(60_000);
+  assert.deepEqual(started(bench), []);
+  probed(bench, "c", {});
+  bench.advance(2 * TAKEOVER_MS);
+  assert.deepEqual(started(bench).map(({ id, from }) => [id, from]), [[ID, "a"]]);
+});
+
+Deno.test("rule 4h: no condition restores a backup, but the death of its node does", () => {
+  for (const condition of ["disk", "network"] as const) {
+    const bench = cluster([{ ...database(), givenUp: condition === "disk" ? "no disk" : "" }]);
+    probed(bench, "a", { failed: [condition] });
+    bench.advance(RESTORE_MS + 60_000);
+    assert.deepEqual(bench.cores.get("b")!.reads.conditions("a"), [condition]);
+    assert.deepEqual(started(bench), []);
+    fail(bench, "a");
+    bench.advance(RESTORE_MS + 60_000);
+    assert.notDeepEqual(started(bench), []);
+  }
 });
