@@ -16,6 +16,7 @@ import { PeerPort } from "./port.ts";
 import { testIdentity } from "./handshake/test_identity.ts";
 import { counting, keysOf, makePeerCertificate, refused, startPeer, turn } from "./testing.ts";
 import { until } from "../../../tests/support/until.ts";
+import { echoes, FULL_ECHO_BYTES } from "./echo.ts";
 
 Deno.test("UDP and TCP have the same port, on IPv4, IPv6 and both", async () => {
   const hosts = {
@@ -39,6 +40,13 @@ Deno.test("UDP and TCP have the same port, on IPv4, IPv6 and both", async () => 
     }
     assert.equal(callers.length, dialled.length);
   }
+});
+
+Deno.test("rule 8: the port echoes a full-sized message, and no larger one", async () => {
+  await using b = await startPeer({ nodeId: "b" });
+  const { signal } = new AbortController(), sizes = [1, FULL_ECHO_BYTES, FULL_ECHO_BYTES + 1];
+  const answers = await Promise.all(sizes.map((sizeBytes) => echoes(b.address, { sizeBytes, signal })));
+  assert.deepEqual(answers, [true, true, false]);
 });
 
 Deno.test("a port in use by UDP or TCP is named in the error", async () => {

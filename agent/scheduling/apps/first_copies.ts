@@ -12,7 +12,7 @@ import type { AppVolumes } from "./app_volumes.ts";
 
 export interface FirstCopiesOptions extends AwaitImagesOptions {
   store: Pick<AppStore, "releases">;
-  core: Pick<ClusterCore, "nodes" | "unreachable" | "replicas">;
+  core: Pick<ClusterCore, "nodes" | "unreachable" | "replicas" | "reads">;
   appVolumes: Pick<AppVolumes, "used">;
   volumeRecords: Pick<VolumeRecords, "get" | "registers">;
   volumes: Pick<NodeVolumes, "copies">;
@@ -42,7 +42,9 @@ export async function awaitFirstCopies(
       const register = volumeRecords.get(id)!,
         nodeIds = [nodeId, ...copiesOf(register).map((copy) => copy.nodeId)];
       return (register.mirroring?.wanted ?? 1) > 1 && mirrorsInSync(register).length === 0 &&
-        core.unreachable(nodeIds).length === 0;
+        core.unreachable(nodeIds).length === 0 && !nodeIds.some((each) =>
+          core.reads.conditions(each).includes("disk")
+        );
     });
   const holders = Map.groupBy(lacking(), ({ nodeId }) => nodeId);
   const problems = await Promise.all(Array.from(holders, async ([nodeId, held]) => {

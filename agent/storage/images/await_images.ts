@@ -10,6 +10,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import { keepersOf } from "./spare_images.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 export interface AwaitImagesOptions {
   nodeId: string;
@@ -45,7 +46,8 @@ export async function awaitImages(
     const ids = isMirrored
       ? copies.map((copy) => copy.nodeId)
       : keepersOf(nodes)({ digest: imageDigest, nodeId });
-    const others = nodes.filter(({ id, life }) => id !== nodeId && life === "live" && ids.includes(id));
+    const others = nodes.filter(({ id, life }) => id !== nodeId && life === "live" && ids.includes(id))
+      .filter((node) => conditionsOf(node).length === 0);
     const failures = await Promise.all(others.map((node) => {
       const key = `${node.id} ${versionName(imageRef, imageDigest)}`;
       if (!downloads.has(key)) downloads.set(key, download({ imageRef, imageDigest }, { ...options, node }));

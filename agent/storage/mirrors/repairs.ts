@@ -75,7 +75,7 @@ export class Repairs {
     for (;;) {
       const { value, name } = this.#mount;
       if (movePeer !== undefined) this.keepCopyOn(movePeer);
-      const reachable = copiesOf(value).filter(({ nodeId }) => this.#context.nodes.isLive(nodeId));
+      const reachable = copiesOf(value).filter(({ nodeId }) => this.#context.nodes.canStore(nodeId));
       const { wanted, copies } = value.mirroring!;
       if (movePeer === undefined ? mirrorsInSync(value).length + 1 >= wanted : isInSyncOn(value, movePeer)) {
         return;
@@ -86,7 +86,7 @@ export class Repairs {
         count >= MAX_FAILURES && (movePeer === undefined ? this.progress.size === 0 : key === awaited)
       );
       if (isAwaiting || keepsFailing) {
-        const reason = isAwaiting ? "the node of a copy is unreachable" : this.problem;
+        const reason = isAwaiting ? "the node of a copy is unreachable, or its disk fails" : this.problem;
         throw refusal(name, {
           action: "synchronize the copies of",
           reason: `${reason}; its node keeps trying`,
@@ -103,7 +103,7 @@ export class Repairs {
     this.#reviewMs = performance.now() + REVIEW_MS;
     await this.#attempt(undefined, () => this.#changeCopies());
     const behind = copiesOf(this.#mount.value).filter(({ isInSync, nodeId }) =>
-      !isInSync && this.#context.nodes.isLive(nodeId)
+      !isInSync && this.#context.nodes.canStore(nodeId)
     );
     for (const key of this.#failures.keys()) {
       if (key !== PLACEMENT && !behind.some(({ id }) => id === key)) this.#failures.delete(key);
