@@ -13,6 +13,7 @@ import type { Voter } from "./core/register.ts";
 import { MAX_VOTERS } from "./core/voter_choice.ts";
 import type { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;
@@ -68,13 +69,14 @@ export class VolumeMembers implements VolumeCluster {
 
   voters(): Voter[] {
     const { core, nodeId } = this.#options;
-    const ids = new Map<string, string>();
-    for (const { id, isSelf, life, member } of core.nodes()) {
+    const ids = new Map<string, string>(), able: string[] = [];
+    for (const { id, isSelf, life, member, header } of core.nodes()) {
       const voterId = member?.tags[TAG.voter];
       if (!isSelf && life === "live" && voterId !== undefined && !this.isRevoked(id)) ids.set(id, voterId);
+      if (ids.has(id) && !conditionsOf({ header }).includes("disk")) able.push(id);
     }
     // Ranked for the node and not for the volume, so that all its volumes have the same few voters.
-    const preferred = new Rendezvous(ids.keys()).first(nodeId, MAX_VOTERS);
+    const preferred = new Rendezvous(able).first(nodeId, MAX_VOTERS);
     return Array.from(new Set([...preferred, ...ids.keys()]), (nodeId) => ({ id: ids.get(nodeId)!, nodeId }));
   }
 

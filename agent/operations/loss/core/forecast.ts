@@ -271,7 +271,8 @@ export class Forecast {
       const shortage = this.#shortageWithout(nodeId, register);
       if (shortage !== undefined) return shortage;
       const left = register.voters.filter((voter) =>
-        voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter)
+        voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter) &&
+        !this.#snapshot.nodes.get(voter.nodeId)?.conditions?.includes("disk")
       );
       if ((register.leaseMs > 0 || isMirrored(register)) && left.length >= majorityOf(register)) continue;
       const reason = `too few other nodes can vote on a failover of volume ${register.name}`;
