@@ -18,7 +18,7 @@ export interface UnservedWorkloadsOptions {
 /** What keeps a node from serving. */
 export interface Faults {
   conditions: readonly Condition[];
-  /** Names of its mirrored volumes whose own copies take no writes. */
+  /** Names of its mirrored volumes that it fails to serve. */
   failedVolumes: readonly string[];
 }
 
@@ -43,7 +43,8 @@ export class UnservedWorkloads {
     const conditions = faults.conditions.filter((each) => each !== "network");
     if (conditions.length + faults.failedVolumes.length === 0 && !this.#hasGivenUp) return;
     const workloads = manager.list(), staying = workloads.filter(({ phase }) => phase !== "stopping");
-    for (const group of Map.groupBy(staying, ({ id, spec }) => groupKey(id, spec.replica, apps)).values()) {
+    const keyOf = ({ id, record }: Workload) => groupKey(id, record.request.replica, apps);
+    for (const group of Map.groupBy(staying, keyOf).values()) {
       await this.#reviewGroup(group, { ...faults, conditions });
     }
     for (const each of workloads) if (each.phase === "stopping") await this.#enforceStop(each, conditions);

@@ -63,7 +63,7 @@ export interface MirrorsOptions
 /** The mirrored volumes of a node. */
 export interface Mirrors extends Feature {
   takeovers: Takeovers;
-  /** Returns the names of the volumes that this node holds, and whose writes its disk fails. */
+  /** Returns the names of the volumes that this node holds, and that take no writes while their disk or the runtime fails. */
   failedVolumes(): string[];
   /** Ends all mounts and exports after the workloads have stopped, because the machine shuts down. Never throws. */
   shutDown(): Promise<void>;
@@ -83,8 +83,15 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   let upkeep: Promise<void> | undefined;
   return {
     takeovers,
-    failedVolumes: () =>
-      held.list().filter(({ hasDiskFailed }) => hasDiskFailed).map(({ mount }) => mount.name),
+    failedVolumes() {
+      const isAiling = options.cluster.core.reads.conditions(options.nodeId).some((each) =>
+        each !== "network"
+      );
+      return held.list().filter((each) =>
+        each.hasDiskFailed || (isAiling && each.status.problem !== undefined)
+      )
+        .map(({ mount }) => mount.name);
+    },
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),
       access: {
