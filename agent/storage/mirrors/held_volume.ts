@@ -244,8 +244,10 @@ export class HeldVolume {
       this.#servedMs = performance.now();
     } catch (cause) {
       const reason = `its writes are blocked: ${reasonOf(cause)}`;
-      const hasWaited = this.#failures.has("watch") && performance.now() - this.#servedMs > MAX_WAIT_MS;
-      const isHopeless = cause instanceof CopiesMissingError && this.#hasLostNeededMirror();
+      const isShort = cause instanceof CopiesMissingError;
+      const hasWaited = this.#failures.has("watch") &&
+        (isShort || performance.now() - this.#servedMs > MAX_WAIT_MS);
+      const isHopeless = isShort && this.#hasLostNeededMirror();
       // The supervision can fail while writes go on, for example in a starved agent or without a majority.
       const isOver = isHopeless || (hasWaited && await mount.copy.holder.unansweredMs() > MAX_WAIT_MS);
       if (isOver && this.isHeld) {

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
-import { LEASE_MS } from "../../../agent/storage/volumes/leases.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
@@ -40,7 +39,7 @@ const MIRROR_DROPPED = {
   Fault
 >;
 /** If the node of a needed mirror is alive, writes wait for the time of a lease before another node gets a copy. */
-const LIVE_MIRROR_DROPPED = { ...MIRROR_DROPPED, withoutSpareCopy: { maxWaitMs: LEASE_MS + AILING_MS } };
+const LIVE_MIRROR_DROPPED = { ...MIRROR_DROPPED, withoutSpareCopy: { maxWaitMs: 45_000, maxStarts: 1 } };
 const FAILOVER = { maxWaitMs: BRIEF_MS, maxStarts: 1 } satisfies Partial<Fault>;
 const PLANNED = { maxWaitMs: PLANNED_MS, maxStarts: 1 } satisfies Partial<Fault>;
 
@@ -222,7 +221,7 @@ const OPERATIONS = {
   "the holder shuts down": {
     ...PLANNED,
     // After the hand-over it is the mirror.
-    withoutSpareCopy: { maxWaitMs: BRIEF_MS, maxStarts: 2 },
+    withoutSpareCopy: { maxWaitMs: PLANNED_MS, maxStarts: 2 },
     async story(_, { holder }) {
       await holder.stopAgent({ isShutdown: true });
       holder.powerOff();

@@ -93,7 +93,7 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
   const failed = new Set<string>();
   const isLeft = (mirror: MirrorCopy) => !failed.has(mirror.id) && isUsable(mirror);
   for (let value = yield* change(amend(primary, {}));;) {
-    const reconciled = yield* reconcile(value, isLeft);
+    const reconciled = yield* reconcile(value, { isUsable: isLeft, failed });
     if (typeof reconciled === "string") return reconciled;
     const equal = reconciled.filter((id) => !failed.has(id));
     const ids = failed.size < MAX_LISTED_COPIES
@@ -147,11 +147,18 @@ export function mirrorsToKeep(
   return kept.length === served.length && kept.length === inSync.length ? undefined : kept;
 }
 
-/** Resynchronizes the copies in sync from the newest one. Returns the ids of the mirrors that are now equal, or why the volume must wait. */
-function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Procedure<string[] | string> {
+/**
+ * Resynchronizes the copies in sync from the newest one. Returns the ids of the mirrors that are now equal, or why the volume must wait.
+ * Adds the silent ones to `failed`, so that the mount does not wait for them again.
+ */
+function* reconcile(
+  value: Register,
+  { isUsable, failed }: { isUsable: MountOptions["isUsable"]; failed: Set<string> },
+): Procedure<string[] | string> {
   const own = yield* ownAge(), shouldRetry = !hasAllWrites(own, value);
   const mirrors = mirrorsInSync(value).filter((mirror) => shouldRetry || isUsable(mirror));
   const ages = (yield { kind: "inspect-mirrors", mirrors, shouldRetry }).ages!;
+  for (const [index, age] of ages.entries()) if (age === "silent") failed.add(mirrors[index].id);
   const answers = ages.flatMap((age, index) =>
     typeof age === "string" ? [] : { ...age, mirror: mirrors[index] }
   );
