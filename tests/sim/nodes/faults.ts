@@ -73,6 +73,16 @@ const OF_MACHINES = {
       }
     },
   },
+  "a mirror loses power just before the holder": {
+    maxWaitMs: AILING_MS,
+    async story(world, { holder, mirror }) {
+      mirror.powerOff();
+      // Long enough for a write that only the holder gets, and too short for a drop.
+      await world.pass(1_000, 2_000);
+      holder.powerOff();
+      for (const machine of [mirror, holder]) machine.start();
+    },
+  },
   "all machines lose power": {
     maxWaitMs: Infinity,
     async story(world) {

@@ -9,16 +9,20 @@ import { CALM_MS, type World } from "./world.ts";
 /** Number of interrupted moves in a round. */
 const MOVES = 3;
 /** Number of events of all machines in which a move takes its steps. Most steps are too brief for a random time to hit them. */
-const [DATABASE_EVENTS, WEB_EVENTS] = [1_000, 300];
+const [DATABASE_EVENTS, WEB_EVENTS] = [600, 300];
+/** Time after which the lock of an interrupted move has expired, milliseconds. */
+const UNLOCKED_MS = 30_000;
 /** Interval at which the web server's instances and routes are checked, milliseconds. */
 const CHECK_MS = 50;
 
 /** Asserts that each interrupted move of the database ends with one container, which serves with all its copies. */
 export async function interruptDatabaseMoves(world: World): Promise<void> {
   for (let count = 0; count < MOVES; count++) {
-    const { mirror, third } = world.roles();
+    const { holder, mirror, third } = world.roles();
     void world.move(shuffled(world.machines)[0], shuffled([mirror, third])[0]);
+    await world.until("the move stops the database", () => !holder.containers.runs("db"), { everyMs: 5 });
     await interrupt(world, DATABASE_EVENTS);
+    await world.pass(UNLOCKED_MS);
     await world.until("one instance of the database is left", () => hostsOf(world, "db").length === 1);
   }
 }

@@ -56,14 +56,15 @@ async function runRound(world: World, { fault, roles }: { fault: Fault; roles: R
   const { longestWaitMs, starts, skipped } = database.observe();
   record("client", `longest wait ${seconds(longestWaitMs)}, ${starts} starts`);
   assert(
-    longestWaitMs <= maxWaitMs,
-    `the client waits for ${seconds(longestWaitMs)}, of ${seconds(maxWaitMs)} allowed`,
-  );
-  assert(
     starts <= maxStarts,
     `the database is restarted without need: ${starts} starts, of ${maxStarts} allowed`,
   );
   for (const machine of kept) assert(!skipped.has(machine), `the healthy copy on ${machine.name} is dropped`);
+  // Last, because the two mistakes above also make the client wait.
+  assert(
+    longestWaitMs <= maxWaitMs,
+    `the client waits for ${seconds(longestWaitMs)}, of ${seconds(maxWaitMs)} allowed`,
+  );
   await checkReports(world);
   await world.heal();
   await checkReports(world);

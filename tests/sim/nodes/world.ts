@@ -67,8 +67,8 @@ export class World {
   }
 
   /** Waits for what a cluster without faults must achieve. */
-  async until(claim: string, isTrue: () => boolean): Promise<void> {
-    for (const endMs = scheduler.nowMs + REPAIR_MS; !isTrue(); await sleep(500)) {
+  async until(claim: string, isTrue: () => boolean, { everyMs = 500 } = {}): Promise<void> {
+    for (const endMs = scheduler.nowMs + REPAIR_MS; !isTrue(); await sleep(everyMs)) {
       assert(scheduler.nowMs < endMs, `not within ${seconds(REPAIR_MS)}: ${claim}`);
     }
   }
