@@ -79,28 +79,37 @@ class GroupScenario {
 
   run(): GroupReport {
     const random = this.#random;
-    const running = new Map<Changes<unknown>, Change>();
-    const advance = (operation: Changes<unknown>, value?: Register) => {
-      const step = operation.next(value!);
+    const running = new Map<Changes<unknown>, { changes: Change[]; values: Map<Change, Register> }>();
+    const advance = (operation: Changes<unknown>, values: Register[] = []) => {
+      const step = operation.next(values);
       if (step.done) running.delete(operation);
-      else running.set(operation, step.value);
+      else running.set(operation, { changes: step.value, values: new Map() });
     };
     for (let turn = 0; turn < TURNS; turn++) {
       if (running.size === 0 || (running.size < 3 && random.int(12) === 0)) advance(this.#operation());
-      const [operation, change] = this.#pick([...running]);
+      const [operation, { changes, values }] = this.#pick([...running]);
+      const open = changes.filter((each) => !values.has(each)), change = this.#pick(open);
       const fate = random.int(40);
       if (fate === 0) {
         running.delete(operation);
         this.#report.crashes++;
-        const next = change.update(this.#registers.get(change.id)!);
-        if (next !== undefined) this.#late.set(change.id, next);
+        for (const { id, update } of open) {
+          const next = update(this.#registers.get(id)!);
+          if (next !== undefined) this.#late.set(id, next);
+        }
       } else if (fate < 4) this.#apply(change);
-      else advance(operation, this.#apply(change));
+      else values.set(change, this.#apply(change));
+      if (values.size === changes.length) advance(operation, changes.map((each) => values.get(each)!));
     }
     // Any node that reads the registers heals them.
     for (const id of this.#registers.keys()) {
       const read = changeAlone({ id, update: (current) => current });
-      for (advance(read); running.has(read);) advance(read, this.#apply(running.get(read)!));
+      for (advance(read); running.has(read);) {
+        advance(
+          read,
+          running.get(read)!.changes.map((each) => this.#apply(each)),
+        );
+      }
     }
     for (const { id, joint } of this.#registers.values()) assert(joint === undefined, `${id} stays locked`);
     return this.#report;
@@ -134,7 +143,7 @@ class GroupScenario {
 
   *#together(changes: Change[]): Changes<unknown> {
     if (this.#canary === "separate-steps") {
-      for (const change of changes) yield change;
+      for (const change of changes) yield [change];
       return;
     }
     // Nodes with different revisions of an application may not agree on the first volume.
@@ -146,7 +155,7 @@ class GroupScenario {
 
   *#alone(change: Change): Changes<unknown> {
     if (this.#canary !== "lock-ignored") return yield* changeAlone(change);
-    return yield { id: change.id, update: ({ joint: _, ...current }) => change.update(current) };
+    return yield [{ id: change.id, update: ({ joint: _, ...current }) => change.update(current) }];
   }
 
   #apply({ id, update }: Change): Register {

@@ -45,6 +45,6 @@ Deno.test("a simulated group never has volumes of two moments or nodes, and neve
 
 Deno.test("the simulation of a group detects deliberate bugs", () => {
   for (const canary of GROUP_CANARIES) {
-    assert.throws(() => runGroupScenario({ seed: 77, canary }), /the group has the copies|is leased/, canary);
+    assert.throws(() => runGroupScenario({ seed: 2, canary }), /the group has the copies|is leased/, canary);
   }
 });

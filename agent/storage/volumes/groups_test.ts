@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
 import { firstValue, nextCopy } from "./core/epochs.ts";
-import { decidedValue } from "./core/joint_steps.ts";
+import { changeJointly, decidedValue } from "./core/joint_steps.ts";
+import type { Register } from "./core/register.ts";
 import { MAX_JOINT_ATTEMPTS } from "./registers.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
@@ -57,6 +58,41 @@ async function send({ n1, n2 }: { n1: VolumeNode; n2: VolumeNode }): Promise<voi
   }
   await n1.volumes.handover.release(NAMES);
 }
+
+Deno.test("a joint step takes as many rounds for twelve volumes as for two", () => {
+  const roundsFor = (length: number) => {
+    const ids = Array.from({ length }, randomId),
+      first = { createdAtMs: 0, holder: "n1", holderName: "", copyId: "" };
+    const values = new Map(ids.map((id) => [id, firstValue({ id, name: id, ...first }, [])]));
+    const changes = changeJointly(
+      ids.map((id) => ({ id, update: (value) => ({ ...value, holder: "n2" }) })),
+      "step",
+    );
+    let rounds = 0;
+    for (let step = changes.next(); !step.done; rounds++) {
+      for (const { id, update } of step.value) values.set(id, update(values.get(id)!) ?? values.get(id)!);
+      step = changes.next(step.value.map(({ id }) => values.get(id)!));
+    }
+    assert(values.values().every(({ holder }) => holder === "n2"));
+    return rounds;
+  };
+  assert.equal(roundsFor(12), roundsFor(2));
+});
+
+Deno.test("a joint step that meets a dead node's promises does not wait for that node", async () => {
+  await using at = await scene({ mayFailOver: false });
+  for (const base of registersOn(at.n1)) {
+    for (const { registers } of [at.n2, at.n3]) {
+      await registers.vote({ base, ballot: { round: 9, proposer: "n1" } });
+    }
+  }
+  await at.n1.volumes[Symbol.asyncDispose]();
+  at.silent.add("n1");
+  const update = (value: Register) => value.holder === "n1" ? { ...value, holder: "n2" } : undefined;
+  const step = at.n2.registers.changeAll(registersOn(at.n2).map((known) => ({ known, update })));
+  await until("n2 has both", () => registersOn(at.n2).every(({ holder }) => holder === "n2"));
+  await step;
+});
 
 Deno.test("a failover that is cut off at any moment takes all volumes of a group or none", async () => {
   const outcomes = new Set<string>();

@@ -1,5 +1,6 @@
 import { statfs } from "node:fs/promises";
 import type { ContainerMount } from "../../../runtime/engine.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import {
@@ -148,13 +149,17 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       await copies.register(volume, (copy) => store.put({ ...volume, copy }));
     };
     try {
+      const own: string[] = [];
       for (const name of volumeNames(mounts)) {
         const found = await this.#find(name, takenFrom);
         if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
-        if (found?.takenFrom === undefined) starts.push(await this.#require(name, signal));
+        if (found?.takenFrom === undefined) own.push(name);
         else await this.#leases.forget(name);
       }
-      for (const name of await this.#restOfGroup(mounts)) starts.push(await this.#require(name, signal));
+      const requireAll = (names: string[]) =>
+        allDone(names.map(async (name) => starts.push(await this.#require(name, signal))));
+      await requireAll(own);
+      await requireAll(await this.#restOfGroup(mounts));
       if (takenFrom === undefined) {
         await copies.mirrors?.configure({ mounts, copies: volumeCopies, minCopies: volumeMinCopies }, signal);
       }
@@ -173,8 +178,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * Throws `unavailable` with the reason if it may not start.
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
-    for (const name of volumeNames(mounts)) await this.#require(name, signal);
-    for (const name of await this.#restOfGroup(mounts)) await this.#require(name, signal);
+    const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));
+    await requireAll(volumeNames(mounts));
+    await requireAll(await this.#restOfGroup(mounts));
   }
 
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */

@@ -1,12 +1,12 @@
 import { createHash } from "node:crypto";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
-import { sleep } from "../../../runtime/lib/async.ts";
+import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
-import { changeAlone, changeJointly, type Changes, decidedValue } from "./core/joint_steps.ts";
+import { type Change, changeAlone, changeJointly, type Changes, decidedValue } from "./core/joint_steps.ts";
 import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,
@@ -33,6 +33,8 @@ const ANSWER_MS = 4_000;
 const RECOVERY_MS = ANSWER_MS / 2;
 /** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
 const CONFLICT_MS = 50;
+/** Time for which a round waits for further voters if a majority has answered but disagrees, milliseconds. A dead one must not delay the next round. */
+const STRAGGLER_MS = 100;
 /** Maximum number of attempts of a joint step that other nodes undo. The step then gets `unavailable`. */
 export const MAX_JOINT_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
@@ -236,9 +238,7 @@ export class Registers {
 
   async #drive<T>(changes: Changes<T>, known: readonly Register[]): Promise<T> {
     const latest = new Map(known.map((value) => [value.id, value]));
-    let step = changes.next();
-    while (!step.done) {
-      const { id, update } = step.value;
+    const apply = async ({ id, update }: Change) => {
       const base = latest.get(id) ?? this.records.get(id);
       if (base === undefined) {
         const reason = "this node has not learned of a volume that is used with it yet";
@@ -250,8 +250,10 @@ export class Registers {
       const { value, isCurrent } = await this.#propose(base, update);
       if (!isCurrent) throw noMajority(value);
       latest.set(id, value);
-      step = changes.next(value);
-    }
+      return value;
+    };
+    let step = changes.next();
+    while (!step.done) step = changes.next(await allDone(step.value.map(apply)));
     return step.value;
   }
 
@@ -279,17 +281,23 @@ export class Registers {
   async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
     if (conflicts > 0) await sleep(Math.random() * conflicts * CONFLICT_MS);
     const votes: Vote[] = [];
-    const enough = Promise.withResolvers<void>();
+    const enough = Promise.withResolvers<void>(), majority = Promise.withResolvers<void>();
+    const hasMajority = () => votes.length >= majorityOf(request.base);
     const ask = async (voter: Voter) => {
       const vote = await this.#ask(voter, request);
       if (vote !== undefined) votes.push(vote);
       if (isEnough(votes)) enough.resolve();
+      if (hasMajority()) majority.resolve();
     };
     const { voters } = request.base;
     const { up = [], down = [] } = Object.groupBy(voters, (voter) => this.#isUp(voter) ? "up" : "down");
     for (const asked of up.length >= majorityOf(request.base) ? [up, down] : [voters]) {
-      await Promise.race([enough.promise, Promise.all(asked.map(ask))]);
+      const settled = Promise.race([enough.promise, Promise.all(asked.map(ask))]);
+      await Promise.race([settled, majority.promise]);
       if (isEnough(votes)) break;
+      using scope = new AbortScope([], { timeoutMs: STRAGGLER_MS });
+      await untilAborted(settled, scope.signal).catch(() => {}); // the next round asks them again
+      if (isEnough(votes) || hasMajority()) break;
     }
     return [...votes];
   }

@@ -67,6 +67,8 @@ export async function volumeScene() {
   const away = new Set<string>();
   /** Nodes about which gossip is wrong: it lists them as alive exactly while they are away. */
   const misjudged = new Set<string>();
+  /** Nodes whose calls neither fail nor return, like those of a machine that has just died. */
+  const silent = new Set<string>();
   const calls: string[] = [];
   /** Methods of the calls that did not reach their node. */
   const lostCalls: string[] = [];
@@ -78,6 +80,7 @@ export async function volumeScene() {
     client: (_service: unknown, to: string) =>
       new Proxy({}, {
         get: (_target, method: keyof ServiceImpl<typeof RegisterService>) => async (request: never) => {
+          if (silent.has(to)) await new Promise(() => {});
           if (!reaches(from, to)) {
             lostCalls.push(method);
             throw new RuntimeError("unavailable", `Cannot reach ${to}`);
@@ -167,6 +170,7 @@ export async function volumeScene() {
     disks,
     away,
     misjudged,
+    silent,
     calls,
     lostCalls,
     messageBytes,

@@ -14,8 +14,11 @@ export interface Change {
   update: Update;
 }
 
-/** Asks the driver for changes, one at a time, and continues with the value after each. The driver abandons it without a majority. */
-export type Changes<T> = Generator<Change, T, Register>;
+/**
+ * Asks the driver for changes of different registers, which it makes concurrently, and continues with their values afterwards. The driver
+ * abandons it without a majority.
+ */
+export type Changes<T> = Generator<Change[], T, Register[]>;
 
 /** Result of a joint step: it has taken effect, an update has refused it, or another node has undone it, and it can be tried again. */
 export type JointOutcome = "done" | "refused" | "undone";
@@ -23,10 +26,10 @@ export type JointOutcome = "done" | "refused" | "undone";
 /** Changes one register, after any joint step on it has ended. Returns the value afterwards. */
 export function* changeAlone({ id, update }: Change): Changes<Register> {
   for (;;) {
-    const value = yield {
+    const [value] = yield [{
       id,
       update: (current) => current.joint === undefined ? update(current) : undefined,
-    };
+    }];
     if (value.joint === undefined) return value;
     yield* endStep(value.joint);
   }
@@ -35,37 +38,54 @@ export function* changeAlone({ id, update }: Change): Changes<Register> {
 /** Applies all updates or none. `stepId` must be unique. The first change should be the same for all nodes that compete. */
 export function* changeJointly(changes: readonly Change[], stepId: string): Changes<JointOutcome> {
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
-  let priorLeaseMs = 0;
-  for (const { id, update } of changes) {
-    // Lock at most one version. If a retry after a lost response locked it again, the node that had aborted the step would still
-    // unlock the other registers.
-    let version: number | undefined;
-    const lock: Update = (current) => {
-      const isFree = current.joint === undefined && (version ?? current.version) === current.version;
-      const next = isFree ? update(current) : undefined;
-      if (next !== undefined) version = current.version;
-      return next && { ...current, joint: { ...step, isDecided: false, next: { ...next, stepId } } };
-    };
-    let value = yield { id, update: lock };
-    while (value.joint !== undefined && value.joint.id !== stepId) {
-      yield* endStep(value.joint);
-      value = yield { id, update: lock };
-    }
-    if (value.joint === undefined) {
-      yield* endStep(step);
-      return version === undefined ? "refused" : "undone";
-    }
-    priorLeaseMs = Math.max(priorLeaseMs, value.joint.next!.priorLeaseMs);
-  }
-  const { joint } = yield {
+  // Competitors meet at the first register, and whoever finds another one locked can undo the step there.
+  const first = yield* lockAll(changes.slice(0, 1), step);
+  if (typeof first === "string") return first;
+  const others = yield* lockAll(changes.slice(1), step);
+  if (typeof others === "string") return others;
+  const priorLeaseMs = Math.max(...[...first, ...others].map(({ joint }) => joint!.next!.priorLeaseMs));
+  const [{ joint }] = yield [{
     id: step.volumes[0],
     update: ({ joint, ...current }) =>
       joint?.id === stepId && !joint.isDecided
         ? { ...current, joint: { ...joint, isDecided: true, next: { ...joint.next!, priorLeaseMs } } }
         : undefined,
-  };
+  }];
   yield* endStep(step);
   return joint?.id === stepId ? "done" : "undone";
+}
+
+/** Locks registers for a step, and returns their values. If one cannot be locked, ends the step and returns its outcome. */
+function* lockAll(
+  changes: readonly Change[],
+  step: Pick<JointStep, "id" | "volumes">,
+): Changes<Register[] | JointOutcome> {
+  // Lock at most one version. If a retry after a lost response locked it again, the node that had aborted the step would still
+  // unlock the other registers.
+  const versions = new Map<string, number>();
+  const locks = changes.map(({ id, update }): Change => ({
+    id,
+    update(current) {
+      const isFree = current.joint === undefined && (versions.get(id) ?? current.version) === current.version;
+      const next = isFree ? update(current) : undefined;
+      if (next !== undefined) versions.set(id, current.version);
+      return next && { ...current, joint: { ...step, isDecided: false, next: { ...next, stepId: step.id } } };
+    },
+  }));
+  const locked: Register[] = [];
+  for (let value of yield locks) {
+    const lock = locks[locked.length];
+    while (value.joint !== undefined && value.joint.id !== step.id) {
+      yield* endStep(value.joint);
+      [value] = yield [lock];
+    }
+    if (value.joint === undefined) {
+      yield* endStep(step);
+      return versions.has(lock.id) ? "undone" : "refused";
+    }
+    locked.push(value);
+  }
+  return locked;
 }
 
 /**
@@ -91,13 +111,15 @@ function* endStep(
 ): Changes<void> {
   const undo: Update = ({ joint, ...current }) =>
     joint?.id === stepId && !joint.isDecided ? current : undefined;
-  const decision = decisionIn(yield { id: first, update: undo }, stepId);
+  const [deciding] = yield [{ id: first, update: undo }];
+  const decision = decisionIn(deciding, stepId);
   if (decision === undefined) {
-    for (const id of others) yield { id, update: undo };
+    yield others.map((id) => ({ id, update: undo }));
     return;
   }
   // The new holder waits for the longest lease on each volume, because until then a part of the group can run on the old one.
   const { priorLeaseMs } = decision;
   const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
-  for (const id of [...others, first]) yield { id, update: complete };
+  yield others.map((id) => ({ id, update: complete }));
+  yield [{ id: first, update: complete }];
 }
