@@ -196,9 +196,13 @@ export class ClusterEffects {
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
-      // The first workload of a group takes over all its volumes, and the others follow it.
+      // The first workload of a group takes over all its volumes, and the others follow it together.
       if (key !== id) {
         turn = await patiently(() => locks.take(`restore/${key}`, "its volumes are failing over"), signal);
+        if (this.#hasFailedOver(key, effect)) {
+          await turn.release();
+          turn = undefined;
+        }
       }
       // Fails if the request is bound to the failed node.
       const { response } = await placer.place(request, {
@@ -223,6 +227,15 @@ export class ClusterEffects {
       await lock?.release();
     }
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
+  }
+
+  /** Reports whether a workload of the group `key` runs on another node than the failed one. */
+  #hasFailedOver(key: string, { from, request }: ClusterEffect & { kind: "reschedule" }): boolean {
+    const { core, apps } = this.#options;
+    return core.replicas(request.replica!.application).some(({ nodeId, isLive, workload }) =>
+      isLive && nodeId !== from && workload.status === "running" &&
+      groupKey(workload.id, workload.sourceRequest?.replica, apps) === key
+    );
   }
 
   /** The core repeats the effect, so only the first of consecutive failures is reported. */
