@@ -2,6 +2,7 @@ import type { ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import type { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import type { ExportSockets } from "./export_socket.ts";
 import type { Obstacle } from "./path/choice.ts";
@@ -15,8 +16,8 @@ export interface CopyContext {
   sockets: ExportSockets;
   trees: ForeignTrees;
   log: Log;
-  /** Results of `checkDaemon`, by the inode and change time of the program. */
-  checkedDaemons: Map<string, Obstacle | undefined>;
+  /** Results of `checkDaemon`, by the inode and change time of the program. Concurrent mounts take turns, so that only one tests it. */
+  checkedDaemons: { results: Map<string, Obstacle | undefined>; turn: Semaphore };
   /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
   daemonProgram?: string;
   /** Top-level cgroup for the daemons; by default they stay in the agent's. */

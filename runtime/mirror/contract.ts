@@ -156,6 +156,7 @@ export interface Holder {
   /**
    * Flushes, unmounts and ends the daemons. Throws if the flush fails, and then leaves the volume mounted. Returns whether all served peers
    * are equal to this copy block by block: not if a process still had the volume, or a peer failed after the flush. False without a mount.
+   * Unlike {@linkcode flush}, it throws `timeout` within seconds if a peer is silent.
    */
   unmount(): Promise<boolean>;
   /** Ends the mount and the daemons by force. As in a power cut, what was not synced is lost. Idempotent. */

@@ -242,16 +242,26 @@ export class HolderStack implements Holder {
   }
 
   async unmount(): Promise<boolean> {
-    await this.flush();
+    // No peer can be dropped meanwhile, so it is not worth waiting for a silent one.
+    using watch = this.#backs.watch();
+    await this.flush(watch.signal).catch((cause) => {
+      if (!watch.signal.aborted) throw cause;
+      throw new RuntimeError(
+        "timeout",
+        `Cannot unmount "${this.#image.path}": ${reasonOf(watch.signal.reason)}`,
+        { cause },
+      );
+    });
     this.#cancelCalls();
-    return await this.#change(async (signal) => {
+    return await this.#change(async (calls) => {
+      using scope = new AbortScope([calls, watch.signal]);
       try {
         if (!this.#fileSystem.isMounted) return false;
         await this.#flusher.remove();
         await this.#whileProgressing(async (signal) => {
           await this.#fileSystem.unmount(signal);
           await this.#stamper.advance(signal);
-        }, signal);
+        }, scope.signal);
         return true;
       } catch (error) {
         this.#context.log.warn("a volume was flushed, but is not unmounted cleanly", {

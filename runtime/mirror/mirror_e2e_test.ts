@@ -295,6 +295,8 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await Deno.writeTextFile(`${a.data}/closed`, content);
     await b.kill("export", "SIGSTOP");
     await assert.rejects(a.copy.holder.unmount(), { code: "timeout" });
+    a.restartAgent({ stepMs: 700 });
+    await assert.rejects(a.copy.holder.unmount(), { code: "timeout", message: /does not answer/ });
     await b.kill("export", "SIGCONT");
     a.restartAgent();
     assert.ok(await a.copy.holder.unmount());

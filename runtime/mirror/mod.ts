@@ -38,7 +38,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #sockets = new ExportSockets();
   readonly #trees = new ForeignTrees();
   readonly #hashing = new Semaphore(1);
-  readonly #checkedDaemons: CopyContext["checkedDaemons"] = new Map();
+  readonly #checkedDaemons: CopyContext["checkedDaemons"] = { results: new Map(), turn: new Semaphore(1) };
   readonly #copies = new Map<string, QemuCopy>();
 
   constructor(options: BlockStoreOptions) {
@@ -70,7 +70,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
 
   /** Like {@linkcode abort}, but first flushes a mounted volume, while that makes progress and until `deadline` aborts. */
   async end(id: string, deadline?: AbortSignal): Promise<void> {
-    await untilAborted(this.#copy(id).holder.unmount(), deadline).catch((error) =>
+    const { holder } = this.#copy(id);
+    await untilAborted(holder.flush().then(() => holder.unmount()), deadline).catch((error) =>
       this.#options.log.error(`a volume ${FORCED_UNMOUNT}`, { copy: id, reason: reasonOf(error) })
     );
     await this.abort(id);

@@ -448,11 +448,23 @@ export class VolumeMount {
         await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
         return await this.#readDataPath();
       case "unmount": {
-        this.#endMount();
-        const isClean = await this.copy.holder.unmount();
+        const isClean = await this.#unmount();
         await this.directory.dropMountPoint();
         return { isClean };
       }
+    }
+  }
+
+  /** If the flush stalls, the volume stays open, so that its supervision can drop the mirror that is the cause. */
+  async #unmount(): Promise<boolean> {
+    const { isOpen, dataPath } = this;
+    this.#endMount();
+    try {
+      return await this.copy.holder.unmount();
+    } catch (error) {
+      const hasStalled = error instanceof RuntimeError && error.code === "timeout";
+      if (isOpen && hasStalled) [this.#mounted, this.dataPath] = [new AbortController(), dataPath];
+      throw error;
     }
   }
 

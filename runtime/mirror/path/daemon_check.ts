@@ -19,17 +19,19 @@ const TIMEOUT_MS = 30_000;
  * for each installed program. The copy must have no front end: the test takes its place, so that it is removed like one after a crash.
  */
 export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
-  const { checkedDaemons, daemonProgram } = context;
+  const { checkedDaemons: { results, turn }, daemonProgram } = context;
   const program = daemonProgram ?? findProgram(DAEMON_PROGRAM, helperEnvironment().PATH.split(":")) ??
     DAEMON_PROGRAM;
   using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
   try {
     const { ino, ctime } = await Deno.stat(program), key = `${ino} ${ctime?.getTime()}`;
-    if (checkedDaemons.has(key)) return checkedDaemons.get(key);
-    const { stdout } = await runCommand({ program, args: ["--version"], timeoutMs: TIMEOUT_MS, signal });
-    const obstacle = versionObstacle(stdout) ?? await testParallelWrites(context, scope.signal);
-    checkedDaemons.set(key, obstacle);
-    return obstacle;
+    return await turn.run(async () => {
+      if (results.has(key)) return results.get(key);
+      const { stdout } = await runCommand({ program, args: ["--version"], timeoutMs: TIMEOUT_MS, signal });
+      const obstacle = versionObstacle(stdout) ?? await testParallelWrites(context, scope.signal);
+      results.set(key, obstacle);
+      return obstacle;
+    }, scope.signal);
   } catch (error) {
     signal.throwIfAborted();
     return { reason: `its node's QEMU could not be tested for parallel writes: ${reasonOf(error)}` };

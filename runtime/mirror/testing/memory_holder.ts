@@ -233,7 +233,7 @@ export class MemoryHolder implements Holder {
 
   async unmount(): Promise<boolean> {
     if (this.#mount === undefined) return false;
-    // Where a real flush would wait for half a minute first.
+    // Where a real unmount would wait for some seconds first.
     if (this.#stalled(this.#mount.links).length > 0) throw refusal("its flush makes no progress", "timeout");
     await this.flush();
     await this.#advanceStamp();
