@@ -172,6 +172,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
   const volumeRecords = options.storage.registers.records;
   const transfers = stack.add(openTransfers({
     core,
+    states: cluster.states,
     network,
     identity,
     manager,

@@ -71,6 +71,8 @@ export interface Hold extends Successor {
   isEnding?: boolean;
   /** Names of all volumes that move. */
   volumes: readonly string[];
+  /** Incarnation of the successor's agent when the hold began; absent if that did not count as live. */
+  incarnation?: bigint;
   /** Cancels the timer of the lease. */
   cancel(): void;
 }

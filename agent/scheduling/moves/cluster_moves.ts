@@ -395,6 +395,12 @@ export class ClusterMoves {
       this.generation(workload) === undefined;
   }
 
+  /** Reports whether a node answers, and has an instance of one of these workloads. */
+  async hasAny(nodeId: string, workloads: readonly Movable[]): Promise<boolean> {
+    const answers = nodeId === this.#options.nodeId || await this.#options.states.refresh(nodeId);
+    return answers && workloads.some(({ id }) => this.generation({ id, nodeId }) !== undefined);
+  }
+
   /** Waits until a new instance receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
   async healthFailure(
     id: string,

@@ -28,6 +28,7 @@ import { TransferCalls, VolumeReceiver, type VolumeReceiverOptions } from "./vol
 
 export interface TransfersOptions extends VolumeReceiverOptions {
   core: ClusterCore;
+  states: Cluster["states"];
   network: PeerNetwork;
   manager: WorkloadManager;
   volumes: NodeVolumes;
@@ -46,6 +47,7 @@ export interface Transfers extends Feature {
 export function openTransfers(options: TransfersOptions): Transfers {
   const {
     core,
+    states,
     network,
     identity,
     manager,
@@ -73,7 +75,7 @@ export function openTransfers(options: TransfersOptions): Transfers {
     receiver,
     calls: new TransferCalls({ core, network, identity }),
     peerApis: [peerApi(TransferService, {
-      methods: transferService({ manager, receiver, volumes, apps, network, signedCalls }),
+      methods: transferService({ core, states, manager, receiver, volumes, apps, network, signedCalls }),
       recorded: {
         read: { fields: ["id", "volume"], isSession: true },
         hold: { fields: ["id"] },

@@ -372,6 +372,11 @@ class GroupMove {
       this.nodeId = node.id;
       return { node, failure: await this.#follow(companions, node.id) };
     });
+    // The old node needs its instances to continue, see stranded_workloads.ts.
+    if (failure !== undefined && !await this.#cluster.hasAny(node.id, all)) {
+      const hint = `"hypercore apps" shows where its group continues`;
+      throw refusal(id, "unavailable", `node "${node.name}" has failed meanwhile: ${failure}; ${hint}`);
+    }
     yield { id, step: "stopping", node: nodeName };
     if (failure === undefined) { for (const { id } of all) yield { id, step: "started", node: node.name }; }
     await Promise.all(all.map((each) => this.#evict(each, each.nodeId)));

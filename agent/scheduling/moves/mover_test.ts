@@ -53,6 +53,7 @@ function scene(
     putBack: (_request, { workload }) => Promise.resolve(void deeds.push(`put back on ${workload.nodeId}`)),
     healthFailure: () => Promise.resolve(undefined),
     awaitRoutes: () => Promise.resolve(),
+    hasAny: () => Promise.resolve(true),
     hasMoved: () => Promise.resolve(false),
     crash: () => Promise.resolve(undefined),
     evict({ nodeId }, { generation }) {
@@ -80,6 +81,16 @@ Deno.test("a move starts the next instance, then ends the old one", async () => 
     ["moved", "name-b"],
   ]);
   assert.deepEqual(deeds, ["place on b", "evict from a what is older than 4"]);
+});
+
+Deno.test("the old node keeps the instances of a group whose target fails halfway", async () => {
+  const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), {
+    members: () => ["web", "cron"].map((id) => ({ ...WEB, id, name: id, awaitedIds: [] })),
+    follow: () => Promise.reject(new Error("no answer")),
+    hasAny: () => Promise.resolve(false),
+  });
+  await assert.rejects(move(), /node "name-b" has failed meanwhile: cron: no answer/);
+  assert.deepEqual(deeds, ["place on b"]);
 });
 
 Deno.test("a move ends the old instance only after all nodes route to the new one", async () => {

@@ -16,7 +16,7 @@ import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { Placer } from "../placement/placer.ts";
-import { nextRescue, type Stranding } from "./core/stranded.ts";
+import { nextRescue, type Rescue, type Stranding, TAKE_BACK_MS } from "./core/stranded.ts";
 
 /** Interval of the search for stranded workloads, milliseconds. */
 const POLL_MS = 1_000;
@@ -25,10 +25,10 @@ const START_MS = 600_000;
 
 export interface StrandedWorkloadsOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "list" | "find" | "unreachable" | "isStopped">;
+  core: Pick<ClusterCore, "list" | "find" | "unreachable" | "isStopped" | "root">;
   states: Pick<StateFetcher, "refresh">;
-  manager: Pick<WorkloadManager, "list" | "find" | "stop">;
-  takeovers: Pick<Takeovers, "heldElsewhere" | "takeBack">;
+  manager: Pick<WorkloadManager, "list" | "find" | "stop" | "renewHold">;
+  takeovers: Pick<Takeovers, "heldElsewhere" | "takeBack" | "areMirrored" | "readRegisters">;
   placer: Pick<Placer, "place" | "putBack">;
   local: Pick<LocalNode, "isClosed">;
   apps: ServiceGroups;
@@ -41,6 +41,8 @@ export class StrandedWorkloads implements AsyncDisposable {
   readonly #closing = new AbortController();
   /** By group: the monotonic time since which it is stranded in milliseconds, the step in progress, and the latest failure. */
   readonly #cases = new Map<string, { sinceMs: number; step?: Promise<void>; reason?: string }>();
+  /** The targets that have failed during the moves of workloads, with the monotonic time of that in milliseconds. */
+  readonly #failures = new WeakMap<Workload, { nodeId: string; atMs: number }>();
   #running: Promise<void> | undefined;
 
   constructor(options: StrandedWorkloadsOptions) {
@@ -60,23 +62,43 @@ export class StrandedWorkloads implements AsyncDisposable {
   async #run(): Promise<void> {
     const { manager, apps, log } = this.#options, { signal } = this.#closing;
     while (await nextTick(POLL_MS, signal)) {
+      this.#endAbandonedHolds();
       const groups = Map.groupBy(
         manager.list().filter((each) => this.#isStranded(each)),
         ({ id, record }) => groupKey(id, record.request.replica, apps),
       );
       for (const [key, { step }] of this.#cases) if (!groups.has(key) && !step) this.#cases.delete(key);
-      // The oldest workload of a group goes first, because the others may depend on it.
-      for (const [key, [first]] of groups) {
+      for (const [key, members] of groups) {
         const known = this.#cases.get(key) ?? { sinceMs: performance.now() };
         this.#cases.set(key, known);
-        known.step ??= this.#rescue(first, known).catch((error) => {
+        known.step ??= this.#rescueGroup(members, known).catch((error) => {
           const reason = reasonOf(error);
           if (reason === known.reason || signal.aborted) return;
           known.reason = reason;
-          log.warn("cannot start a workload after its interrupted move yet", { id: first.id, reason });
+          log.warn("cannot start a workload after its interrupted move yet", { id: members[0].id, reason });
         }).finally(() => known.step = undefined);
       }
     }
+  }
+
+  /**
+   * Ends the holds for targets that have become unreachable, or whose agent has restarted and so forgotten the move. That is safe at any
+   * time for mirrored volumes, because their registers admit one writer. With plain ones, only the lease keeps two instances apart.
+   */
+  #endAbandonedHolds(): void {
+    const { core, manager, takeovers, log } = this.#options;
+    const held = manager.list().flatMap((workload) => workload.hold ? { workload, ...workload.hold } : []);
+    for (const { workload, leaderId, nodeId, generation, incarnation, volumes } of held) {
+      const isAttended = !this.#isUnreachable(nodeId) && core.root(nodeId)?.incarnation === incarnation;
+      if (incarnation === undefined || isAttended || !takeovers.areMirrored(volumes)) continue;
+      log.warn("the target of a move has failed", { id: workload.id, nodeId });
+      this.#failures.set(workload, { nodeId, atMs: performance.now() });
+      manager.renewHold(leaderId, { nodeId, generation, leaseMs: 0 });
+    }
+  }
+
+  #isUnreachable(nodeId: string): boolean {
+    return this.#options.core.unreachable([nodeId]).length > 0;
   }
 
   #isStranded(workload: Workload): boolean {
@@ -85,16 +107,30 @@ export class StrandedWorkloads implements AsyncDisposable {
       !core.isStopped(id) && takeovers.heldElsewhere(record.request).length > 0;
   }
 
-  async #rescue(workload: Workload, known: { sinceMs: number }): Promise<void> {
-    const { nodeId, core, states, manager, takeovers, placer, local, log } = this.#options;
+  /** The oldest workload of a group goes first, because the others may depend on it. */
+  async #rescueGroup(members: readonly Workload[], known: { sinceMs: number }): Promise<void> {
+    for (const workload of members) {
+      if (!this.#isStranded(workload) || await this.#rescue(workload, known) !== "remove") return;
+    }
+  }
+
+  /** Takes the next step for a workload, and returns it. */
+  async #rescue(workload: Workload, known: { sinceMs: number }): Promise<Rescue> {
+    const { nodeId, manager, takeovers, placer, local, log } = this.#options;
     const { id, record: { request, generation, createdAtMs, restarts } } = workload;
-    const volumes = takeovers.heldElsewhere(request), [{ holder, holderName }] = volumes;
-    const answers = await states.refresh(holder);
-    if (!this.#isStranded(workload)) return;
+    let volumes = takeovers.heldElsewhere(request);
+    const [{ holder, holderName }] = volumes, state = await this.#stateOf(holder, workload);
+    if (state === "failed") {
+      // It may have failed before it announced its latest change, or in the middle of a joint step.
+      await takeovers.readRegisters(request);
+      volumes = takeovers.heldElsewhere(request);
+      if (volumes.some((value) => value.holder !== holder)) return "wait";
+    }
+    if (!this.#isStranded(workload)) return "wait";
     const { successor, group } = this.#progressOn(holder, workload);
-    if (answers && successor === "starting") known.sinceMs = performance.now();
+    if (state === "answers" && successor === "starting") known.sinceMs = performance.now();
     const step = nextRescue({
-      holder: answers ? "answers" : core.unreachable([holder]).length > 0 ? "down" : "silent",
+      holder: state,
       successor,
       group,
       canTakeBack: !local.isClosed && volumes.every((value) => isInSyncOn(value, nodeId)),
@@ -106,9 +142,10 @@ export class StrandedWorkloads implements AsyncDisposable {
     const unbound = { ...request, node: "" };
     switch (step) {
       case "wait":
-        return;
+        return step;
       case "remove":
-        return await manager.stop(id, { replaced: `its volumes are on node "${holderName}" now` });
+        await manager.stop(id, { replaced: `its volumes are on node "${holderName}" now` });
+        return step;
       case "start-on-holder":
         await placer.putBack(unbound, { ...start, to: holder });
         break;
@@ -121,6 +158,15 @@ export class StrandedWorkloads implements AsyncDisposable {
         await placer.place(unbound, { ...start, exclude: new Set([nodeId, holder]), lostNodeId: holder });
     }
     log.info("a workload starts after its interrupted move", { id, step });
+    return step;
+  }
+
+  async #stateOf(holder: string, workload: Workload): Promise<Stranding["holder"]> {
+    const failure = this.#failures.get(workload);
+    const hasJustFailed = failure?.nodeId === holder && performance.now() - failure.atMs < TAKE_BACK_MS;
+    if (hasJustFailed && this.#isUnreachable(holder)) return "failed";
+    if (await this.#options.states.refresh(holder)) return "answers";
+    return this.#isUnreachable(holder) ? "down" : "silent";
   }
 
   /** Returns the states of the holder's instance of a workload, and of the other users of its volumes there. */

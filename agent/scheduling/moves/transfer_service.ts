@@ -8,6 +8,8 @@ import { requireRsync, sendFiles } from "../../../runtime/volumes/rsync.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { Command } from "../../trust/beacon/signed_command.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { listedName } from "../../spec/replica_name.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
@@ -25,6 +27,8 @@ export const MAX_SENT_VOLUMES = 16;
 const MAX_LEASE_MS = 60_000;
 
 export interface TransferServiceOptions {
+  core: Pick<ClusterCore, "root" | "unreachable">;
+  states: Pick<StateFetcher, "refresh">;
   signedCalls: Pick<SignedCalls, "require">;
   manager: Pick<
     WorkloadManager,
@@ -75,7 +79,8 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
         signedCalls,
         context,
       });
-      const lease = { ...successor, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
+      const incarnation = await liveIncarnation(options, successor.nodeId);
+      const lease = { ...successor, incarnation, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
       const names = await movedVolumes(options, { id, companionIds });
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
         throw groupChanged(id, "the volumes that move with it have changed");
@@ -132,6 +137,15 @@ function successorOf(
 ): Successor {
   signedCalls.require({ ...command, generation: Number(generation) }, context);
   return { nodeId: callerOf(context).nodeId, generation: Number(generation) };
+}
+
+/** Asks a node which incarnation its agent has. Returns undefined unless it answers, and counts as live. */
+async function liveIncarnation(
+  { core, states }: TransferServiceOptions,
+  nodeId: string,
+): Promise<bigint | undefined> {
+  const isLive = await states.refresh(nodeId) && core.unreachable([nodeId]).length === 0;
+  return isLive ? core.root(nodeId)?.incarnation : undefined;
 }
 
 /** Returns the names of the volumes that leave this node with a workload: also those of services of its group that do not run. */

@@ -156,6 +156,16 @@ export class Takeovers {
     return this.#context.groups.heldElsewhere(requestedVolumes(request), request.replica);
   }
 
+  /** Reports whether the volumes of a move are mirrored. Either all of them that have a name are, or none. */
+  areMirrored(names: readonly string[]): boolean {
+    return this.#context.groups.ofWorkload(names).some(isMirrored);
+  }
+
+  /** Brings {@linkcode heldElsewhere} up to date. Throws `unavailable` without a majority. */
+  async readRegisters(request: Pick<VmSpawnRequest, "mounts" | "replica">): Promise<void> {
+    await this.#read(this.#context.groups.ofWorkload(requestedVolumes(request), request.replica));
+  }
+
   /** Takes back the volumes of an interrupted move, unless they have changed since these values. Throws like {@linkcode take}. */
   takeBack(values: readonly Register[]): Promise<void> {
     return this.take(values, { isUnchanged: true });
@@ -166,7 +176,7 @@ export class Takeovers {
     const { nodeId, files, registers, directories } = this.#context;
     const lacking = (name: string) =>
       refusal(name, { action: "take over", reason: "this node has no copy in sync" });
-    for (const value of values) {
+    await allDone(values.map(async (value) => {
       const own = copiesOf(value).find((copy) => copy.nodeId === nodeId);
       if (!isInSyncOn(value, nodeId) || !await files.has(own!.id)) throw lacking(value.name);
       if (isOutdated((await files.get(own!.id).mirror.inspect()).stamp, value)) {
@@ -180,7 +190,7 @@ export class Takeovers {
       const isAwaited = this.#context.manager.usersOf(value.name).some(awaitsSuccessor) &&
         (await this.#context.store.get(value.name))?.copy?.id === own!.id;
       if (!isAwaited) await directories.settle(value.name);
-    }
+    }));
     await registers.changeAll(
       values.map((known) => ({
         known,

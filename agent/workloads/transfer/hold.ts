@@ -13,7 +13,7 @@ const STORE_AGAIN_MS = 1_000;
 /** Codes of errors after which it is unknown whether a write was applied. */
 const UNANSWERED: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled"];
 
-export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes">> {
+export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes" | "incarnation">> {
   /** Ids of the other workloads of its group. */
   companionIds?: readonly string[];
   leaseMs: number;
@@ -27,7 +27,7 @@ export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes">> {
 export async function holdWorkload(
   context: WorkloadContext,
   workload: Workload,
-  { leaseMs, nodeId, generation, companionIds = [], volumes = [] }: HoldOptions,
+  { leaseMs, nodeId, generation, companionIds = [], volumes = [], incarnation }: HoldOptions,
 ): Promise<number> {
   const { id: leaderId, record } = workload;
   const companions = companionIds.flatMap((id) => context.workloads.get(id) ?? []).filter(({ record }) =>
@@ -45,7 +45,7 @@ export async function holdWorkload(
   const other = usersOfAny(context, volumes).find((each) => !members.includes(each));
   if (other !== undefined) throw refusal(leaderId, `workload "${other.id}" uses its volumes too`);
   const successor = { nodeId, generation: Math.max(generation, record.generation + (record.isHeld ? 2 : 1)) };
-  for (const each of members) each.hold = { ...successor, leaderId, volumes, cancel() {} };
+  for (const each of members) each.hold = { ...successor, leaderId, volumes, incarnation, cancel() {} };
   const end = (member: Workload, { hold } = member) =>
     context.queue.run(member.id, async () => {
       const isServing = ["running", "sleeping", "backing-off"].includes(member.phase);

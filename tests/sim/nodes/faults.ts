@@ -246,15 +246,28 @@ const OPERATIONS = {
     },
   },
   "a machine dies during a move": {
-    maxWaitMs: AILING_MS,
+    maxWaitMs: BRIEF_MS,
     async story(world, { mirror, third }) {
       void world.move(third, mirror);
       await world.pass(0, CHANGE_MS);
       shuffled(world.machines)[0].powerOff();
     },
   },
+  "the target of a move dies": {
+    maxWaitMs: BRIEF_MS,
+    story: async (world, roles) => (await beginMove(world, roles)).powerOff(),
+  },
+  "the agent of a move's target crashes": {
+    maxWaitMs: BRIEF_MS,
+    async story(world, roles) {
+      const target = await beginMove(world, roles);
+      target.killAgent();
+      await world.pass(0, shuffled([5_000, 60_000])[0]);
+      target.start();
+    },
+  },
   "an agent restarts during a move": {
-    maxWaitMs: AILING_MS,
+    maxWaitMs: BRIEF_MS,
     async story(world, { holder, mirror, third }) {
       const [victim] = shuffled([holder, mirror]);
       void world.move(third, mirror);
@@ -309,6 +322,14 @@ async function rollBack(world: World, machine: Machine, { maxOffMs }: { maxOffMs
   restore();
   await world.pass(0, maxOffMs);
   machine.start();
+}
+
+/** Lets any machine move the database to any other one. Returns that target at a random step of the move. */
+async function beginMove(world: World, { mirror, third }: Roles): Promise<Machine> {
+  const [target] = shuffled([mirror, third]);
+  void world.move(shuffled(world.machines)[0], target);
+  await world.pass(0, CHANGE_MS * (world.database.copies.includes(target) ? 1 : 2));
+  return target;
 }
 
 /** Acts on each machine, with up to half a minute after each. */

@@ -46,5 +46,7 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "a mirror's disk hangs",
     "the volume grows while a mirror's agent is away",
     "the holder's firewall blocks the mirrors' ports",
+    "the target of a move dies",
+    "the agent of a move's target crashes",
   ]);
 });

@@ -6,12 +6,15 @@
  */
 
 /** Time for which the holder may fail to start the workload before the old node takes the volumes back, milliseconds. */
-const TAKE_BACK_MS = 10_000;
+export const TAKE_BACK_MS = 10_000;
 
 /** What the old node knows. */
 export interface Stranding {
-  /** `answers`: it has just sent its state. `silent`: it has not, but counts as live. */
-  holder: "answers" | "silent" | "down";
+  /**
+   * `answers`: it has just sent its state. `silent`: it has not, but counts as live. `failed`: it has just become unreachable, during the
+   * move. `down`: it is unreachable, perhaps only because the old node has just started.
+   */
+  holder: "answers" | "silent" | "failed" | "down";
   /** The holder's instance, by its latest known state. */
   successor: "none" | "starting" | "started";
   /** The other workloads there that are of its group or mount its volumes. They count as starting until their first health check has a result. */
@@ -30,10 +33,12 @@ export function nextRescue({ holder, successor, group, canTakeBack, strandedMs }
   if (holder === "silent") return "wait";
   // From then on, the holder's failure is an ordinary one.
   if (successor === "started") return "remove";
+  const wayBack = canTakeBack ? "take-back" : "fail-over";
+  if (holder === "failed") return wayBack;
   // The group fails over without it, and its application then starts it.
   if (holder === "down" && group === "started") return "remove";
   const isLate = strandedMs >= TAKE_BACK_MS;
-  if (holder === "down") return !isLate ? "wait" : canTakeBack ? "take-back" : "fail-over";
+  if (holder === "down") return isLate ? wayBack : "wait";
   if (successor === "starting" || group === "starting") return "wait";
   return isLate && canTakeBack && group === "none" ? "take-back" : "start-on-holder";
 }
