@@ -25,6 +25,7 @@ import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { entryBench } from "./failover/entry.ts";
 import { failoversBench } from "./failover/failovers.ts";
+import { groupsBench } from "./failover/groups.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./failover/takeover.ts";
 import { vmBench } from "./vm.ts";
@@ -54,6 +55,7 @@ const BENCHES = {
   move: { title: "Move of a database", run: () => moveBench() },
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
+  groups: { title: "Twelve volumes, and a move whose target dies", run: groupsBench },
   resync: { title: "Return of a copy", run: resyncBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
   entry: { title: "The floating address, beside keepalived", run: entryBench },
