@@ -1,5 +1,6 @@
 import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Api } from "../api/mod.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/state/route_set.ts";
@@ -9,6 +10,8 @@ import type { AppStore } from "../scheduling/apps/app_store.ts";
 import type { SchedulingWing } from "../scheduling/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
+import type { GroupFitness } from "../storage/mirrors/fit_nodes.ts";
+import type { StorageWing } from "../storage/mod.ts";
 import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
 import type { NodeContext } from "../wing.ts";
@@ -19,6 +22,7 @@ import type { Workload } from "../workloads/workload.ts";
 interface ClusterWings {
   cluster: ClusterWing;
   network: NetworkWing;
+  storage: StorageWing;
   scheduling: SchedulingWing;
 }
 
@@ -50,6 +54,8 @@ export class LaterWings {
   readonly addressSupply = () => this.opened.wings?.cluster.subnets.supply;
   /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */
   readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();
+  readonly checkPlatform = async (request: VmSpawnRequest) =>
+    await this.opened.wings?.storage.platforms.check(request);
   readonly hopPort = () => this.opened.wings?.cluster.hop.port;
   readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
@@ -75,6 +81,9 @@ export class LaterWings {
     this.#require("wings").scheduling.apps.replicaBackups.scopesOf(workload);
   readonly move = (id: string, signal: AbortSignal) =>
     this.#require("wings").scheduling.moves.mover.move(id, { to: "", signal });
+  readonly fitness: GroupFitness = {
+    ofGroup: (members, asked) => this.#require("wings").scheduling.placement.fitness.ofGroup(members, asked),
+  };
   readonly apiPin = async () => await (await this.#require("api")).pin();
   readonly createLogin = async (_request: unknown, context: HandlerContext) =>
     (await this.#require("api")).createLogin(context);

@@ -201,7 +201,7 @@ export async function startNode(
   });
   stack.add(new NodeConditions(node, { ...machine, cluster, manager, storage, apps: desired.apps }));
   const tokens = openAccess(node, { cluster, audit });
-  later.opened.wings = { cluster, network, scheduling };
+  later.opened.wings = { cluster, network, storage, scheduling };
 
   // 4. Connect the wings with the cluster, and join it.
   servePeers(node, { cluster, audit });

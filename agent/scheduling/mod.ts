@@ -28,7 +28,9 @@ import { type Forwarding, openForwarding } from "./forwarding/mod.ts";
 import { requiredImages, secretUsers } from "./in_use.ts";
 import { logTag } from "./logs/log_tag.ts";
 import { openLogs } from "./logs/mod.ts";
+import { FailedStarts } from "./moves/failed_starts.ts";
 import { type Moves, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
+import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
 
 /** The stored applications and schedules. Lower wings read them too, so they open before those. */
@@ -236,5 +238,24 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     log,
     takeovers,
   }));
+  stack.add(
+    new FailedStarts({
+      nodeId: identity.nodeId,
+      core,
+      manager,
+      groups: options.storage.groups,
+      registers: options.storage.registers,
+      fitness: placement.fitness,
+      mover: moves.mover,
+      sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
+      placer: placement.placer,
+      isWanted: (application, id) => apps.shouldServe(application, id),
+      note(text) {
+        log.info("moves", { note: text });
+        cluster.events.emit(config.nodeName, { case: "note", value: text }, { isShared: true });
+      },
+      log,
+    }),
+  );
   return { transfers, placement, moves, paths };
 }

@@ -24,11 +24,13 @@ import {
   openBackupStorage,
 } from "./backups/mod.ts";
 import type { RequiredImages } from "./images/image_garbage.ts";
+import { ImagePlatforms } from "./images/image_platforms.ts";
 import { ImageRecords } from "./images/image_records.ts";
 import { shareImages, type ShareImagesOptions } from "./images/mod.ts";
 import type { CopyFiles } from "./mirrors/copy_files.ts";
 import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.ts";
 import type { Takeovers } from "./mirrors/takeovers.ts";
+import type { VolumeGroups } from "./mirrors/volume_groups.ts";
 import { VolumeFailover } from "./volume_failover.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
@@ -125,12 +127,16 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
     apps: ServiceGroups & ServiceDependencies;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
-  later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move"> & { onChange(): void };
+  later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move" | "fitness"> & {
+    onChange(): void;
+  };
 }
 
 export interface StorageWing extends LocalStorage, StorageRecords {
   backups: NodeBackups;
   takeovers: Takeovers;
+  groups: VolumeGroups;
+  platforms: ImagePlatforms;
   volumeFailover: VolumeFailover;
   /** See `Mirrors.failedVolumes`. */
   failedVolumes(): string[];
@@ -198,6 +204,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     volumes,
     apps,
     move: later.move,
+    fitness: later.fitness,
     registry,
     log,
   }));
@@ -223,6 +230,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     backups,
     takeovers: mirrors.takeovers,
     failedVolumes: mirrors.failedVolumes,
+    groups: mirrors.groups,
+    platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     volumeFailover: new VolumeFailover(mirrors.takeovers, backups.lostVolumes),
     async prepareJoin() {
       const continueRestores = await backups.inPlace.load();

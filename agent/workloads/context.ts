@@ -1,3 +1,4 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { eventName } from "../spec/replica_name.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
@@ -28,6 +29,7 @@ import {
   type UrlOptions,
   type WorkloadPorts,
 } from "./routes.ts";
+import { StartFailures } from "./start_failures.ts";
 import type { VolumeProvider } from "./volume_provider.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { Allowlist } from "../../runtime/allowlist.ts";
@@ -76,6 +78,8 @@ export interface WorkloadManagerOptions {
   conditions?: () => readonly Condition[];
   /** Disk space for the time when the disk is full; absent for none. */
   ballast?: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
+  /** Throws `precondition` if the image of a request is not for this node's CPU. */
+  checkPlatform?: (request: VmSpawnRequest) => Promise<void>;
   /** What workloads may use of this node. */
   allowlist: Pick<Allowlist, "refused" | "paths">;
   /** Devices of this node. */
@@ -138,6 +142,7 @@ export class WorkloadContext {
   readonly boots = new Semaphore(MAX_CONCURRENT_STARTS);
   readonly events = new EventFanout<WorkloadEvent>();
   readonly closing = new AbortController();
+  readonly startFailures = new StartFailures();
   readonly ledger: AdmissionLedger;
   readonly routes: RouteSync;
   readonly health: HealthChecks;

@@ -30,6 +30,7 @@ import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import type { StartFailures } from "./start_failures.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { Supervisor } from "./supervisor.ts";
 import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
@@ -248,6 +249,11 @@ export class WorkloadManager implements AsyncDisposable {
   /** Returns the workloads that mount a volume and have not ended permanently, or that move with it. */
   usersOf(name: string): Workload[] {
     return usersOfAny(this.#context, [name]);
+  }
+
+  /** The starts that have failed on this node recently. */
+  get startFailures(): StartFailures {
+    return this.#context.startFailures;
   }
 
   /** Returns the workloads that have volumes and have not ended permanently. */

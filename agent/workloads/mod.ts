@@ -60,6 +60,7 @@ export interface WorkloadsOptions extends
     | "isRemoving"
     | "routes"
     | "onChange"
+    | "checkPlatform"
   >;
 }
 
@@ -96,6 +97,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     isRemoving,
     routes,
     onChange,
+    checkPlatform: options.later.checkPlatform,
     allowlist,
     devices: new NodeDevices({ allowlist, cdiDirs: config.cdiDirs }),
     node: {

@@ -14,25 +14,27 @@ import { checkAdmission, reservePorts } from "./spawner.ts";
 /** Returns which of several workloads this node would admit, by the checks of a spawn, and its room for them. Creates nothing. */
 export async function preview(
   context: WorkloadContext,
-  { requests, replacedIds, endingIds }: PreviewRequest,
+  { requests, replacedIds, endingIds, skipsPorts }: PreviewRequest,
 ): Promise<PreviewResponse> {
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
     id
   );
   // A check of ports runs a program, so all are tried at once first.
-  const arePortsFree = await portRefusal(context, requests) === "";
+  const arePortsFree = skipsPorts || await portRefusal(context, requests) === "";
   const without = [...replacedIds, ...stopping], admitted: WorkloadSpec[] = [];
-  const admit = async (request: VmSpawnRequest) => {
-    const spec = await checkAdmission(context, request, without);
+  // All at once, because each may wait for a registry.
+  const checks = requests.map((request) => checkAdmission(context, request, without));
+  await Promise.allSettled(checks);
+  const admit = (spec: WorkloadSpec) => {
     // Replicas share their ports, so these cannot be summed up like the room.
     const refusal = context.ledger.portRefusal([...admitted, spec], new Set(without));
     if (refusal !== undefined) throw refusal;
     admitted.push(spec);
   };
   const verdicts = [];
-  for (const request of requests) {
+  for (const [at, request] of requests.entries()) {
     verdicts.push({
-      refusal: await admit(request).then(() => "", reasonOf),
+      refusal: await checks[at].then(admit).then(() => "", reasonOf),
       portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
     });
   }

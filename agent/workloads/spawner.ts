@@ -72,6 +72,7 @@ export async function spawnWorkload(
     const { workload, admission } = await admit(context, request, options);
     await start(context, workload, { ...options, admission });
     outcome = "ok";
+    context.startFailures.forget(workload.id);
     return workload;
   } finally {
     observe({ kind: "spawn", durationMs: steadyMs() - beganMs, outcome });
@@ -100,6 +101,7 @@ export async function checkAdmission(
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
+  await context.options.checkPlatform?.(request);
   // Ignores the resources of workloads that end before this one starts: an older instance of it, and conflicting workloads that are
   // already stopping.
   const ending = new Set([workloadId, ...replacedIds, ...endingNamesakes(context, spec).map(({ id }) => id)]);

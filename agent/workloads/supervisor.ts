@@ -317,6 +317,7 @@ export class Supervisor {
     } catch (error) {
       return this.#restartFailed(workload, error);
     }
+    this.#context.startFailures.forget(workload.id);
     if (!isBooting) observe({ kind: "restart" });
     const notice = next.notice === record.notice ? "" : `; ${next.notice}`;
     const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
@@ -370,6 +371,7 @@ export class Supervisor {
       }
     }
     workload.enter("backing-off", reasonOf(error));
+    context.startFailures.add(workload.id, { request: workload.record.request, error });
     context.options.log.warn("cannot restart a workload", { id: workload.id, error: reasonOf(error) });
     context.emit("failed", workload.id, `the restart failed: ${reasonOf(error)}`);
     this.#restartIn(workload, plan.delayMs);

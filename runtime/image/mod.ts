@@ -13,7 +13,7 @@ import { KeyedLock } from "../lib/locks.ts";
 import type { Credentials, CredentialStore } from "./auth.ts";
 import { addLabels, hasContent, readContent } from "./content.ts";
 import { removeNamelessIngests } from "./content_files.ts";
-import { type MakeRoom, type PullContext, pullImage } from "./pull.ts";
+import { checkPlatform, type MakeRoom, type PullContext, pullImage } from "./pull.ts";
 import { Downloads, LocalBlobs } from "./local_blobs.ts";
 import { endLeftLeases, withLease } from "./lease.ts";
 import { loadArchive, type LoadOptions } from "./load.ts";
@@ -52,6 +52,7 @@ export type { MakeRoom } from "./pull.ts";
 export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
 export { StallGuard } from "./retry.ts";
+export { isForOtherPlatform } from "./select.ts";
 export type * from "./types.ts";
 
 /** Time for a registry to resolve a tag, milliseconds. Less than other changes wait for the lock of an application. */
@@ -205,6 +206,16 @@ export class ImageStore implements AsyncDisposable {
       if (image !== undefined) return { ...image, name };
     }
     return { ...await this.#pullVersion(reference, digest, options), name };
+  }
+
+  /** Throws like {@linkcode ensure} if this node can get no variant of an image for its platform. Downloads no layer. */
+  async checkPlatform(text: string, options: { digest?: string; signal: AbortSignal }): Promise<void> {
+    const reference = parseReference(text), { digest = reference.digest, signal } = options;
+    const records = digest === undefined
+      ? [await this.#record(reference.name, signal)]
+      : await recordsOfVersion(this.#options.client, { repository: repositoryOf(reference), digest, signal });
+    for (const record of records) if (record && await this.#readManifest(record, signal)) return;
+    await checkPlatform(this.#context, { ...reference, digest }, signal);
   }
 
   /** Returns the digest that a reference has in its registry. Throws `unavailable` if that does not answer in time. */

@@ -82,6 +82,19 @@ export function pullImage(
   }, options.signal);
 }
 
+/** Begins like {@linkcode pullImage}, and throws its errors, but ends before the layers and stores no image. */
+export function checkPlatform(
+  context: PullContext,
+  reference: Reference,
+  signal: AbortSignal,
+): Promise<void> {
+  return withLease(
+    context.client,
+    (leaseId) => new Pull(context, { reference, leaseId, signal }).checkPlatform(),
+    signal,
+  );
+}
+
 interface PullRequest {
   reference: Reference;
   leaseId: string;
@@ -141,6 +154,12 @@ class Pull {
     await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
   }
 
+  async checkPlatform(): Promise<void> {
+    const { image } = await this.#resolve();
+    const config = await this.#config(image.manifest.parsed.config, { onlyMembers: false });
+    checkConfig(config, { image: image.name, host: this.context.host, selected: image });
+  }
+
   /** Whether the registry has failed and another node has not answered, so that another attempt may get the image from that node. */
   get isRetryable(): boolean {
     return this.#source.isRetryable;
@@ -155,7 +174,7 @@ class Pull {
   async #resolve(): Promise<
     { top: string; image: Omit<ImageToRegister, "config" | "isPulled"> & SelectedImage }
   > {
-    const { host, now } = this.context;
+    const { host } = this.context;
     const { name } = this.request.reference;
     const top = await this.#source.top();
     const select = (from: { onlyMembers: boolean }) =>
@@ -164,11 +183,7 @@ class Pull {
         host,
         source: {
           document: ({ digest }) => this.#source.document(digest, from),
-          config: async ({ config }) => {
-            await this.#source.findPart(config.digest, from);
-            await this.#fetch(config, new BlobProgress(config.digest, config.size, { now }));
-            return await this.#readConfig(config);
-          },
+          config: ({ config }) => this.#config(config, from),
           isSparse: from.onlyMembers,
         },
       });
@@ -218,6 +233,13 @@ class Pull {
       downloads.stored(digest, size);
       progress.status(existed ? "exists" : "downloaded");
     }, { signal });
+  }
+
+  /** Downloads a configuration without a report of the progress. */
+  async #config(config: Descriptor, from: { onlyMembers: boolean }): Promise<Uint8Array> {
+    await this.#source.findPart(config.digest, from);
+    await this.#fetch(config, new BlobProgress(config.digest, config.size, { now: this.context.now }));
+    return await this.#readConfig(config);
   }
 
   async #readConfig({ digest }: Descriptor): Promise<Uint8Array> {

@@ -12,6 +12,7 @@ import {
 import { randomBytes } from "../../tests/support/random.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
 import { dockerConfigCredentials } from "./auth.ts";
+import { isForOtherPlatform } from "./select.ts";
 import { ImageBench, refusal, SNAPSHOTTER } from "./testing.ts";
 
 Deno.test("images are pulled from docker-registry by tag and by digest", async (t) => {
@@ -90,12 +91,15 @@ Deno.test("docker-registry with a password: credentials from config.json and fro
 Deno.test("only this platform's image of an index is downloaded", async () => {
   await using bench = await ImageBench.create();
   await using registry = startFaultRegistry();
+  const { signal } = new AbortController();
   const [mine, other] = [HOST_PLATFORM, { os: "linux", architecture: "s390x" }].map((platform) =>
     buildImage({ layers: [{ arch: { content: platform.architecture } }], platform })
   );
   for (const format of ["oci", "docker"] as const) {
     const index = buildIndex([other, mine], format);
-    const image = await bench.store.ensure(registry.add(index, `test/multi:${format}`));
+    const name = registry.add(index, `test/multi:${format}`);
+    await bench.store.checkPlatform(name, { signal });
+    const image = await bench.store.ensure(name);
     assert.equal(image.digest, index.manifest.digest);
     await bench.withFiles(image, async (dir) => {
       assert.equal(await Deno.readTextFile(`${dir}/arch`), HOST_PLATFORM.architecture);
@@ -109,6 +113,9 @@ Deno.test("only this platform's image of an index is downloaded", async () => {
   );
   const single = registry.add(other, "test/single:1");
   await assert.rejects(bench.store.ensure(single), refusal("not-found", /it is for linux\/s390x/));
+  for (const name of [foreign, single]) {
+    await assert.rejects(bench.store.checkPlatform(name, { signal }), isForOtherPlatform);
+  }
 });
 
 Deno.test("layers of all compressions are unpacked, including whiteouts", async () => {

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import {
   type Descriptor,
   type Document,
@@ -135,4 +135,9 @@ export function requireSuitable(platform: Platform, context: { image: string; ho
     "not-found",
     `Cannot use image "${image}": it is for ${platformName(platform)}, this machine is ${platformName(host)}`,
   );
+}
+
+/** Reports whether an error, also one from another node, says that an image is only for other platforms. */
+export function isForOtherPlatform(error: unknown): boolean {
+  return /": it (has no variant for |is for \S+, this machine is )/.test(reasonOf(error));
 }

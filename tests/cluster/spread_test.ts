@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
@@ -98,6 +99,28 @@ Deno.test("services that start together are spread, although one node has their 
   await t.step("nine applications, which different nodes place", async () => {
     await Promise.all(names.slice(0, 9).map((name, at) => deploy(`app-${name}`, [name], nodes[at % 3])));
     await assertEven(33);
+  });
+
+  await t.step("but the volumes of a group have their mirrors on one node from the start", async () => {
+    const apps = clientOf(nodes[0], AppService), used = new Set<string>();
+    const stops = nodes.map(({ running }) =>
+      running.volumeRecords.listen((value) => {
+        if (value.name.startsWith("site_")) copiesOf(value).forEach(({ nodeId }) => used.add(nodeId));
+      })
+    );
+    const services = ["cb", "ab"].map((name) => {
+      const mounts = [...name].map((each) => ({
+        type: "volume",
+        source: `site_${each}`,
+        target: `/${each}`,
+        sizeBytes: BigInt(MIN_COPY_BYTES),
+      }));
+      return { name, template: { imageRef: "db:1", memory: 16, mounts, volumeCopies: 2 } };
+    });
+    await Array.fromAsync(apps.deploy({ application: { name: "site", services } }));
+    for (const stop of stops) stop();
+    assert.equal(used.size, 2);
+    await Array.fromAsync(apps.remove({ application: "site" }));
   });
 
   await t.step("the workloads of a failed node", async () => {

@@ -44,6 +44,35 @@ export function brokenConstraint(
   return constraints.find((constraint) => !constraint.holds(node))?.text;
 }
 
+/** Why a node is not asked to run a workload, and what would change that. */
+export interface Exclusion {
+  kind: "constraint" | "cordon";
+  reason: string;
+  remedy: string;
+}
+
+/**
+ * Returns a function that tells why a node must not run all of these workloads; undefined if only the node's own admission can
+ * refuse them. Throws like {@linkcode parseConstraints}.
+ */
+export function exclusionOf(
+  requests: readonly { constraints: readonly string[] }[],
+): (node: NodeAttributes & { cordoned: boolean }) => Exclusion | undefined {
+  const constraints = requests.flatMap((request) => parseConstraints(request.constraints));
+  return (node) => {
+    if (node.cordoned) {
+      return { kind: "cordon", reason: "it is cordoned", remedy: `run "hypercore uncordon ${node.name}"` };
+    }
+    const broken = brokenConstraint(constraints, node);
+    if (broken === undefined) return undefined;
+    return {
+      kind: "constraint",
+      reason: `constraint "${broken}" is not met`,
+      remedy: "add a node that meets it",
+    };
+  };
+}
+
 function parseConstraint(text: string): Constraint {
   const refuse = (reason: string) => new Error(`Cannot read constraint "${text.slice(0, 128)}": ${reason}`);
   if (text.length > MAX_CONSTRAINT_LENGTH) {

@@ -14,7 +14,7 @@ import { nextTurn } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { findSources, missingEntries } from "../../../runtime/volumes/node_paths.ts";
+import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
@@ -46,6 +46,7 @@ import { type Fate, Forecast } from "./core/forecast.ts";
 import { outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { resolveDomains } from "./domain_addresses.ts";
+import { addRefusals, type RefusalsOptions } from "./refusals.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
@@ -65,6 +66,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
   snapshots: Snapshots;
   apps: Pick<AppStore, "names">;
   policies: Pick<ClusterPolicies, "judges">;
+  fitness: RefusalsOptions["fitness"];
   network: Pick<PeerNetwork, "client">;
   survey: Pick<Survey, "probe" | "blocks">;
   domainNetwork: Pick<DomainNetwork, "resolve">;
@@ -155,6 +157,7 @@ export class ClusterCheck {
         snapshots.addBackups(snapshot, new Set(workloads.flatMap(({ volumes }) => volumes)), signal),
         this.#probe(probed.filter(({ life }) => life === "live"), { workloads, triesPorts: false, signal }),
       ]);
+      await addRefusals({ ...snapshot, workloads }, { ...this.#options, signal });
       const judgeOf = policies.judges();
       for (const workload of workloads.slice(0, Math.floor(MAX_JUDGED / snapshot.nodes.size))) {
         workload.judge = await judgeOf(workload.request, workload.state.id);
@@ -171,6 +174,8 @@ export class ClusterCheck {
   ): Promise<{ fates: Fate[][]; omissions: Finding[] }> {
     const judgeOf = this.#options.policies.judges();
     const ids = new Set<string | undefined>(nodes.map(({ id }) => id));
+    const workloads = snapshot.workloads.filter(({ nodeId }) => ids.has(nodeId));
+    await addRefusals({ ...snapshot, workloads }, { ...this.#options, signal });
     const most = Math.floor(MAX_JUDGED / snapshot.nodes.size);
     let judged = 0;
     for (const workload of snapshot.workloads) {
@@ -344,7 +349,7 @@ export async function probeNode(
     diskReserve,
     needsNoMajority: config.quorum === "any",
     hasRestic,
-    ...await lackingPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
+    emptyPaths: await emptyPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
     refusesCopies: copyRefusal !== undefined,
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
@@ -368,23 +373,15 @@ function ownAddresses({ membership }: ProbeOptions): string[] {
   return [membership.self.address.host, ...addresses].slice(0, MAX_OWN_ADDRESSES);
 }
 
-/** Returns the paths that this node does not allow, and the others at which it has no files. */
-async function lackingPaths(
-  paths: readonly string[],
-  dataDir: string,
-): Promise<Pick<NodeProbe, "refusedPaths" | "emptyPaths">> {
-  const refusedPaths = [], emptyPaths = [];
+/** Returns the paths at which this node has no files that it allows. */
+async function emptyPaths(paths: readonly string[], dataDir: string): Promise<string[]> {
+  const empty = [];
   for (const path of paths) {
     const { application, what: source } = splitEntry(path);
     const allowed = new Allowlist({ dataDir }).recordedPaths(application);
-    const isAllowed = await missingEntries([{ source, isReadOnly: true }], allowed).then(
-      ({ length }) => length === 0,
-      () => false,
-    );
-    if (!isAllowed) refusedPaths.push(path);
-    else if ((await findSources([source], allowed)).length === 0) emptyPaths.push(path);
+    if ((await findSources([source], allowed)).length === 0) empty.push(path);
   }
-  return { refusedPaths, emptyPaths };
+  return empty;
 }
 
 /** Returns the level of the fullest among the file systems of the data directory, the containers and the volumes. */

@@ -116,6 +116,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     snapshots,
     apps,
     policies,
+    fitness: options.placement.fitness,
     domainNetwork: options.domainNetwork,
   });
   const loss = new NodeLoss({

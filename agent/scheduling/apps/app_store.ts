@@ -200,6 +200,16 @@ export class AppStore
     return group ?? { services: [], volumes: [], slotIds: [slotId] };
   }
 
+  /** Reports whether the replica with this id should run, and no rollout decides about it. */
+  shouldServe(application: string, id: string): boolean {
+    const rollout = this.rollout(application)?.value;
+    if (rollout === undefined || rollout.phase === "rolling" || this.record(application)?.isRemoving) {
+      return false;
+    }
+    const { services = [] } = this.revision(application, rollout.serving) ?? {};
+    return !rollout.suspendedIds.includes(id) && services.some(({ replicaIds }) => replicaIds.includes(id));
+  }
+
   /** Returns the replicas that should run in the other members of the stateful sets that a replica's group is in. */
   otherMembers(replica: Replica, volumes: Pick<VolumeRecords, "declaredBy">): SetReplica[] {
     const { application } = replica;

@@ -189,7 +189,13 @@ export class LocalNode {
   async offer(request: VmSpawnRequest): Promise<VmSpawnResponse> {
     const { nodeName, manager } = this.#options;
     this.#checkOpen();
-    await manager.dryRun(this.#addressed(request));
+    await manager.dryRun(this.#addressed(request)).catch((error) => {
+      // This node may have taken its volumes for another workload of its group.
+      if (request.replica && request.workloadId !== "") {
+        manager.startFailures.add(request.workloadId, { request, error });
+      }
+      throw error;
+    });
     return create(VmSpawnResponseSchema, { node: nodeName, offer: await this.#offer(request) });
   }
 
@@ -268,10 +274,20 @@ export class LocalNode {
     await manager.spawn(wanted, start).catch((error) => {
       // A start that ends with its lease says only "canceled", which the caller takes for a lost connection.
       if (error instanceof RuntimeError && error.code === "canceled") lease?.signal.throwIfAborted();
+      if (lease === undefined) this.#startFailed(request, { ...options, error });
       throw error;
     });
     restored?.keep();
     return { ...this.#answer(id), tookVolumes: lease !== undefined };
+  }
+
+  #startFailed(request: VmSpawnRequest, options: LocalStart & { error: unknown }): void {
+    const { id, error, lostNodeId, generation = 1, createdAtMs, restarts } = options;
+    const takeover = lostNodeId === undefined ? undefined : { lostNodeId, generation, createdAtMs, restarts };
+    // Otherwise a client gets the error, and nothing is left to start.
+    if (request.replica ?? takeover) {
+      this.#options.manager.startFailures.add(id, { request, error, takeover });
+    }
   }
 
   /** A node that took volumes and then got no image would keep their workload down, even after the failed node has returned. */

@@ -32,6 +32,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { ClusterPolicies } from "./cluster_policies.ts";
 import { Evictions, type EvictionsOptions } from "./eviction.ts";
+import { Fitness } from "./fitness.ts";
 import { FolderRecords } from "./folder_records.ts";
 import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
@@ -75,6 +76,7 @@ export interface PlacementOptions {
 export interface Placement extends Feature {
   local: LocalNode;
   placer: Placer;
+  fitness: Fitness;
   evictions: Evictions;
   locks: Locks;
   uniqueness: Uniqueness;
@@ -147,6 +149,7 @@ export function openPlacement(options: PlacementOptions): Placement {
   return {
     local,
     placer,
+    fitness: new Fitness({ nodeId, manager, network, apps }),
     evictions,
     locks,
     uniqueness,

@@ -13,12 +13,7 @@ import type { Judgement } from "../../trust/policy/evaluate.ts";
 import { reservedMilliCpus } from "../../spec/cpu_limit.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
 import { isVm } from "../../spec/vm.ts";
-import {
-  brokenConstraint,
-  type Constraint,
-  type NodeAttributes,
-  parseConstraints,
-} from "../../cluster/state/constraints.ts";
+import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
 import { isForeign } from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
@@ -137,10 +132,10 @@ export class OfferRanking {
   /** Throws `Error` for an invalid constraint. */
   constructor(options: OfferRankingOptions) {
     this.#options = options;
-    const constraints = parseConstraints(options.request.constraints);
+    const exclusion = exclusionOf([options.request]);
     this.#fit = options.candidates.filter((candidate) => {
       this.#byId.set(candidate.id, candidate);
-      const refusal = this.#refusalBefore(candidate, constraints);
+      const refusal = this.#refusalBefore(candidate, exclusion(candidate));
       if (refusal !== undefined) this.#refusals.set(candidate.id, refusal);
       return refusal === undefined;
     });
@@ -312,15 +307,13 @@ export class OfferRanking {
    * Checks whether a node is eligible, without querying it. Returns the reason if the node cannot run the workload, otherwise
    * undefined.
    */
-  #refusalBefore(candidate: PlacementCandidate, constraints: readonly Constraint[]): string | undefined {
+  #refusalBefore(candidate: PlacementCandidate, exclusion: Exclusion | undefined): string | undefined {
     const { request, policy } = this.#options;
     if (request.node !== "" && !isCalled(candidate, request.node)) {
       return `the workload is restricted to node "${request.node}"`;
     }
-    if (candidate.cordoned) return "it is cordoned";
+    if (exclusion !== undefined) return exclusion.reason;
     if (request.ttlSeconds > 0 && isForeign(candidate)) return "it would ignore the time to live";
-    const broken = brokenConstraint(constraints, candidate);
-    if (broken !== undefined) return `constraint "${broken}" is not met`;
     const judgement = policy?.judge(request, candidate, undefined);
     return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;
   }

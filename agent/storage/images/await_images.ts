@@ -1,3 +1,4 @@
+import { isForOtherPlatform } from "../../../runtime/image/mod.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -69,6 +70,8 @@ async function download(
     else await network.peer(node.id).fetchImage(image, { signal, timeoutMs: NO_TIMEOUT });
   } catch (error) {
     signal.throwIfAborted();
+    // Such a node only keeps the data, and `check` says if no other one could take over.
+    if (isForOtherPlatform(error)) return undefined;
     if (core.unreachable([node.id]).length > 0) return undefined;
     return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to get it: ${
       reasonOf(error)

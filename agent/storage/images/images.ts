@@ -31,6 +31,8 @@ export interface Images {
     ref: string,
     options: Pick<EnsureOptions, "digest" | "signatures" | "signal" | "onProgress">,
   ): Promise<unknown>;
+  /** Throws like {@linkcode ensure} if this node can get no variant of an image for its platform. Downloads no layer. */
+  checkPlatform?(ref: string, options: { digest?: string; signal: AbortSignal }): Promise<void>;
   /** Returns the digest that a reference has in its registry. */
   resolve(ref: string, signal?: AbortSignal): Promise<string>;
   list(signal?: AbortSignal): Promise<Image[]>;

@@ -11,6 +11,7 @@ import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
 import type { CopyNodes } from "./copy_nodes.ts";
 import type { CatchUpOrder } from "./core/catch_up_order.ts";
+import type { FitNodes } from "./fit_nodes.ts";
 import type { MirrorSpread } from "./mirror_spread.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 
@@ -24,6 +25,7 @@ export interface MirrorContext {
   files: CopyFiles;
   ballast: Pick<Ballast, "isFull">;
   nodes: CopyNodes;
+  fit: FitNodes;
   spread: MirrorSpread;
   groups: VolumeGroups;
   catchUps: CatchUpOrder;

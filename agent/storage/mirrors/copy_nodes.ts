@@ -11,7 +11,7 @@ import { BRIEF_PROBES, measureLoss, type ProbeSeries } from "../../cluster/state
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import { brokenConstraint, parseConstraints } from "../../cluster/state/constraints.ts";
+import { exclusionOf } from "../../cluster/state/constraints.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
@@ -92,15 +92,20 @@ export class CopyNodes {
   /** Returns the live nodes that stay, in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Candidate.hasGroup}. */
   candidates(
     key: string,
-    { constraints = [], groupNodes = [] }: { constraints?: string[]; groupNodes?: string[] } = {},
+    { members = [], groupNodes = [] }: {
+      members?: readonly { constraints: string[] }[];
+      groupNodes?: string[];
+    } = {},
   ): Candidate[] {
     const live = new Map(this.#live().filter((node) => !isBeingRemoved(node)).map((node) => [node.id, node]));
-    const parsed = constraints.flatMap((each) => parseConstraints([each]));
+    const exclusion = exclusionOf(members);
     return new Rendezvous(live.keys()).first(key, live.size).map((id) => {
       const { name, header, member } = live.get(id)!;
       const tags = { ...member?.tags, ...header?.tags };
-      const isEligible = !header?.cordoned && brokenConstraint(parsed, { id, name, tags }) === undefined;
-      return { id, name, zone: tags.zone, isEligible, hasGroup: groupNodes.includes(id) };
+      const kind = exclusion({ id, name, tags, cordoned: header?.cordoned ?? false })?.kind;
+      // A cordon is for maintenance, which is not worth a copy of all data.
+      const fit = { isEligible: kind === undefined, isUnfit: kind === "constraint" };
+      return { id, name, zone: tags.zone, ...fit, hasGroup: groupNodes.includes(id) };
     });
   }
 

@@ -31,6 +31,11 @@ export class MirrorSpread {
     return nodes.toSorted((a, b) => own(a) - own(b) || all(a) - all(b));
   }
 
+  /** Returns the id of the node on which a mirror of a volume is being created, if any. */
+  expected(volumeId: string): string | undefined {
+    return this.#adding.get(volumeId);
+  }
+
   /** Counts a volume's next mirror on a node until the result is disposed. */
   expect(volumeId: string, nodeId: string): Disposable {
     this.#adding.set(volumeId, nodeId);

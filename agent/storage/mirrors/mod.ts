@@ -28,6 +28,7 @@ import { CatchUpOrder } from "./core/catch_up_order.ts";
 import { eventsBetween } from "./core/events.ts";
 import { TakeoverQueue } from "./core/takeover_queue.ts";
 import { keepFiles } from "./file_upkeep.ts";
+import { FitNodes, type GroupFitness } from "./fit_nodes.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
 import { clusterMirrors, localMirrors } from "./mirror_service.ts";
@@ -57,6 +58,7 @@ export interface MirrorsOptions
   apps: ServiceGroups & ServiceDependencies;
   /** Moves a workload with its group to any other node, and yields the steps. */
   move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
+  fitness: GroupFitness;
   registry: Registry;
 }
 
@@ -65,6 +67,7 @@ export interface Mirrors extends Feature {
   takeovers: Takeovers;
   /** Returns the names of the volumes that this node holds, and that take no writes while their disk or the runtime fails. */
   failedVolumes(): string[];
+  groups: VolumeGroups;
   /** Ends all mounts and exports after the workloads have stopped, because the machine shuts down. Never throws. */
   shutDown(): Promise<void>;
 }
@@ -92,6 +95,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       )
         .map(({ mount }) => mount.name);
     },
+    groups: context.groups,
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),
       access: {
@@ -160,6 +164,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     files,
     ballast: options.ballast,
     nodes: new CopyNodes({ core, membership, network, enrolled }),
+    fit: new FitNodes({ fitness: options.fitness, signal, log }),
     spread: new MirrorSpread({ nodeId, records: registers.records }),
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
     manager,

@@ -3,11 +3,19 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
-import type { MirrorCopy } from "../volumes/core/register.ts";
+import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { type Candidate, nextChange, type PlacementView, verdictOf } from "./core/copy_plan.ts";
+import {
+  type Candidate,
+  type CopyChange,
+  leaderOf,
+  nextChange,
+  type PlacementView,
+  verdictOf,
+} from "./core/copy_plan.ts";
 import { addCopy, amend, beginMirroring, removeCopy } from "./core/steps.ts";
+import type { MirroredGroup } from "./fit_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /** Rate limit of the data that a catch-up sends, and that a comparison reads. */
@@ -23,8 +31,18 @@ const MAX_FAILURES = 3;
 const POLL_MS = 100;
 /** Minimum interval at which the placement of complete copies is reviewed, which looks at all nodes and volumes; milliseconds. */
 const REVIEW_MS = 2_500;
+/** Number of nodes that are asked at once whether they could run a volume's workloads, and the most such rounds for a change. */
+const [ASKED_AT_ONCE, MAX_ROUNDS] = [4, 8];
 /** Key of the repair that adds and removes copies. */
 const PLACEMENT = "placement";
+
+/** The next change of a volume's copies, by what is known about its group so far. */
+interface Plan {
+  change: CopyChange | undefined;
+  group: MirroredGroup;
+  /** Whether it adds a copy on a node that neither the group nor a move determines. */
+  isChoice: boolean;
+}
 
 /** Keeps the wanted number of a mounted volume's copies in sync: adds copies, lets them catch up, compares and removes them. */
 export class Repairs {
@@ -122,13 +140,15 @@ export class Repairs {
   /** Adds a copy in place of these, without which the volume cannot be mounted. A failure becomes the {@linkcode problem}. */
   async replace(ids: string[]): Promise<void> {
     this.#resetBackoff();
-    await this.#attempt(undefined, () => this.#changeCopies({ ...this.#placementView(), overdue: ids }));
+    await this.#attempt(undefined, () => this.#changeCopies({ overdue: ids }));
   }
 
   /** Returns the nodes that would get the mirrors of a volume that is still plain; none if there are too few. */
   async plannedNodes(neededBytes: number): Promise<Candidate[]> {
     const { primary, value, name } = this.#mount, { nodes, log } = this.#context;
-    const change = nextChange(beginMirroring(primary, 0)(value) ?? value, this.#placementView());
+    const plan = () => this.#plan(beginMirroring(primary, 0)(value) ?? value);
+    await this.#askCandidates(plan);
+    const { change } = plan();
     if (change?.kind !== "add") return [];
     return await nodes.choose(change.candidates, { count: value.mirroring!.wanted - 1, neededBytes }).catch(
       (error) => {
@@ -200,30 +220,87 @@ export class Repairs {
     }
   }
 
-  async #changeCopies(view = this.#placementView()): Promise<void> {
-    const mount = this.#mount;
-    const change = nextChange(mount.value, view);
-    if (change?.kind === "add") await this.#add(change.candidates);
-    if (change?.kind === "remove") {
-      await mount.change(removeCopy(mount.primary, change.id));
+  async #changeCopies(known: Partial<PlacementView> = {}): Promise<void> {
+    const { fit, signal } = this.#context, plan = () => this.#plan(this.#mount.value, known);
+    const { change, group, isChoice } = plan();
+    // A slow mirror must hold up no repair, but the answers decide which copy is one too many.
+    const answers = fit.ask(group, group.nodeIds);
+    if (change === undefined) return;
+    if (change.kind === "remove") await answers;
+    if (isChoice) {
+      using _turn = await group.choice.acquire(signal);
+      await this.#askCandidates(plan);
+      const next = plan();
+      if (next.isChoice) return await this.#apply(next);
+    }
+    const next = plan();
+    if (!next.isChoice) await this.#apply(next);
+  }
+
+  async #apply({ change, group }: Plan): Promise<void> {
+    if (change?.kind === "add") {
+      // Any node may keep the data, but a copy is replaced only for a node that has answered.
+      const candidates = change.candidates.filter(({ id }) =>
+        !change.replacesUnfit || !this.#context.fit.isDue(group, id)
+      );
+      group.nodeIds = [...group.nodeIds, ...candidates.slice(0, 1).map(({ id }) => id)];
+      await this.#add(candidates).catch((cause) => {
+        if (!change.replacesUnfit) throw cause;
+        throw new Error(`a mirror is on a node that cannot run its workloads: ${reasonOf(cause)}`, { cause });
+      });
+    } else if (change?.kind === "remove") {
+      await this.#mount.change(removeCopy(this.#mount.primary, change.id));
       this.#missing.delete(change.id);
     }
   }
 
-  #placementView(): PlacementView {
-    const { nodes, spread, groups, manager } = this.#context;
-    const { name, value } = this.#mount;
+  /** Asks the best candidates for a new copy whether they could run its workloads, until those that lead have answered. */
+  async #askCandidates(plan: () => Plan): Promise<void> {
+    const { fit } = this.#context;
+    for (let round = 0; round < MAX_ROUNDS; round++) {
+      const { change, group, isChoice } = plan();
+      if (change?.kind !== "add" || !isChoice) return;
+      const due = change.candidates.slice(0, ASKED_AT_ONCE).filter(({ id, isEligible }) =>
+        isEligible && fit.isDue(group, id)
+      );
+      if (due.length === 0) return;
+      await fit.ask(group, due.map(({ id }) => id));
+    }
+  }
+
+  #plan(value: Register, known: Partial<PlacementView> = {}): Plan {
+    const { group, candidates } = this.#candidates();
+    const view = { ...this.#placementView(), candidates, ...known }, change = nextChange(value, view);
+    const best = change?.kind === "add" ? change.candidates.at(0) : undefined;
+    return { change, group, isChoice: best !== undefined && !best.hasGroup && best.id !== view.movePeer };
+  }
+
+  #candidates(): { group: MirroredGroup; candidates: Candidate[] } {
+    const { nodes, fit, spread, groups, nodeId: selfId } = this.#context, { name, value } = this.#mount;
+    const { key, volumes, members } = groups.of(name);
+    const nodesOf = (each: Register) =>
+      copiesOf(each).map(({ nodeId }) => nodeId).filter((id) => id !== selfId);
+    const nodeIds = [
+      ...new Set(volumes.flatMap((each) => nodesOf(each).concat(spread.expected(each.id) ?? []))),
+    ]
+      .filter((id) => nodes.isLive(id));
+    const leader = leaderOf(volumes, (id) => nodeIds.includes(id)) ?? value;
+    const group = fit.describe(key, { members, nodeIds });
+    const candidates = nodes.candidates(leader.name, {
+      members,
+      groupNodes: leader.id === value.id ? [] : nodesOf(leader),
+    });
+    return { group, candidates: candidates.map((each) => fit.judge(group, each)) };
+  }
+
+  #placementView(): Omit<PlacementView, "candidates"> {
+    const { nodes, spread } = this.#context;
+    const { value } = this.#mount;
     const nowMs = performance.now();
     const behind = copiesOf(value).filter(({ isInSync }) => !isInSync).map(({ id }) => id);
     for (const id of this.#behindMs.keys()) if (!behind.includes(id)) this.#behindMs.delete(id);
     for (const id of behind) if (!this.#behindMs.has(id)) this.#behindMs.set(id, nowMs);
-    const group = groups.around([name]), [first] = group;
-    const constraints = group.flatMap((each) => manager.usersOf(each)).flatMap(({ record }) =>
-      record.request.constraints
-    );
-    const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
     return {
-      candidates: nodes.candidates(first, { constraints, groupNodes }),
       gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
         { id },
       ) => id),

@@ -1,9 +1,9 @@
-import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Replica, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
-import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
+import { groupKey, isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
@@ -36,6 +36,21 @@ export class VolumeGroups {
       .filter(({ holder }) => holder === nodeId);
     return [...new Set([...names, ...others.map(({ name }) => name)])].filter((name) => !isAnonymous(name))
       .sort();
+  }
+
+  /**
+   * Returns the registers of {@linkcode around}, and the requests of their workloads, each with its `workloadId`; jobs do not fail over.
+   * `key` stays the same while the volumes of the group are being created.
+   */
+  of(name: string): { key: string; volumes: Register[]; members: VmSpawnRequest[] } {
+    const { manager, apps, records, nodeId } = this.#options, names = this.around([name]);
+    const users = [...new Set(names.flatMap((each) => manager.usersOf(each)))].filter(({ spec }) =>
+      !spec.job
+    );
+    const members = users.map(({ id, record }) => ({ ...record.request, workloadId: id }));
+    const key = members.length === 0 ? name : groupKey(members[0].workloadId, members[0].replica, apps);
+    const held = records.registers().filter(({ holder }) => holder === nodeId);
+    return { key, members, volumes: names.flatMap((each) => held.find(({ name }) => name === each) ?? []) };
   }
 
   /** Returns those of {@linkcode ofWorkload} that are mirrored, and whose primary is on another node. */

@@ -6,6 +6,7 @@ import type {
   RestartOptions,
 } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import type { Host } from "./os/host.ts";
 import { between } from "./os/random.ts";
@@ -18,6 +19,9 @@ const [EXIT_FAILED, EXIT_KILLED] = [1, 137];
 /** Stands in for containerd on a machine. Each running container is a simulated process, which outlives the agent. */
 export class Containers extends MemoryEngine {
   override onExec = withoutShell();
+  /** Whether starts fail in a way that no probe finds, and how many have failed. */
+  failsStarts = false;
+  failedStarts = 0;
   readonly #host: Host;
   readonly #program: () => Promise<void>;
   readonly #tasks = new Map<string, Process>();
@@ -33,11 +37,13 @@ export class Containers extends MemoryEngine {
 
   override async create(spec: ContainerSpec, options?: CreateOptions): Promise<ContainerInfo> {
     await sleep(between(...START_MS));
+    this.#checkStart(spec.id);
     return this.#launch(await super.create(spec, options));
   }
 
   override async restart(id: string, options?: RestartOptions): Promise<ContainerInfo> {
     await sleep(between(...START_MS));
+    this.#checkStart(id);
     return this.#launch(await super.restart(id, options));
   }
 
@@ -75,6 +81,12 @@ export class Containers extends MemoryEngine {
   /** Leaves the containers without their tasks, as a reboot does. */
   losePower(): void {
     for (const id of this.#tasks.keys()) this.loseTask(id);
+  }
+
+  #checkStart(id: string): void {
+    if (!this.failsStarts) return;
+    this.failedStarts++;
+    throw new RuntimeError("failed", `Cannot start container "${id}": the kernel lacks one of its sysctls`);
   }
 
   #launch(info: ContainerInfo): ContainerInfo {

@@ -3,6 +3,7 @@ import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
+import { OF_FITNESS } from "./fitness_faults.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import type { Roles, World, WorldOptions } from "./world.ts";
@@ -309,6 +310,7 @@ export const FAULTS = {
   ...OF_LINKS,
   ...OF_DISKS,
   ...OF_AILING_MACHINES,
+  ...OF_FITNESS,
   ...OPERATIONS,
   "a storm": STORM,
 };

@@ -44,6 +44,8 @@ export class Machine extends Host {
   readonly images = new Map<string, MemoryImage>();
   readonly containers: Containers;
   readonly containerd: Containerd;
+  /** With a `failure`, its agent knows that it can start no container. */
+  readonly runtimeCheck = { failure: undefined as string | undefined, hasResult: true };
   /** How its agent joins the cluster. */
   joining: Partial<ClusterConfig> = {};
   /** A new one after each boot. */
@@ -75,6 +77,7 @@ export class Machine extends Host {
   /** Whether its agent runs, and its link, disk and runtime work. */
   get isHealthy(): boolean {
     if (this.disk.failure || this.containerd.hangs || this.maxFrameBytes < MTU) return false;
+    if (this.runtimeCheck.failure !== undefined) return false;
     const isSevered = this.severed.size > 0 || this.#options.hosts.some(({ severed }) => severed.has(this));
     return this.isReady && this.loss === 0 && !isSevered && !this.disk.hangs && !this.disk.isFull;
   }
@@ -189,6 +192,7 @@ export class Machine extends Host {
       processes: this.containerd,
       blocks: this.dataPath.openFor(process),
       proxy: this.proxy = new FakeProxy(),
+      runtimeCheck: this.runtimeCheck,
       fence: this.#watchdog,
       ballast: this.#ballast(),
       ownSubnet: await OwnSubnet.open(config, { routes: [], assigned: keys.enrolment?.subnet }),

@@ -38,6 +38,7 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
     "the holder returns from a snapshot",
     "the database moves",
     "the database is updated",
+    "the holder cannot start the database again",
   ]);
 });
 
@@ -48,5 +49,6 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "the holder's firewall blocks the mirrors' ports",
     "the target of a move dies",
     "the agent of a move's target crashes",
+    "the holder dies, and its successor cannot start the database",
   ]);
 });

@@ -115,6 +115,8 @@ export class World {
       Object.assign(machine.disk, { hangs: false, freeBytes: DISK_BYTES / 2 });
       machine.start();
       machine.dataPath.isCutOff = false;
+      Object.assign(machine.containers, { failsStarts: false, failedStarts: 0 });
+      machine.runtimeCheck.failure = undefined;
     }
     let troubledMs = scheduler.nowMs;
     await this.until("the database serves with all its copies", () => {

@@ -1,7 +1,7 @@
 import { isServing } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
-import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
+import { exclusionOf } from "../../../cluster/state/constraints.ts";
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
@@ -309,7 +309,9 @@ export class Forecast {
       const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
       const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
       const obstacle = checks.values().map((check) => check(node)).find((each) => each !== undefined);
-      if (obstacle !== undefined) refusal ??= obstacle;
+      // The reason of a node with the data says more than that another one lacks it.
+      const hasMirror = group[0].volumes.some(({ register }) => isInSyncOn(register, node.id));
+      if (obstacle !== undefined) refusal = hasMirror ? obstacle : refusal ?? obstacle;
       else if (left.milliCpus < 0 || left.memoryMib < 0) refusal = noRoom(needed);
       else if (best === undefined || left.memoryMib > best.left.memoryMib) best = { node, left };
     }
@@ -400,19 +402,17 @@ function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obs
 
 /** Returns a function that tells why a node does not take a workload, regardless of its capacity. */
 export function nodeCheck(
-  { request, volumes, judge }: Pick<WorkloadInfo, "request" | "volumes" | "judge">,
+  { request, volumes, judge, refusals }: Pick<WorkloadInfo, "request" | "volumes" | "judge" | "refusals">,
 ): (node: NodeInfo) => Obstacle | undefined {
-  const constraints = parseConstraints(request.constraints);
+  const exclusion = exclusionOf([request]);
   const policy = judge?.();
   return (node) => {
     const refuse = (why: string, remedy: string) => ({
       reason: `no other node can run it (${node.name}: ${why})`,
       remedy,
     });
-    const broken = brokenConstraint(constraints, node);
-    if (broken !== undefined) {
-      return refuse(`constraint "${broken}" is not met`, "add a node that meets it");
-    }
+    const excluded = exclusion({ ...node, cordoned: node.isCordoned });
+    if (excluded !== undefined) return refuse(excluded.reason, excluded.remedy);
     if (isVm(request) && !node.capabilities?.includes(`runtime:vm/${providerOf(request)}`)) {
       return refuse(
         `it cannot run virtual machines with ${providerOf(request)}`,
@@ -424,19 +424,8 @@ export function nodeCheck(
     }
     const refused = policy?.(node.id);
     if (refused !== undefined) return refuse(refused, "add a node that the policy allows");
-    if (node.isCordoned) return refuse("it is cordoned", `run "hypercore uncordon ${node.name}"`);
-    if (node.probe?.refusal) {
-      return refuse("it cannot start containers", `see "hypercore info" on ${node.name}`);
-    }
-    const path = unpinnedPaths(request).find((each) =>
-      node.probe?.refusedPaths.includes(probedPath(request, each))
-    );
-    if (path !== undefined) {
-      return refuse(
-        `it does not allow ${path}`,
-        `provide ${path} on the other nodes, and run "hypercore node allow" for it there`,
-      );
-    }
+    const refusal = refusals?.get(node.id) ?? node.probe?.refusal;
+    if (refusal) return refuse(refusal, `change that on ${node.name}, or add a node that can run it`);
     const behind = volumes.find(({ register }) => isMirrored(register) && !isInSyncOn(register, node.id));
     if (behind !== undefined) {
       return refuse(`it has no copy of volume ${behind.register.name} in sync`, SEE_COPIES);

@@ -53,7 +53,7 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits/, (s) => [web(s, { ...VM, memory: 1000 }), s.set(OTHERS, WITH_QEMU)]],
     [
       /^waits: .* does not allow \/media/,
-      (s) => [web(s, READER), s.set(OTHERS, { probe: { refusedPaths: ["app:shop:/media"] } })],
+      (s) => web(s, READER, { refusals: new Map(OTHERS.map((id) => [id, "it does not allow /media"])) }),
     ],
     [
       /^returns: .* no files at \/media/,

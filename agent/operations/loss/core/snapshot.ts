@@ -98,6 +98,8 @@ export interface WorkloadInfo {
   formerNodeId?: string;
   /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
   move?: ReceivedMove;
+  /** Why nodes would not admit it, by their id; only of those that were asked. */
+  refusals?: Map<string, string>;
   /** Returns a function that tells why the placement policy refuses a node, or undefined if it does not. Expensive. */
   judge?: () => (nodeId: string) => string | undefined;
 }

@@ -4,7 +4,7 @@
  * @module
  */
 import { MAX_COPIES } from "../../../spec/mounts.ts";
-import type { Register } from "../../volumes/core/register.ts";
+import type { MirrorCopy, Register } from "../../volumes/core/register.ts";
 import { removeCopy } from "./steps.ts";
 
 /**
@@ -19,9 +19,11 @@ export interface Candidate {
   name: string;
   /** Its tag `zone`. */
   zone?: string;
-  /** Whether the volume's workloads could run there: it meets their constraints, and is not cordoned. */
+  /** Whether the volume's workloads could run there now. */
   isEligible: boolean;
-  /** Whether it has a copy of the group's first volume. The others follow, because a group fails over only to a node with all its volumes. */
+  /** Whether it has been ineligible for so long that an eligible node should get its copy. */
+  isUnfit?: boolean;
+  /** Whether it has a copy of the volume that this one follows; see {@linkcode leaderOf}. */
   hasGroup: boolean;
 }
 
@@ -42,7 +44,10 @@ export interface PlacementView {
 }
 
 /** A change of the list of copies. The first of `candidates` that agrees gets the new one. */
-export type CopyChange = { kind: "add"; candidates: Candidate[] } | { kind: "remove"; id: string };
+export type CopyChange = { kind: "add"; candidates: Candidate[]; replacesUnfit?: boolean } | {
+  kind: "remove";
+  id: string;
+};
 
 /** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
 export function nextChange(
@@ -71,25 +76,50 @@ export function nextChange(
       );
     return 4 * Number(candidate.hasGroup) + 2 * Number(candidate.isEligible) + Number(!sharesZone);
   };
+  const bestFirst = () =>
+    (forNewCopy?.(free) ?? free).toSorted((a, b) =>
+      Number(b.id === movePeer) - Number(a.id === movePeer) || score(b.id) - score(a.id)
+    );
+  const misplaced = candidates.filter(({ id, isEligible, hasGroup }) =>
+    !isEligible && !hasGroup && mirrors.some(({ nodeId }) => nodeId === id)
+  );
   if (copies.length < MAX_LISTED_COPIES) {
-    if (useful.length < wanted) {
-      const order = (forNewCopy?.(free) ?? free).toSorted((a, b) =>
-        Number(b.id === movePeer) - Number(a.id === movePeer) || score(b.id) - score(a.id)
-      );
-      return { kind: "add", candidates: order };
-    }
+    if (useful.length < wanted) return { kind: "add", candidates: bestFirst() };
     const needed = free.filter(({ id, hasGroup }) => movePeer === undefined ? hasGroup : id === movePeer);
     if (needed.length > 0) return { kind: "add", candidates: needed };
     if (movePeer !== undefined) return undefined;
+    if (copies.length === wanted && misplaced.some(({ isUnfit }) => isUnfit)) {
+      const eligible = bestFirst().filter(({ isEligible }) => isEligible);
+      return eligible.length > 0 ? { kind: "add", candidates: eligible, replacesUnfit: true } : undefined;
+    }
   }
   const isNeeded = (nodeId: string) =>
     nodeId === movePeer || candidates.some(({ id, hasGroup }) => id === nodeId && hasGroup);
   const ranked = candidates.toSorted((a, b) => score(b.id) - score(a.id));
   const rank = (nodeId: string) => ranked.toReversed().findIndex(({ id }) => id === nodeId);
-  const [worst] = mirrors.filter(({ nodeId }) => !isNeeded(nodeId))
+  const isSuccessor = ({ id, nodeId, isInSync }: MirrorCopy) =>
+    misplaced.length > 0 && !isInSync && !overdue.includes(id) &&
+    candidates.some((each) => each.id === nodeId && each.isEligible);
+  const [worst] = mirrors.filter((copy) => !isNeeded(copy.nodeId) && !isSuccessor(copy))
     .sort((a, b) => Number(a.isInSync) - Number(b.isInSync) || rank(a.nodeId) - rank(b.nodeId));
   const left = staying.filter((copy) => copy.isInSync && copy !== worst);
   return worst !== undefined && left.length >= wanted ? { kind: "remove", id: worst.id } : undefined;
+}
+
+/**
+ * Returns the volume whose mirrors the others of its group follow, because a group fails over only to a node with all its volumes. It is
+ * the first one with the most of its wanted mirrors on live nodes, so a new volume follows the older ones, whatever its name.
+ */
+export function leaderOf(
+  volumes: readonly Register[],
+  isLive: (nodeId: string) => boolean,
+): Register | undefined {
+  const count = ({ mirroring, copyId }: Register) =>
+    mirroring?.copies.filter(({ id, nodeId }) => id !== copyId && isLive(nodeId)).slice(
+      0,
+      mirroring.wanted - 1,
+    ).length ?? 0;
+  return volumes.toSorted((a, b) => count(b) - count(a)).at(0);
 }
 
 /**

@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import { abandon, endWait, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
 import { copiesOf, copyAlarm, minCopiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
-import { type Candidate, MAX_LISTED_COPIES, nextChange, type PlacementView, verdictOf } from "./copy_plan.ts";
+import {
+  type Candidate,
+  leaderOf,
+  MAX_LISTED_COPIES,
+  nextChange,
+  type PlacementView,
+  verdictOf,
+} from "./copy_plan.ts";
 import { eventsBetween } from "./events.ts";
 import {
   actionForFile,
@@ -97,6 +104,25 @@ Deno.test("copies go to the nodes of their group, to eligible ones, and to other
   assert.equal(plan("BD", { of: { d: { hasGroup: true } } }), "remove b");
   assert.equal(plan("B", { movePeer: "d" }), "add d");
   assert.equal(plan("BD", { movePeer: "d" }), undefined);
+});
+
+Deno.test("a copy on an unfit node stays until one on a fit node is in sync", () => {
+  const no = { isEligible: false }, b = { ...no, isUnfit: true };
+  assert.deepEqual(["B", "Bd", "BD"].map((each) => plan(each, { of: { b, c: no } })), [
+    "add d",
+    undefined,
+    "remove b",
+  ]);
+  assert.equal(plan("Bd", { of: { b }, overdue: ["d"] }), "remove d");
+  assert.equal(plan("B", { of: { b: no } }), undefined, "its trouble may pass");
+  assert.equal(plan("B", { of: { b: { ...b, hasGroup: true } } }), undefined, "its group decides");
+  assert.deepEqual(["", "B"].map((each) => plan(each, { of: { b, c: no, d: no } })), ["add bcd", undefined]);
+});
+
+Deno.test("the volumes of a group follow the first one that has its mirrors", () => {
+  const volumes = ["", "B", "CD"].map((each) => volume(each));
+  assert.equal(leaderOf(volumes, () => true), volumes[1]);
+  assert.equal(leaderOf(volumes, (id) => id !== "b"), volumes[2]);
 });
 
 Deno.test("a copy that stays away is given up once its successor is in sync", () => {

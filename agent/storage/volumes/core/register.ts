@@ -101,6 +101,15 @@ export interface Mirroring {
   isDamaged: boolean;
   /** Absent before the first mount. */
   lineage?: Lineage;
+  /** Set on the first volume of a group from when it is passed on until its workloads run. */
+  failedStart?: FailedStart;
+}
+
+/** The nodes that have held a volume, and could not start one of its workloads. */
+export interface FailedStart {
+  /** Key of that replica's revision, or the id of a workload of `spawn`. With another one, all nodes may try again. */
+  revision: string;
+  nodeIds: string[];
 }
 
 /** The mounts that have led to the present data of a mirrored volume. */

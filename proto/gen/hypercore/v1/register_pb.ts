@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/register.proto.
  */
 export const file_hypercore_v1_register: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSKdBAoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SGQoRcmVwbGFjZWRfYWZ0ZXJfbXMYECABKAESGQoRcmVwbGFjZWRfdW50aWxfbXMYESABKAESDwoHc3RlcF9pZBgSIAEoCRIuCgVqb2ludBgUIAEoCzIfLmh5cGVyY29yZS52MS5SZWdpc3RlckpvaW50U3RlcBIuCgprZXB0X3NwYW5zGBUgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3BhbhIyCgltaXJyb3JpbmcYFiABKAsyHy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJNaXJyb3Jpbmci6wIKEVJlZ2lzdGVyTWlycm9yaW5nEg4KBndhbnRlZBgBIAEoDRIRCglyZXF1ZXN0ZWQYAiABKA0SEgoKc2l6ZV9ieXRlcxgDIAEoARIqCgZjb3BpZXMYBCADKAsyGi5oeXBlcmNvcmUudjEuUmVnaXN0ZXJDb3B5EhAKCGlzX2NsZWFuGAUgASgIEhMKC3NpbmNlX2Vwb2NoGAYgASgNEhYKDmNvbXBhcmVkX2F0X21zGAcgASgBEhgKEGRpZmZlcmluZ19ibG9ja3MYCCABKA0SFgoOaXNfbmVhcmx5X2Z1bGwYCSABKAgSLgoHbGluZWFnZRgKIAEoCzIdLmh5cGVyY29yZS52MS5SZWdpc3RlckxpbmVhZ2USEgoKaXNfZGFtYWdlZBgLIAEoCBISCgptaW5fY29waWVzGBQgASgNEhUKDXJlcXVlc3RlZF9taW4YFSABKA0SEwoLbGltaXRfYnl0ZXMYGSABKAEiYwoPUmVnaXN0ZXJMaW5lYWdlEhMKC3NpbmNlX2Vwb2NoGAEgASgNEhAKCG1vdW50X2lkGAIgASgJEikKBGVuZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJTdGFtcCJQCg1SZWdpc3RlclN0YW1wEhAKCG1vdW50X2lkGAEgASgJEg0KBWVwb2NoGAIgASgNEg8KB2NvdW50ZXIYAyABKAESDQoFYXRfbXMYBCABKAEiUgoMUmVnaXN0ZXJDb3B5EgoKAmlkGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEQoJbm9kZV9uYW1lGAMgASgJEhIKCmlzX2luX3N5bmMYBCABKAgiMgoMUmVnaXN0ZXJTcGFuEhAKCGFmdGVyX21zGAEgASgBEhAKCHVudGlsX21zGAIgASgBIm8KEVJlZ2lzdGVySm9pbnRTdGVwEgoKAmlkGAEgASgJEg8KB3ZvbHVtZXMYAiADKAkSEgoKaXNfZGVjaWRlZBgDIAEoCBIpCgRuZXh0GAQgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiLAoNUmVnaXN0ZXJWb3RlchIKCgJpZBgBIAEoCRIPCgdub2RlX2lkGAIgASgJIjEKDlJlZ2lzdGVyQmFsbG90Eg0KBXJvdW5kGAEgASgNEhAKCHByb3Bvc2VyGAIgASgJIrkBCgtWb3RlUmVxdWVzdBIQCgh2b3Rlcl9pZBgBIAEoCRIpCgRiYXNlGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSLAoGYmFsbG90GAMgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EioKBXZhbHVlGAQgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSEwoLaXNfcmVjb3ZlcnkYBSABKAgiiAIKDFZvdGVSZXNwb25zZRIrCgZjaG9zZW4YASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIuCghwcm9taXNlZBgCIAEoCzIcLmh5cGVyY29yZS52MS5SZWdpc3RlckJhbGxvdBI1CghhY2NlcHRlZBgDIAEoCzIjLmh5cGVyY29yZS52MS5Wb3RlUmVzcG9uc2UuQWNjZXB0ZWQaZAoIQWNjZXB0ZWQSLAoGYmFsbG90GAEgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EioKBXZhbHVlGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiNgoSUmVuZXdMZWFzZXNSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEg4KBmRpZ2VzdBgCIAEoDCI1ChNSZW5ld0xlYXNlc1Jlc3BvbnNlEg4KBmRpZ2VzdBgBIAEoDBIOCgZzdGFtcHMYAiADKAkyngEKD1JlZ2lzdGVyU2VydmljZRI9CgRWb3RlEhkuaHlwZXJjb3JlLnYxLlZvdGVSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZRJMCgVSZW5ldxIgLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVuZXdMZWFzZXNSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSKdBAoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SGQoRcmVwbGFjZWRfYWZ0ZXJfbXMYECABKAESGQoRcmVwbGFjZWRfdW50aWxfbXMYESABKAESDwoHc3RlcF9pZBgSIAEoCRIuCgVqb2ludBgUIAEoCzIfLmh5cGVyY29yZS52MS5SZWdpc3RlckpvaW50U3RlcBIuCgprZXB0X3NwYW5zGBUgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3BhbhIyCgltaXJyb3JpbmcYFiABKAsyHy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJNaXJyb3JpbmcipAMKEVJlZ2lzdGVyTWlycm9yaW5nEg4KBndhbnRlZBgBIAEoDRIRCglyZXF1ZXN0ZWQYAiABKA0SEgoKc2l6ZV9ieXRlcxgDIAEoARIqCgZjb3BpZXMYBCADKAsyGi5oeXBlcmNvcmUudjEuUmVnaXN0ZXJDb3B5EhAKCGlzX2NsZWFuGAUgASgIEhMKC3NpbmNlX2Vwb2NoGAYgASgNEhYKDmNvbXBhcmVkX2F0X21zGAcgASgBEhgKEGRpZmZlcmluZ19ibG9ja3MYCCABKA0SFgoOaXNfbmVhcmx5X2Z1bGwYCSABKAgSLgoHbGluZWFnZRgKIAEoCzIdLmh5cGVyY29yZS52MS5SZWdpc3RlckxpbmVhZ2USEgoKaXNfZGFtYWdlZBgLIAEoCBISCgptaW5fY29waWVzGBQgASgNEhUKDXJlcXVlc3RlZF9taW4YFSABKA0SEwoLbGltaXRfYnl0ZXMYGSABKAESNwoMZmFpbGVkX3N0YXJ0GB4gASgLMiEuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyRmFpbGVkU3RhcnQiOQoTUmVnaXN0ZXJGYWlsZWRTdGFydBIQCghyZXZpc2lvbhgBIAEoCRIQCghub2RlX2lkcxgCIAMoCSJjCg9SZWdpc3RlckxpbmVhZ2USEwoLc2luY2VfZXBvY2gYASABKA0SEAoIbW91bnRfaWQYAiABKAkSKQoEZW5kcxgDIAMoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclN0YW1wIlAKDVJlZ2lzdGVyU3RhbXASEAoIbW91bnRfaWQYASABKAkSDQoFZXBvY2gYAiABKA0SDwoHY291bnRlchgDIAEoARINCgVhdF9tcxgEIAEoASJSCgxSZWdpc3RlckNvcHkSCgoCaWQYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIRCglub2RlX25hbWUYAyABKAkSEgoKaXNfaW5fc3luYxgEIAEoCCIyCgxSZWdpc3RlclNwYW4SEAoIYWZ0ZXJfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAEibwoRUmVnaXN0ZXJKb2ludFN0ZXASCgoCaWQYASABKAkSDwoHdm9sdW1lcxgCIAMoCRISCgppc19kZWNpZGVkGAMgASgIEikKBG5leHQYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIsCg1SZWdpc3RlclZvdGVyEgoKAmlkGAEgASgJEg8KB25vZGVfaWQYAiABKAkiMQoOUmVnaXN0ZXJCYWxsb3QSDQoFcm91bmQYASABKA0SEAoIcHJvcG9zZXIYAiABKAkiuQEKC1ZvdGVSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEikKBGJhc2UYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIsCgZiYWxsb3QYAyABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRITCgtpc19yZWNvdmVyeRgFIAEoCCKIAgoMVm90ZVJlc3BvbnNlEisKBmNob3NlbhgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEi4KCHByb21pc2VkGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EjUKCGFjY2VwdGVkGAMgASgLMiMuaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZS5BY2NlcHRlZBpkCghBY2NlcHRlZBIsCgZiYWxsb3QYASABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSI2ChJSZW5ld0xlYXNlc1JlcXVlc3QSEAoIdm90ZXJfaWQYASABKAkSDgoGZGlnZXN0GAIgASgMIjUKE1JlbmV3TGVhc2VzUmVzcG9uc2USDgoGZGlnZXN0GAEgASgMEg4KBnN0YW1wcxgCIAMoCTKeAQoPUmVnaXN0ZXJTZXJ2aWNlEj0KBFZvdGUSGS5oeXBlcmNvcmUudjEuVm90ZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuVm90ZVJlc3BvbnNlEkwKBVJlbmV3EiAuaHlwZXJjb3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * A value of a volume's register; also the value of the record volume/ID.
@@ -204,6 +204,11 @@ export type RegisterMirroring = Message<"hypercore.v1.RegisterMirroring"> & {
    * @generated from field: double limit_bytes = 25;
    */
   limitBytes: number;
+
+  /**
+   * @generated from field: hypercore.v1.RegisterFailedStart failed_start = 30;
+   */
+  failedStart?: RegisterFailedStart | undefined;
 };
 
 /**
@@ -212,6 +217,28 @@ export type RegisterMirroring = Message<"hypercore.v1.RegisterMirroring"> & {
  */
 export const RegisterMirroringSchema: GenMessage<RegisterMirroring> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_register, 1);
+
+/**
+ * @generated from message hypercore.v1.RegisterFailedStart
+ */
+export type RegisterFailedStart = Message<"hypercore.v1.RegisterFailedStart"> & {
+  /**
+   * @generated from field: string revision = 1;
+   */
+  revision: string;
+
+  /**
+   * @generated from field: repeated string node_ids = 2;
+   */
+  nodeIds: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.RegisterFailedStart.
+ * Use `create(RegisterFailedStartSchema)` to create a new message.
+ */
+export const RegisterFailedStartSchema: GenMessage<RegisterFailedStart> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_register, 2);
 
 /**
  * @generated from message hypercore.v1.RegisterLineage
@@ -238,7 +265,7 @@ export type RegisterLineage = Message<"hypercore.v1.RegisterLineage"> & {
  * Use `create(RegisterLineageSchema)` to create a new message.
  */
 export const RegisterLineageSchema: GenMessage<RegisterLineage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 2);
+  messageDesc(file_hypercore_v1_register, 3);
 
 /**
  * @generated from message hypercore.v1.RegisterStamp
@@ -270,7 +297,7 @@ export type RegisterStamp = Message<"hypercore.v1.RegisterStamp"> & {
  * Use `create(RegisterStampSchema)` to create a new message.
  */
 export const RegisterStampSchema: GenMessage<RegisterStamp> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 3);
+  messageDesc(file_hypercore_v1_register, 4);
 
 /**
  * @generated from message hypercore.v1.RegisterCopy
@@ -302,7 +329,7 @@ export type RegisterCopy = Message<"hypercore.v1.RegisterCopy"> & {
  * Use `create(RegisterCopySchema)` to create a new message.
  */
 export const RegisterCopySchema: GenMessage<RegisterCopy> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 4);
+  messageDesc(file_hypercore_v1_register, 5);
 
 /**
  * @generated from message hypercore.v1.RegisterSpan
@@ -324,7 +351,7 @@ export type RegisterSpan = Message<"hypercore.v1.RegisterSpan"> & {
  * Use `create(RegisterSpanSchema)` to create a new message.
  */
 export const RegisterSpanSchema: GenMessage<RegisterSpan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 5);
+  messageDesc(file_hypercore_v1_register, 6);
 
 /**
  * @generated from message hypercore.v1.RegisterJointStep
@@ -356,7 +383,7 @@ export type RegisterJointStep = Message<"hypercore.v1.RegisterJointStep"> & {
  * Use `create(RegisterJointStepSchema)` to create a new message.
  */
 export const RegisterJointStepSchema: GenMessage<RegisterJointStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 6);
+  messageDesc(file_hypercore_v1_register, 7);
 
 /**
  * @generated from message hypercore.v1.RegisterVoter
@@ -378,7 +405,7 @@ export type RegisterVoter = Message<"hypercore.v1.RegisterVoter"> & {
  * Use `create(RegisterVoterSchema)` to create a new message.
  */
 export const RegisterVoterSchema: GenMessage<RegisterVoter> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 7);
+  messageDesc(file_hypercore_v1_register, 8);
 
 /**
  * @generated from message hypercore.v1.RegisterBallot
@@ -400,7 +427,7 @@ export type RegisterBallot = Message<"hypercore.v1.RegisterBallot"> & {
  * Use `create(RegisterBallotSchema)` to create a new message.
  */
 export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 8);
+  messageDesc(file_hypercore_v1_register, 9);
 
 /**
  * @generated from message hypercore.v1.VoteRequest
@@ -441,7 +468,7 @@ export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
  * Use `create(VoteRequestSchema)` to create a new message.
  */
 export const VoteRequestSchema: GenMessage<VoteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 9);
+  messageDesc(file_hypercore_v1_register, 10);
 
 /**
  * @generated from message hypercore.v1.VoteResponse
@@ -468,7 +495,7 @@ export type VoteResponse = Message<"hypercore.v1.VoteResponse"> & {
  * Use `create(VoteResponseSchema)` to create a new message.
  */
 export const VoteResponseSchema: GenMessage<VoteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 10);
+  messageDesc(file_hypercore_v1_register, 11);
 
 /**
  * @generated from message hypercore.v1.VoteResponse.Accepted
@@ -490,7 +517,7 @@ export type VoteResponse_Accepted = Message<"hypercore.v1.VoteResponse.Accepted"
  * Use `create(VoteResponse_AcceptedSchema)` to create a new message.
  */
 export const VoteResponse_AcceptedSchema: GenMessage<VoteResponse_Accepted> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 10, 0);
+  messageDesc(file_hypercore_v1_register, 11, 0);
 
 /**
  * @generated from message hypercore.v1.RenewLeasesRequest
@@ -514,7 +541,7 @@ export type RenewLeasesRequest = Message<"hypercore.v1.RenewLeasesRequest"> & {
  * Use `create(RenewLeasesRequestSchema)` to create a new message.
  */
 export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 11);
+  messageDesc(file_hypercore_v1_register, 12);
 
 /**
  * Empty if the stamps match the request's digest, so that a renewal has the same size for any number of volumes.
@@ -538,7 +565,7 @@ export type RenewLeasesResponse = Message<"hypercore.v1.RenewLeasesResponse"> & 
  * Use `create(RenewLeasesResponseSchema)` to create a new message.
  */
 export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 12);
+  messageDesc(file_hypercore_v1_register, 13);
 
 /**
  * Votes on the registers of volumes, for nodes only. agent/storage/volumes/core/register.ts describes the protocol and the fields.

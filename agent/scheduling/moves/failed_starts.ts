@@ -1,0 +1,218 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { exclusionOf } from "../../cluster/state/constraints.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { isPortable } from "../../spec/folders.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { amend } from "../../storage/mirrors/core/steps.ts";
+import type { VolumeGroups } from "../../storage/mirrors/volume_groups.ts";
+import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
+import type { FailedStart, Register } from "../../storage/volumes/core/register.ts";
+import type { Registers } from "../../storage/volumes/registers.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { StartFailure } from "../../workloads/start_failures.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import type { Fitness } from "../placement/fitness.ts";
+import { type PlacementCandidate, placementCandidates } from "../placement/offer_ranking.ts";
+import type { Placer } from "../placement/placer.ts";
+import type { Mover } from "./mover.ts";
+
+/** Interval of the search for workloads that cannot start, milliseconds. */
+const POLL_MS = 2_000;
+/** Number of consecutive failures after which another node tries. */
+const MAX_FAILURES = 3;
+/** Time after which a failed takeover is not expected to be repeated, as after the return of the failed node; milliseconds. */
+const REPEAT_MS = 5_000;
+/** Delay after a search for a fit copy, and timeout of a move; milliseconds. */
+const [RETRY_MS, MOVE_MS] = [10_000, 600_000];
+/** Time for which a group must run before its failed starts are forgotten, and the interval of that check; milliseconds. */
+const RECOVERED_MS = 20_000;
+
+export interface FailedStartsOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes" | "list" | "isStopped">;
+  manager: Pick<WorkloadManager, "startFailures" | "usersOf">;
+  groups: Pick<VolumeGroups, "ofWorkload" | "around">;
+  registers: Pick<Registers, "records" | "change">;
+  fitness: Pick<Fitness, "ofGroup">;
+  mover: Pick<Mover, "move">;
+  /** Moves volumes without a workload to the node with the id `to`. */
+  sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
+  placer: Pick<Placer, "putBack">;
+  /** Reports whether a replica should run, and no rollout decides about it. */
+  isWanted(application: string, id: string): boolean;
+  /** Emits a message to `hypercore events`. */
+  note(text: string): void;
+  log: Log;
+}
+
+/**
+ * Passes mirrored volumes on if this node holds them and keeps failing to start their workload. That is an ordinary move to a fit node
+ * with copies in sync. The register lists the nodes that have failed, so each copy gets one try.
+ */
+export class FailedStarts implements AsyncDisposable {
+  readonly #options: FailedStartsOptions;
+  readonly #closing = new AbortController();
+  /** Attempts that are in progress or recent, by the id of the group's first volume. `untilMs` is monotonic. */
+  readonly #attempts = new Map<string, { done: Promise<void>; untilMs: number }>();
+  #running: Promise<unknown> | undefined;
+
+  constructor(options: FailedStartsOptions) {
+    this.#options = options;
+  }
+
+  start(): void {
+    this.#running = Promise.all([this.#watch(), this.#forgetRecovered()]);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#running;
+    await Promise.all(this.#attempts.values().map(({ done }) => done));
+  }
+
+  async #watch(): Promise<void> {
+    const { manager: { startFailures } } = this.#options;
+    while (await nextTick(POLL_MS, this.#closing.signal)) {
+      for (const [key, { untilMs }] of this.#attempts) {
+        if (untilMs < performance.now()) this.#attempts.delete(key);
+      }
+      for (const failure of startFailures.list()) {
+        const { request } = failure, volumes = this.#isWanted(request) ? this.#heldVolumes(request) : [];
+        if (volumes.length === 0) startFailures.forget(request.workloadId);
+        else if (this.#isDue(volumes, failure)) {
+          this.#attempt(volumes[0], () => this.#passOn(volumes, failure));
+        }
+      }
+    }
+  }
+
+  #isWanted({ workloadId: id, replica }: VmSpawnRequest): boolean {
+    const { core, isWanted } = this.#options;
+    return !core.isStopped(id) && (replica === undefined || isWanted(replica.application, id));
+  }
+
+  /** Returns the volumes of a workload and its group in the order of their names; none unless all are mirrored and held here. */
+  #heldVolumes(request: VmSpawnRequest): Register[] {
+    const { groups, nodeId } = this.#options;
+    const volumes = groups.ofWorkload(requestedVolumes(request), request.replica);
+    const areHeld = volumes.every((each) => each.holder === nodeId && isMirrored(each));
+    return areHeld ? volumes.sort((a, b) => a.name < b.name ? -1 : 1) : [];
+  }
+
+  #isDue(volumes: readonly Register[], { count, takeover, atMs }: StartFailure): boolean {
+    const users = this.#usersOf(volumes.map(({ name }) => name)), [self] = this.#options.core.nodes();
+    if (users.length === 0) {
+      return count >= MAX_FAILURES || (takeover !== undefined && performance.now() - atMs >= REPEAT_MS);
+    }
+    // A node with a condition gives up its instances, and the others take the volumes without its help.
+    return count >= MAX_FAILURES && conditionsOf(self).length === 0 &&
+      !users.some(({ phase }) => phase === "starting" || phase === "stopped");
+  }
+
+  #attempt({ id, name }: Register, work: () => Promise<void>): void {
+    if (this.#attempts.has(id)) return;
+    const done: Promise<void> = work()
+      .catch((error) =>
+        this.#options.log.warn("cannot pass a volume on", { volume: name, reason: reasonOf(error) })
+      )
+      .finally(() => this.#attempts.set(id, { done, untilMs: performance.now() + RETRY_MS }));
+    this.#attempts.set(id, { done, untilMs: Infinity });
+  }
+
+  async #passOn(
+    volumes: Register[],
+    { request, reason, takeover }: StartFailure,
+  ): Promise<void> {
+    const { nodeId, manager: { startFailures }, registers, placer, note } = this.#options;
+    const [first] = volumes, { workloadId } = request, earlier = first.mirroring!.failedStart;
+    const revision = request.replica?.revision ?? workloadId;
+    const nodeIds = [...new Set([...earlier?.revision === revision ? earlier.nodeIds : [], nodeId])];
+    const target = await this.#fitMirror(volumes, { request, without: nodeIds });
+    if (target === undefined || !startFailures.has(workloadId)) return;
+    await this.#store(first, { revision, nodeIds });
+    note(
+      `volume "${first.name}" is passed on to node "${target.name}", because workload ${workloadId} cannot start here: ${reason}`,
+    );
+    try {
+      await this.#move(volumes, target.id);
+      startFailures.forget(workloadId);
+    } catch (error) {
+      // In the same epoch, the other node has not had the volumes, and so has not tried.
+      if (registers.records.get(first.id)?.epoch !== first.epoch) {
+        await this.#store(first, { revision, nodeIds: [...nodeIds, target.id] });
+      }
+      throw error;
+    }
+    // It had no instance here that could move. Without a takeover, its application starts it.
+    if (takeover === undefined || !this.#isWanted(request)) return;
+    await placer.putBack({ ...request, workloadId: "" }, {
+      ...takeover,
+      id: workloadId,
+      to: target.id,
+      signal: this.#closing.signal,
+    });
+  }
+
+  /** Returns a node that has all volumes in sync, and could run the whole group. */
+  async #fitMirror(
+    volumes: readonly Register[],
+    { request, without }: { request: VmSpawnRequest; without: readonly string[] },
+  ): Promise<PlacementCandidate | undefined> {
+    const { core, fitness } = this.#options, { signal } = this.#closing;
+    const others = this.#usersOf(volumes.map(({ name }) => name)).filter(({ id }) =>
+      id !== request.workloadId
+    );
+    const members = [request, ...others.map(({ id, record }) => ({ ...record.request, workloadId: id }))];
+    if (!members.every(isPortable)) return undefined;
+    const exclusion = exclusionOf(members);
+    for (const node of placementCandidates(core, request)) {
+      if (
+        without.includes(node.id) || exclusion(node) || !volumes.every((each) => isInSyncOn(each, node.id))
+      ) continue;
+      const refusal = await fitness.ofGroup(members, { nodeId: node.id, signal }).then(
+        (fit) => fit.refusal,
+        reasonOf,
+      );
+      if (refusal === undefined) return node;
+    }
+  }
+
+  async #move(volumes: readonly Register[], to: string): Promise<void> {
+    const { mover, sendUnused } = this.#options;
+    const names = volumes.map(({ name }) => name), [user] = this.#usersOf(names);
+    using scope = new AbortScope([this.#closing.signal], { timeoutMs: MOVE_MS });
+    if (user === undefined) await sendUnused(names, { to, signal: scope.signal });
+    else await Array.fromAsync(mover.move(user.id, { to, signal: scope.signal }));
+  }
+
+  async #forgetRecovered(): Promise<void> {
+    const { nodeId, registers } = this.#options;
+    while (await nextTick(RECOVERED_MS, this.#closing.signal)) {
+      for (const value of registers.records.registers()) {
+        if (value.holder !== nodeId || value.mirroring?.failedStart === undefined) continue;
+        if (this.#hasRecovered(value)) this.#attempt(value, () => this.#store(value, undefined));
+      }
+    }
+  }
+
+  #hasRecovered({ id, name }: Register): boolean {
+    const { groups, manager } = this.#options, users = this.#usersOf(groups.around([name]));
+    const isUp = ({ phase, record }: Workload) =>
+      ["running", "sleeping"].includes(phase) && Math.abs(Date.now() - record.startedAtMs) >= RECOVERED_MS;
+    return users.length > 0 && users.every(isUp) &&
+      !manager.startFailures.list().some(({ request }) => this.#heldVolumes(request).at(0)?.id === id);
+  }
+
+  #usersOf(names: readonly string[]): Workload[] {
+    return [...new Set(names.flatMap((name) => this.#options.manager.usersOf(name)))];
+  }
+
+  async #store(value: Register, failedStart: FailedStart | undefined): Promise<void> {
+    await this.#options.registers.change(value, amend(value, { failedStart }));
+  }
+}

@@ -1,0 +1,73 @@
+import { isForOtherPlatform } from "../../../runtime/image/mod.ts";
+import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import type { Images } from "./images.ts";
+
+/** Time for which a lookup holds up admissions, and its timeout; milliseconds. */
+export const [LOOKUP_WAIT_MS, LOOKUP_MS] = [3_000, 60_000];
+/** Time for which a result that can change is reused, milliseconds. */
+export const RESULT_MS = 10_000;
+/** Maximum number of images whose results are kept. Beyond it, the oldest is dropped. */
+const MAX_RESULTS = 1_000;
+
+export interface ImagePlatformsOptions {
+  core: Pick<ClusterCore, "nodes">;
+  images: Pick<Images, "checkPlatform">;
+  signal: AbortSignal;
+}
+
+interface Result {
+  refusal?: string;
+  /** Monotonic time at which it is outdated, milliseconds. */
+  untilMs: number;
+  /** Resolves at the end of the latest lookup, or {@linkcode LOOKUP_WAIT_MS} after its start. */
+  ready?: Promise<void>;
+}
+
+/** Knows which images this node's CPU can run, without downloading their layers. */
+export class ImagePlatforms {
+  readonly #options: ImagePlatformsOptions;
+  readonly #results = new Map<string, Result>();
+
+  constructor(options: ImagePlatformsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Throws `precondition` if this node can get no variant of an image for its CPU. Passes while a slow registry leaves that open, and
+   * if all nodes have one architecture, because no other one would do better.
+   */
+  async check(image: { imageRef: string; imageDigest: string }): Promise<void> {
+    const architectures = this.#options.core.nodes().flatMap(({ member }) => member?.tags[TAG.arch] ?? []);
+    if (new Set(architectures).size < 2) return;
+    const key = `${image.imageRef} ${image.imageDigest}`, result = this.#results.get(key) ?? { untilMs: 0 };
+    this.#results.set(key, result);
+    if (this.#results.size > MAX_RESULTS) this.#results.delete(this.#results.keys().next().value!);
+    if (performance.now() >= result.untilMs) result.ready = briefly(this.#lookUp(image, result));
+    await result.ready;
+    if (result.refusal !== undefined) throw new RuntimeError("precondition", result.refusal);
+  }
+
+  async #lookUp(image: { imageRef: string; imageDigest: string }, result: Result): Promise<void> {
+    const { images, signal } = this.#options, digest = image.imageDigest || undefined;
+    using scope = new AbortScope([signal], { timeoutMs: LOOKUP_MS });
+    let isFinal = digest !== undefined;
+    result.untilMs = Infinity;
+    try {
+      await images.checkPlatform?.(image.imageRef, { digest, signal: scope.signal });
+      result.refusal = undefined;
+    } catch (error) {
+      // A loaded index can list a variant that nobody has. But an image without a digest may be yet to be built.
+      result.refusal = digest !== undefined || isForOtherPlatform(error) ? reasonOf(error) : undefined;
+      isFinal &&= isForOtherPlatform(error);
+    }
+    if (!isFinal) result.untilMs = performance.now() + RESULT_MS;
+  }
+}
+
+async function briefly(lookup: Promise<void>): Promise<void> {
+  using scope = new AbortScope([], { timeoutMs: LOOKUP_WAIT_MS });
+  await untilAborted(lookup, scope.signal).catch(() => {}); // the lookup goes on
+}

@@ -1,0 +1,137 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { Capacity } from "../../workloads/admission.ts";
+import type { Candidate } from "./core/copy_plan.ts";
+
+/** Time after which a node is asked again, and for which it must be unfit before its copy is replaced; milliseconds. */
+export const [FIT_MS, UNFIT_MS] = [60_000, 120_000];
+/** Time after which a group is forgotten that none of its volumes has described, milliseconds. */
+const FORGET_MS = 15_000;
+
+/** A node's answer about the workloads that share some volumes. */
+export interface GroupFit {
+  /** Why it could not run them all; absent if it could. */
+  refusal?: string;
+  /** What they reserve together, and what the node has left. */
+  needs: Capacity;
+  room: Capacity;
+}
+
+/** Asks other nodes whether they could run workloads of this one. */
+export interface GroupFitness {
+  /** Answers for one or more `members` of a group, and its services that do not run yet. Throws if the node does not answer. */
+  ofGroup(
+    members: readonly VmSpawnRequest[],
+    options: { nodeId: string; signal: AbortSignal },
+  ): Promise<GroupFit>;
+}
+
+/** What is known about a node. The times are monotonic, in milliseconds. */
+interface Answer {
+  /** Absent if it has not answered. */
+  fit?: GroupFit;
+  askedMs: number;
+  /** Time of the first of its consecutive refusals. */
+  unfitMs?: number;
+}
+
+/** The workloads of this node that share some volumes, with the answers about them. */
+export interface MirroredGroup {
+  readonly key: string;
+  /** Each has its `workloadId`. */
+  members: readonly VmSpawnRequest[];
+  /** Ids of the nodes that have its mirrors, or are getting one. */
+  nodeIds: readonly string[];
+  /** Lets one of its volumes at a time choose a node, so that the others can follow. */
+  readonly choice: Semaphore;
+  readonly answers: Map<string, Answer>;
+  readonly questions: Map<string, Promise<void>>;
+  describedMs: number;
+}
+
+export interface FitNodesOptions {
+  fitness: GroupFitness;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Remembers on which nodes the workloads of this node's mirrored volumes could run. */
+export class FitNodes {
+  readonly #options: FitNodesOptions;
+  readonly #groups = new Map<string, MirroredGroup>();
+
+  constructor(options: FitNodesOptions) {
+    this.#options = options;
+  }
+
+  /** Records the present state of a group, and returns the group. */
+  describe(key: string, { members, nodeIds }: Pick<MirroredGroup, "members" | "nodeIds">): MirroredGroup {
+    const describedMs = performance.now();
+    for (const each of this.#groups.values()) {
+      if (each.key !== key && describedMs - each.describedMs > FORGET_MS) this.#groups.delete(each.key);
+    }
+    const known = this.#groups.get(key) ??
+      { key, choice: new Semaphore(1), answers: new Map(), questions: new Map() };
+    const group = Object.assign(known, { members, nodeIds, describedMs });
+    this.#groups.set(key, group);
+    return group;
+  }
+
+  /** Reports whether a node has not been asked about a group within {@linkcode FIT_MS}. */
+  isDue({ members, answers }: MirroredGroup, nodeId: string): boolean {
+    return members.length > 0 && performance.now() - (answers.get(nodeId)?.askedMs ?? -Infinity) >= FIT_MS;
+  }
+
+  /** Asks those of these nodes that are {@linkcode isDue}. Never throws. */
+  async ask(group: MirroredGroup, nodeIds: readonly string[]): Promise<void> {
+    const { questions } = group;
+    await Promise.all(
+      nodeIds.filter((id) => this.isDue(group, id)).map((id) => {
+        if (!questions.has(id)) questions.set(id, this.#ask(group, id).finally(() => questions.delete(id)));
+        return questions.get(id);
+      }),
+    );
+  }
+
+  /** Returns a candidate with its answer applied. One without a mirror counts as eligible whenever it {@linkcode isDue}. */
+  judge(group: MirroredGroup, candidate: Candidate): Candidate {
+    const { id } = candidate, answer = group.answers.get(id);
+    if (answer === undefined || (this.isDue(group, id) && !group.nodeIds.includes(id))) return candidate;
+    const { fit, askedMs, unfitMs = Infinity } = answer;
+    if (fit !== undefined && this.#refusal(group, { nodeId: id, fit }) === undefined) return candidate;
+    return { ...candidate, isEligible: false, isUnfit: candidate.isUnfit || askedMs - unfitMs >= UNFIT_MS };
+  }
+
+  async #ask(group: MirroredGroup, nodeId: string): Promise<void> {
+    const { fitness, signal, log } = this.#options, { key, members, answers } = group;
+    const fit = await fitness.ofGroup(members, { nodeId, signal }).catch((error) =>
+      void log.debug("a node does not say whether it could take over", {
+        node: nodeId,
+        reason: reasonOf(error),
+      })
+    );
+    const askedMs = performance.now(), reason = fit && this.#refusal(group, { nodeId, fit });
+    const unfitMs = reason === undefined ? undefined : answers.get(nodeId)?.unfitMs ?? askedMs;
+    if (unfitMs === askedMs) {
+      log.info("a node could not take over mirrored volumes", { node: nodeId, of: key, reason });
+    }
+    answers.set(nodeId, { fit, askedMs, unfitMs });
+  }
+
+  /** All groups of this node fail over at once, so those with mirrors on one node share its room, in the order of their keys. */
+  #refusal(group: MirroredGroup, { nodeId, fit }: { nodeId: string; fit: GroupFit }): string | undefined {
+    const isNew = !group.nodeIds.includes(nodeId);
+    const rivals = [...this.#groups.values()]
+      .filter(({ key, nodeIds }) => nodeIds.includes(nodeId) && (isNew || key < group.key))
+      .flatMap(({ answers }) => answers.get(nodeId)?.fit ?? []).filter(({ refusal }) =>
+        refusal === undefined
+      );
+    const isShort = (kind: keyof Capacity) =>
+      fit.needs[kind] > 0 &&
+      [fit, ...rivals].reduce((sum, { needs }) => sum + needs[kind], 0) > fit.room[kind];
+    const isFull = isShort("milliCpus") || isShort("memoryBytes");
+    return fit.refusal ?? (isFull ? "other workloads of this node would take its room" : undefined);
+  }
+}

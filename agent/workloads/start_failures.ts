@@ -1,0 +1,65 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ExecStartError, isOfCommand } from "../../runtime/io/exec_error.ts";
+import { isDiskFull, reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import { MAX_WORKLOADS } from "../spec/limits.ts";
+
+/** Time without another attempt after which failures are forgotten, milliseconds. It exceeds the longest backoff. */
+export const FAILURE_MS = 600_000;
+/** Codes of the errors that another node may not have. The others are about the request, or say that this node is slow or cut off. */
+const OF_NODE: readonly RuntimeErrorCode[] = ["failed", "precondition", "exhausted", "denied"];
+
+/** The consecutive failures to start a workload on this node. */
+export interface StartFailure {
+  /** With its `workloadId`. */
+  request: VmSpawnRequest;
+  count: number;
+  /** The start with which this node has taken its volumes from a failed node; absent if there was none. */
+  takeover?: { lostNodeId: string; generation: number; createdAtMs?: number; restarts?: number };
+  /** The reason and the monotonic time of the latest one, in milliseconds. */
+  reason: string;
+  atMs: number;
+}
+
+/** Counts the starts that may have failed because of this node. A process that has started and then ends is no such failure. */
+export class StartFailures {
+  readonly #failures = new Map<string, StartFailure>();
+
+  /** Records that the workload `id` was refused or could not start. Ignores jobs, and errors that any node would have. */
+  add(
+    id: string,
+    { request, error, takeover }: Pick<StartFailure, "request" | "takeover"> & { error: unknown },
+  ): void {
+    if (request.job !== undefined || !isOfNode(error)) return;
+    if (this.list().length >= MAX_WORKLOADS && !this.has(id)) return;
+    const known = this.#failures.get(id);
+    // The request for an offer lacks commands and secrets, so it must not replace that of a takeover.
+    const start = known?.takeover && !takeover
+      ? known
+      : { request: { ...request, workloadId: id }, takeover };
+    this.#failures.set(id, {
+      ...start,
+      count: (known?.count ?? 0) + 1,
+      reason: reasonOf(error),
+      atMs: performance.now(),
+    });
+  }
+
+  has(id: string): boolean {
+    return this.#failures.has(id);
+  }
+
+  forget(id: string): void {
+    this.#failures.delete(id);
+  }
+
+  list(): StartFailure[] {
+    for (const [id, { atMs }] of this.#failures) if (performance.now() - atMs > FAILURE_MS) this.forget(id);
+    return [...this.#failures.values()];
+  }
+}
+
+function isOfNode(error: unknown): boolean {
+  // A full volume would be as full elsewhere, and a node with a full disk gives up its volumes anyway.
+  if (error instanceof ExecStartError || isOfCommand(error) || isDiskFull(error)) return false;
+  return OF_NODE.includes(error instanceof RuntimeError ? error.code : "failed");
+}
