@@ -251,6 +251,7 @@ export class HeldVolume {
       // The supervision can fail while writes go on, for example in a starved agent or without a majority.
       const isOver = isHopeless || (hasWaited && await mount.copy.holder.unansweredMs() > MAX_WAIT_MS);
       if (isOver && this.isHeld) {
+        if (isShort && !isHopeless) this.#shortSinceMs = this.#servedMs;
         await this.#restart(reason);
       }
       throw new Error(reason, { cause });

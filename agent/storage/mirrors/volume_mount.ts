@@ -71,7 +71,7 @@ export class VolumeMount {
   #isUninterrupted = false;
   /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
   #fetching: AbortController | undefined;
-  /** The latest mount for which there were too few copies. */
+  /** The latest mount, if there were too few copies for it. */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /** Set while mirrors in sync do not answer. */
   #suspicion: Suspicion | undefined;
@@ -322,15 +322,31 @@ export class VolumeMount {
     // Each attempt changes the register, and may compare whole copies.
     const refused = this.#refused, minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
+    // A mirror that is needed cannot be dropped later, so one behind a bad link is the last resort.
+    const lossy = minCopies > 1 && refused === undefined ? await this.#lossyNodes() : [];
     await this.#run(
-      mount(this.primary, { isUsable: ({ nodeId }) => nodes.canStore(nodeId), newId: randomId }),
+      mount(this.primary, {
+        isUsable: ({ nodeId }) => nodes.canStore(nodeId) && !lossy.includes(nodeId),
+        newId: randomId,
+      }),
     ).catch((error) => {
       if (error instanceof CopiesMissingError && minCopies > 1) {
         this.#refused = { error, minCopies, untilMs: performance.now() + REMOUNT_MS };
       }
       throw error;
     });
+    this.#refused = undefined;
     if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value));
+  }
+
+  /** Returns the ids of the volume's live nodes whose links lose packets; none if all do, because the cause may be this node. */
+  async #lossyNodes(): Promise<string[]> {
+    const { nodes, signal } = this.#context, { value } = this;
+    const others = [...new Set([...copiesOf(value), ...value.voters].map(({ nodeId }) => nodeId))]
+      .filter((id) => id !== value.holder && nodes.isLive(id));
+    const checks = await Promise.allSettled(others.map((id) => nodes.requireGoodLink(id, signal)));
+    const lossy = others.filter((_, index) => checks[index].status === "rejected");
+    return lossy.length < others.length ? lossy : [];
   }
 
   async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {

@@ -104,6 +104,12 @@ const OF_AVAILABILITY: Record<string, Mutation> = {
     round: [1, "a mirror dies"],
     message: /the client waits/,
   },
+  "a witness tells no mirror to take over": {
+    file: "agent/storage/mirrors/witness.ts",
+    edits: [["this.#tell(nodeId, value.holder)", "nodeId"]],
+    round: [1, "the holder loses packets until a mirror takes over"],
+    message: /not within .*: a mirror takes over|the client waits/,
+  },
   "an absent agent gets no grace": {
     file: FAILOVER,
     edits: [["? AGENT_GRACE_MS :", "? 0 :"]],

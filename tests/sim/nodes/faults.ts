@@ -164,6 +164,16 @@ const OF_LINKS = {
       holder.powerOff();
     },
   },
+  "the holder loses packets until a mirror takes over": {
+    ...FAILOVER,
+    maxWaitMs: AILING_MS,
+    // Otherwise a wrong verdict can leave the holder without a mirror.
+    appliesTo: ({ minCopies }) => minCopies > 1,
+    async story(world, { holder }) {
+      holder.losePackets(0.3);
+      await world.until("a mirror takes over", () => world.database.primary !== holder);
+    },
+  },
   "a mirror loses packets": {
     ...MIRROR_DROPPED,
     maxWaitMs: AILING_MS,
@@ -175,7 +185,7 @@ const OF_LINKS = {
     story: (_, { holder, mirror }) => holder.severed.add(mirror),
   },
   "the holder's firewall blocks the mirrors' ports": {
-    maxWaitMs: 2 * AILING_MS,
+    maxWaitMs: AILING_MS,
     appliesTo: ({ copies, minCopies }) => minCopies < copies,
     story: (_, { holder }) => holder.dataPath.isCutOff = true,
   },
@@ -231,8 +241,8 @@ const OPERATIONS = {
   "moves of a web server are interrupted": { maxWaitMs: Infinity, story: interruptWebMoves },
   "the holder shuts down": {
     ...PLANNED,
-    // After the hand-over it is the mirror.
-    withoutSpareCopy: { maxWaitMs: PLANNED_MS, maxStarts: 2 },
+    // After the hand-over it is the mirror, whose loss ends the database again.
+    withoutSpareCopy: { maxWaitMs: 1.5 * PLANNED_MS, maxStarts: 2 },
     async story(_, { holder }) {
       await holder.stopAgent({ isShutdown: true });
       holder.powerOff();

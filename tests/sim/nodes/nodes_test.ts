@@ -33,8 +33,8 @@ Deno.test("a database on two copies survives faults of machines, agents and link
 
 Deno.test("a database that needs both its copies gets a new one, moves and is updated", async () => {
   await survive(1, [
+    "the holder loses packets until a mirror takes over",
     "a mirror dies",
-    "the holder loses packets, and then dies",
     "the holder returns from a snapshot",
     "the database moves",
     "the database is updated",
