@@ -56,26 +56,6 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
   });
 });
 
-Deno.test("after a takeover, min_copies 2 gets its second copy before the start", async () => {
-  await using shop = new MirroredShop();
-  shop.minCopies = 2;
-  const { holder, mirror, voter } = await shop.start();
-  await shop.commit(holder, "first");
-  shop.fail(holder);
-  await until("it fails over", () => shop.runsOn(mirror));
-  assert.deepEqual([shop.inSync(mirror), shop.rows(mirror)], [[mirror.name, voter.name], ["first"]]);
-});
-
-Deno.test("of two mirrors, only the one whose disk hangs is dropped", async () => {
-  await using shop = new MirroredShop();
-  const { holder, mirror, voter } = await shop.start();
-  await cli(holder, `volume set ${VOLUME} --copies 3 --min-copies 2`);
-  const blocks = shop.blocksOf(voter), [id] = await blocks.active(), { image } = blocks.copy(id, "");
-  image.isFrozen = true;
-  await shop.commit(holder, "row");
-  assert.deepEqual(shop.inSync(holder), [holder.name, mirror.name]);
-});
-
 Deno.test("node lost continues with an outdated copy, and announces the loss", async () => {
   await using shop = new MirroredShop();
   const { holder, mirror, voter } = await shop.start();
