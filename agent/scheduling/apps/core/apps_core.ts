@@ -65,6 +65,8 @@ export class AppsCore {
   readonly #dueMs = new Map<string, number>();
   /** Applications that have replicas but no record. */
   readonly #unrecorded = new Set<string>();
+  /** By application: the change whose writer has not begun its rollout, and when this node has first seen that. */
+  readonly #awaited = new Map<string, { counter: number; sinceMs: number }>();
   #sweepMs = 0;
   /** Time of the next check of {@linkcode AppsView.isCurrent}, in milliseconds since the epoch; 0 if this node is up to date. */
   #waitMs = 0;
@@ -191,12 +193,13 @@ export class AppsCore {
     const view = this.#view;
     const record = view.record(application);
     const isFirst = () => view.rank(application) === 0;
+    if (record === undefined) this.#awaited.delete(application);
     if (record === undefined) return this.#unrecorded.has(application) && view.hasQuorum && isFirst();
     if (!view.hasQuorum && !record.byMinority) return false;
     const rollout = view.rollout(application);
     const isBegun = rollout?.value.revision === record.revision;
     if (record.isRemoving || (isBegun && rollout.value.phase !== "rolling")) return isFirst();
-    const { writer, counter, atMs } = isBegun ? rollout : view.origin(application)!;
+    const { writer, counter } = isBegun ? rollout : view.origin(application)!;
     // Another node may be rolling out a newer revision that this node has not received yet.
     if (!isBegun && rollout && rollout.counter > counter && nowMs - rollout.atMs < ARRIVAL_MS) return false;
     if (writer === this.#selfId) return true;
@@ -205,7 +208,12 @@ export class AppsCore {
     const isOvertaken = rollout?.writer === writer && rollout.counter > counter &&
       numberOf(rollout.value.revision) > numberOf(record.revision);
     if (isOvertaken && nowMs - rollout.atMs < UNKNOWN_MS) return false;
-    return !isBegun && nowMs - atMs >= (view.rank(application) + 1) * TAKEOVER_MS;
+    if (isBegun) return false;
+    // By the writer's clock alone, a node whose own clock is ahead would take over at once.
+    if (this.#awaited.get(application)?.counter !== counter) {
+      this.#awaited.set(application, { counter, sinceMs: nowMs });
+    }
+    return nowMs - this.#awaited.get(application)!.sinceMs >= (view.rank(application) + 1) * TAKEOVER_MS;
   }
 }
 
