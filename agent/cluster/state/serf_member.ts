@@ -30,6 +30,11 @@ export const USER_EVENT_LIMIT = 2_048;
  * node, which has the same identity. Later it gives up only if another member has the name.
  */
 export const NAME_DISPUTE_MS = 60_000;
+/**
+ * Interval at which the cluster dials a member that it takes for failed, milliseconds. Nothing else finds a node after a long partition.
+ * Unlike Serf's 30 s, it is about as long as one attempt.
+ */
+const RECONNECT_MS = 10_000;
 
 export interface SerfMemberOptions {
   name: string;
@@ -128,6 +133,7 @@ export class SerfMember implements AsyncDisposable {
       rejoinAfterLeave: true,
       serf: {
         userEventSizeLimit: USER_EVENT_LIMIT,
+        reconnectIntervalMs: RECONNECT_MS,
         eventSubject: clusterEventSubject,
         transientEvents: TRANSIENT_EVENTS,
       },
