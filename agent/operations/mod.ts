@@ -107,6 +107,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     requestRecords,
     imageRecords,
     apps: desired.apps,
+    appStates: apps.states,
     schedules: desired.schedules,
     engine,
     images,

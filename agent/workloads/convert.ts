@@ -34,6 +34,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     lastSleep: phase === "sleeping" || phase === "running" ? record.lastSleep : undefined,
     health: workload.health?.status,
     healthReason: workload.health?.reason,
+    stall: workload.stall,
     backupAtMs: BigInt(workload.backup?.atMs ?? 0),
     backupProblem: workload.backup?.problem,
     restartAtMs: BigInt(phase === "backing-off" ? workload.restartAtMs ?? 0 : 0),

@@ -241,8 +241,11 @@ function addMetrics(registry: Registry, manager: WorkloadManager): void {
     labelNames: ["status"],
     registers,
     collect() {
-      for (const status of PHASES) {
-        this.set({ status }, manager.list().filter((each) => each.phase === status).length);
+      const statuses = manager.list().map(({ phase, stall, givenUp }) =>
+        phase === "running" && (stall || givenUp?.hasEnded) ? "stalled" : phase
+      );
+      for (const status of [...PHASES, "stalled"]) {
+        this.set({ status }, statuses.filter((each) => each === status).length);
       }
     },
   });

@@ -1,4 +1,4 @@
-import type { BackupPolicy, WorkloadProof } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, Stall, WorkloadProof } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
@@ -114,6 +114,8 @@ export class Workload {
   diskWarning?: string;
   /** Set while a fault of the node keeps it from serving. */
   givenUp?: GivenUp;
+  /** Set while one of its mirrored volumes takes no writes, or the runtime has missed the end of its process. */
+  stall?: Stall;
   /** Stop in progress, shared by concurrent stop calls; absent otherwise. */
   stopping?: Promise<void>;
   /** Lease that keeps the process stopped while another node copies the latest changes of the volumes; absent otherwise. */
@@ -229,6 +231,13 @@ export class Workload {
     this.spec = { ...this.spec, backup: plan };
     this.record = { ...this.record, request: { ...this.record.request, backup: policy } };
     if (plan === undefined) this.backup = undefined;
+    this.version++;
+    this.#changed(this);
+  }
+
+  setStall(stall: Stall | undefined): void {
+    if (this.stall?.reason === stall?.reason) return;
+    this.stall = stall;
     this.version++;
     this.#changed(this);
   }

@@ -50,11 +50,11 @@ export class ClusterView {
    */
   list(): NodesStateResponse {
     const byNode = new Map<string, WorkloadState[]>();
-    for (const { nodeId, nodeName, isLive, isSelf, workload } of this.#core.list()) {
+    for (const { nodeId, nodeName, isLive, isSelf, workload, impairment } of this.#core.list()) {
       const workloads = byNode.get(nodeId) ?? [];
       const proof = isSelf ? this.#ownProof(workload.id) : undefined;
       const shown = proof === undefined ? workload : create(WorkloadStateSchema, { ...workload, proof });
-      workloads.push(isLive ? shown : unreachable(workload, nodeName));
+      workloads.push(isLive ? { ...shown, ...impairment } : unreachable(workload, nodeName));
       byNode.set(nodeId, workloads);
     }
     const states = this.#core.nodes().flatMap(({ id, name, header, member }) => {
@@ -109,14 +109,14 @@ export class ClusterView {
   }
 
   /**
-   * Returns a workload and its node if the node is unreachable; otherwise undefined. The workload has the status
-   * {@linkcode UNREACHABLE}. Finds the workload like {@linkcode ClusterView.find}.
+   * Returns a workload and its node if the node is unreachable or the workload is stalled; otherwise undefined. The workload has
+   * that status. Finds the workload like {@linkcode ClusterView.find}.
    */
   unreachable(idOrName: string): { workload: WorkloadState; node: Node } | undefined {
-    const { isLive, nodeId, nodeName, workload } = this.find(idOrName);
-    if (isLive) return undefined;
+    const { isLive, nodeId, nodeName, workload, impairment } = this.find(idOrName);
+    if (isLive && impairment?.status !== "stalled") return undefined;
     return {
-      workload: unreachable(workload, nodeName),
+      workload: isLive ? { ...workload, ...impairment } : unreachable(workload, nodeName),
       node: create(NodeSchema, { id: nodeId, name: nodeName }),
     };
   }

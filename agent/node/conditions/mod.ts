@@ -19,6 +19,7 @@ import type { StorageWing } from "../../storage/mod.ts";
 import type { NodeContext } from "../../wing.ts";
 import { Prober, TICK_MS } from "./prober.ts";
 import { diskProbe, networkProbe, runtimeProbe } from "./probes.ts";
+import { markUnseenExits } from "./unseen_exits.ts";
 import { UnservedWorkloads, type UnservedWorkloadsOptions } from "./unserved_workloads.ts";
 
 export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
@@ -65,6 +66,7 @@ export class NodeConditions implements Feature {
       try {
         for (const prober of this.#probers.values()) await prober.tick();
         this.#publish();
+        await markUnseenExits(this.#options, { isRuntimeInDoubt: this.#results.inDoubt.includes("runtime") });
         const failedVolumes = this.#options.storage.failedVolumes();
         await this.#unserved.review({ conditions: this.#results.failed, failedVolumes });
       } catch (error) {

@@ -1,10 +1,11 @@
 import type { Trouble as TroubleMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { conditionText } from "../../cluster/state/core/liveness/conditions.ts";
 import { TROUBLES } from "../../scheduling/apps/core/troubles.ts";
 import { lateBackups, lateOffsite } from "../loss/core/findings.ts";
-import type { NodeInfo, Snapshot, VolumeInfo } from "../loss/core/snapshot.ts";
+import { type NodeInfo, reachIn, type Snapshot, type VolumeInfo } from "../loss/core/snapshot.ts";
 import { copyAlarm, divergence } from "../../storage/volumes/core/mirroring.ts";
-import { conditionText } from "../../cluster/state/core/liveness/conditions.ts";
+import type { NodeReach } from "../../storage/volumes/core/node_reach.ts";
 
 /** Something that is wrong now. Its kind and subject identify it. */
 export type Trouble = Omit<TroubleMessage, "$typeName">;
@@ -22,11 +23,12 @@ export function assess(snapshot: Snapshot, applications: readonly AppState[]): A
     .map(({ topic: kind, subject, text }) => ({ kind, subject, status: "late", text }));
   const rolling = applications.filter(({ status }) => status === "rolling out");
   const away = snapshot.workloads.filter(({ nodeId = "" }) => snapshot.nodes.get(nodeId)?.life !== "live");
+  const reach = reachIn(snapshot);
   return {
     troubles: [
       ...applications.flatMap(ofApplication),
       ...snapshot.nodes.values().flatMap(ofNode),
-      ...snapshot.volumes.flatMap((volume) => ofVolume(volume, snapshot)),
+      ...snapshot.volumes.flatMap((volume) => ofVolume(volume, reach)),
       ...late,
     ],
     undecided: new Set([
@@ -43,6 +45,9 @@ export function keyOf({ kind, subject }: Pick<Trouble, "kind" | "subject">): str
 }
 
 function ofApplication({ name: subject, status, problem, troubles }: AppState): Trouble[] {
+  if (status === "rolling out" && troubles.length > 0) {
+    return [{ kind: "application", subject, status: "down", text: troubles.join("; ") }];
+  }
   if (status === "rolling out" || status === "removing") return [];
   return [
     ...TROUBLES.some((each) => each === status)
@@ -52,9 +57,9 @@ function ofApplication({ name: subject, status, problem, troubles }: AppState): 
   ];
 }
 
-function ofVolume({ register }: VolumeInfo, { nodes }: Snapshot): Trouble[] {
+function ofVolume({ register }: VolumeInfo, reach: NodeReach): Trouble[] {
   const subject = register.name, diverged = divergence(subject);
-  const alarm = diverged ?? copyAlarm(register, (id) => nodes.get(id)?.life === "live");
+  const alarm = diverged ?? copyAlarm(register, reach);
   const status = diverged ? "set aside" : "too few copies";
   return alarm ? [{ kind: "volume", subject, status, text: `${alarm.text}; ${alarm.remedy}` }] : [];
 }

@@ -12,8 +12,8 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { bestOf, continued, type Coverage, doubted, leadMs } from "./core/coverage.ts";
-import { MAX_EVENT_FILE_BYTES } from "./core/limits.ts";
-import { isNearGap, isSuperseded, mergeIncidents, missingEvents } from "./core/merge.ts";
+import { MAX_EVENT_FILE_BYTES, RELAPSE_MS } from "./core/limits.ts";
+import { isNearGap, isSuperseded, mergeIncidents, missingEvents, shifted } from "./core/merge.ts";
 import { topicOf } from "./core/observation.ts";
 import { keptEvents, keptIncidents, lineOf } from "./core/retention.ts";
 import { isWellFormed } from "./core/well_formed.ts";
@@ -45,7 +45,7 @@ export interface Excerpt {
 }
 
 export interface HistoryStoreOptions {
-  /** Milliseconds since the epoch. */
+  /** Milliseconds since the epoch; see `HistoryClock`. */
   nowMs: () => number;
 
   log: Log;
@@ -66,6 +66,8 @@ export class HistoryStore implements AsyncDisposable {
   #coverage: Coverage = [];
   #saving = Promise.resolve();
   #hasGarbage = false;
+  /** When this agent has loaded the files; undefined before. */
+  #loadedMs: number | undefined;
 
   constructor(dir: string, options: HistoryStoreOptions) {
     const { log } = options;
@@ -106,15 +108,36 @@ export class HistoryStore implements AsyncDisposable {
       // The clock may have been set back.
       const untilMs = Math.min(aliveMs, this.#options.nowMs());
       const wasStopped = stoppedAtMs !== undefined;
-      const written = wasStopped ? periods : doubted(periods, untilMs - UNSYNCED_MS);
-      this.#coverage = continued(written, untilMs, Visibility.NONE);
+      // The line with the end of an incident may be the one that was lost.
+      const open = this.incidents().filter(({ endedAtMs }) => endedAtMs === 0);
+      const doubtedMs = open.reduce(
+        (ms, { startedAtMs }) => Math.min(ms, startedAtMs),
+        aliveMs - UNSYNCED_MS,
+      );
+      const written = wasStopped ? periods : doubted(periods, doubtedMs);
+      this.#coverage = continued(written, aliveMs, Visibility.NONE);
+      if (untilMs < aliveMs) this.#shift(untilMs - aliveMs, untilMs - RELAPSE_MS);
       return { untilMs, wasStopped };
     } catch (error) {
       this.#options.log.warn("cannot read the history", { dir: this.#dir, error: reasonOf(error) });
+    } finally {
+      this.#loadedMs = this.#options.nowMs();
     }
   }
 
+  /**
+   * Follows a step of the clock by `stepMs`. Incidents that go on or may yet continue move with it, and so does what would lie in the
+   * future. The rest keeps its time of day, because a clock is mostly set after a boot or a pause, and was right before.
+   */
+  clockStepped(stepMs: number): void {
+    if (this.#loadedMs === undefined) return;
+    const recentMs = this.#options.nowMs() - RELAPSE_MS;
+    this.#shift(stepMs, stepMs < 0 ? recentMs : Math.max(this.#loadedMs, recentMs - stepMs));
+    this.#loadedMs += stepMs;
+  }
+
   get coverage(): Coverage {
+    this.#noticeClockStep();
     return this.#coverage;
   }
 
@@ -144,6 +167,7 @@ export class HistoryStore implements AsyncDisposable {
 
   /** Returns the incidents of a subject, or all. */
   incidents(subject?: string): StoredIncident[] {
+    this.#noticeClockStep();
     return subject === undefined ? [...this.#incidents.values()].flat() : this.#incidents.get(subject) ?? [];
   }
 
@@ -170,11 +194,11 @@ export class HistoryStore implements AsyncDisposable {
       incidents: incidents.filter((each) => isWellFormed(StoredIncidentSchema, each)),
       events: events.filter((each) => isWellFormed(StoredEventSchema, each)),
     };
-    const comparison = { mine: this.#coverage, theirs: other.coverage, nowMs: this.#options.nowMs(), self };
+    const comparison = { mine: this.coverage, theirs: other.coverage, nowMs: this.#options.nowMs(), self };
     const before = this.incidents(), merged = mergeIncidents([before, other.incidents], comparison);
     if (new Set(merged).symmetricDifference(new Set(before)).size > 0) {
       this.#setIncidents(merged);
-      await this.#incidentFile.edit({ isKept: () => false, added: () => this.incidents().map(lineOf) });
+      await this.#rewriteIncidents();
     }
     const best = bestOf(comparison.mine, other.coverage);
     if (leadMs([best, comparison.mine], { fromMs: 0, toMs: comparison.nowMs }) === 0) return;
@@ -197,6 +221,33 @@ export class HistoryStore implements AsyncDisposable {
       this.#incidentFile[Symbol.asyncDispose](),
       this.#saving,
     ]);
+  }
+
+  /** Moves the coverage from `fromMs` on, and the incidents that had not ended by then. */
+  #shift(stepMs: number, fromMs: number): void {
+    // The last sign of life before a boot was noted by a clock that had not lost any time yet.
+    const stays = ({ startedAtMs, endedAtMs, visibility }: StoredIncident) =>
+      (endedAtMs || Infinity) < fromMs ||
+      stepMs > 0 && visibility === Visibility.NONE && startedAtMs < this.#loadedMs!;
+    const all = this.incidents().map((each) => stays(each) ? each : shifted(each, stepMs));
+    this.#incidents = Map.groupBy(all, ({ subject }) => subject);
+    this.#rewriteIncidents().catch((error) =>
+      this.#options.log.warn("cannot write the history", { dir: this.#dir, error: reasonOf(error) })
+    );
+    this.#coverage = this.#coverage.reduce<Coverage>(
+      (moved, each) => continued(moved, each.fromMs + (each.fromMs < fromMs ? 0 : stepMs), each.visibility),
+      [],
+    );
+    this.#saveCoverage();
+  }
+
+  /** Reading the clock reveals a step, after which {@linkcode clockStepped} is called. */
+  #noticeClockStep(): void {
+    this.#options.nowMs();
+  }
+
+  #rewriteIncidents(): Promise<void> {
+    return this.#incidentFile.edit({ isKept: () => false, added: () => this.incidents().map(lineOf) });
   }
 
   get #coveragePath(): string {

@@ -39,8 +39,8 @@ async function folder() {
   const dir = await Deno.makeTempDir();
   return {
     dir,
-    async open() {
-      const store = new HistoryStore(dir, { nowMs: Date.now, log: silentLog });
+    async open(nowMs = Date.now) {
+      const store = new HistoryStore(dir, { nowMs, log: silentLog });
       return Object.assign(store, { lastRun: await store.load() });
     },
     [Symbol.asyncDispose]: () => Deno.remove(dir, { recursive: true }),
@@ -119,6 +119,23 @@ Deno.test("a node gets from another one what its crash has kept from the disk", 
   const events = [event("shop/web.1", "", NOW_MS - 30_000)];
   await store.merge({ coverage: periods, incidents: [lost], events }, "n1");
   assert.deepEqual([store.incidents(), await store.events()], [[lost], events]);
+});
+
+Deno.test("a step of the clock moves an open incident, also on disk, and no old one", async () => {
+  const oldMs = NOW_MS - 86_400_000;
+  for (const stepMs of [3_600_000, -3_600_000]) {
+    await using files = await folder();
+    let nowMs = NOW_MS;
+    {
+      await using store = await files.open(() => nowMs);
+      store.putIncident(incident("shop", oldMs));
+      store.putIncident({ ...incident("shop", NOW_MS - 5_000, 0), visibility: Visibility.FULL });
+      nowMs += stepMs;
+      store.clockStepped(stepMs);
+    }
+    await using store = await files.open(() => nowMs);
+    assert.deepEqual(store.incidents().map(({ startedAtMs }) => startedAtMs), [oldMs, nowMs - 5_000]);
+  }
 });
 
 Deno.test("a node gets the history of another one on its own clock", async () => {

@@ -13,6 +13,7 @@ import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppWatcher } from "../../scheduling/apps/app_watcher.ts";
 import type { NodeContext } from "../../wing.ts";
 import { CatchUp, historyForPeers } from "./catch_up.ts";
+import { HistoryClock } from "./history_clock.ts";
 import { historyApi } from "./history_service.ts";
 import { HistoryStore } from "./history_store.ts";
 import { Recorder, TICK_MS } from "./recorder.ts";
@@ -31,12 +32,19 @@ export function openHistory(
   { cluster, apps, watcher, hasBypasses }: HistoryOptions,
 ): Feature {
   const { config: { dataDir, nodeName, cluster: { respawn } }, nodeId, startedMs, log } = node;
-  const { core, events, network, durable, recordSync, members: { enrolled } } = cluster;
+  const { core, driver, events, network, durable, recordSync, members: { enrolled } } = cluster;
   const closing = new AbortController(), started = Promise.withResolvers<void>();
-  const store = new HistoryStore(`${dataDir}/history`, { nowMs: Date.now, log });
+  const { nowMs } = new HistoryClock((stepMs) => {
+    store.clockStepped(stepMs);
+    recorder.clockStepped(stepMs);
+    // The core tells when a node was last heard by the time of its latest input.
+    if (core.hasJoined) driver.input((nowMs) => core.tick(nowMs));
+  });
+  const store = new HistoryStore(`${dataDir}/history`, { nowMs, log });
   const recorder = new Recorder({
     nodeName,
     startedMs,
+    nowMs,
     core,
     apps,
     store,

@@ -17,7 +17,7 @@ const CONFIRM_MS = 30_000;
 const OLD_ROLLOUT_MS = 60_000;
 
 export interface ObserverOptions {
-  core: Pick<ClusterCore, "reads" | "replicas">;
+  core: Pick<ClusterCore, "reads" | "replicas" | "unattendedWriteMs">;
   apps: Pick<AppStore, "idsOf" | "record" | "revision" | "rollout">;
   /** Start of this agent, milliseconds since the epoch. */
   startedMs: number;
@@ -136,11 +136,12 @@ export class Observer {
   #replica(id: string, nowMs: number): ObservedReplica {
     const instances = this.#options.core.reads.instances(id).map((each) => this.#confirmed(each, nowMs));
     // During a move, the instance that ranks lower still serves.
-    const serving = instances.find(({ isLive, workload }) =>
-      isLive && (isHealthy(workload) || servesUnchecked(workload))
+    const serving = instances.find(({ isLive, impairment, workload }) =>
+      isLive && impairment?.status !== "stalled" && (isHealthy(workload) || servesUnchecked(workload))
     );
     const best = serving ?? instances.at(0);
-    const instance = best && { node: best.nodeName, state: best.workload, absence: best.absence };
+    const instance = best &&
+      { node: best.nodeName, state: best.workload, absence: best.absence, stall: stallOf(best) };
     return { id, isAvailable: serving !== undefined, instance };
   }
 
@@ -173,8 +174,14 @@ export class Observer {
     if (lastAliveMs === undefined && lastRun !== undefined && nowMs - startedMs < JOINING_MS) {
       return { ...unseen(lastRun), ...life && { kind }, isBypassed };
     }
-    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), isBypassed };
+    const writtenMs = workload.mirrored ? core.unattendedWriteMs(workload.id) : undefined;
+    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), isBypassed, writtenMs };
   }
+}
+
+function stallOf({ impairment, workload }: ListedInstance): string | undefined {
+  if (impairment?.status === "stalled") return impairment.reason;
+  return workload.status === "backing-off" && workload.givenUp || workload.stall?.reason;
 }
 
 function unseen({ untilMs, wasStopped }: LastRun): Absence {

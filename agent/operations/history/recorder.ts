@@ -17,14 +17,16 @@ export const TICK_MS = 5_000;
 const TICKS_PER_TOUCH = 6;
 /** Time for which changes are collected before their subjects are observed, milliseconds. */
 const SETTLE_MS = 50;
-/** Interval at which a subject is observed while a node has yet to confirm its state, for which there is no event; milliseconds. */
+/** Interval at which a subject is observed while it {@linkcode awaitsState}; milliseconds. */
 const CONFIRM_POLL_MS = 250;
 
 export interface RecorderOptions {
   nodeName: string;
   /** Start of this agent, milliseconds since the epoch. */
   startedMs: number;
-  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list">;
+  /** Milliseconds since the epoch; see `HistoryClock`. */
+  nowMs: () => number;
+  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "unattendedWriteMs">;
   apps: Pick<AppStore, "names" | "idsOf" | "record" | "revision" | "rollout">;
   store: HistoryStore;
   /** Whether workloads outside applications fail over. */
@@ -54,11 +56,13 @@ export class Recorder implements Disposable {
   #visibility = Visibility.NONE;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #ticks = 0;
+  #startedMs: number;
   /** When the latest absence that this node may have imagined has ended, until the others have been asked about it. */
   #doubtfulEndMs: number | undefined;
 
   constructor(options: RecorderOptions) {
     this.#options = options;
+    this.#startedMs = options.startedMs;
   }
 
   /** Begins to write, once the store is loaded and this node has had time to join. */
@@ -74,7 +78,7 @@ export class Recorder implements Disposable {
         isInformed,
         lastRun,
       }),
-      nowMs = Date.now();
+      nowMs = this.#options.nowMs();
     this.#early = undefined;
     early.forEach((event) => this.event(event));
     this.#look(nowMs);
@@ -117,9 +121,16 @@ export class Recorder implements Disposable {
     }
   }
 
+  /** Follows a step of the clock by `stepMs`. */
+  clockStepped(stepMs: number): void {
+    this.#startedMs += stepMs;
+    if (this.#doubtfulEndMs !== undefined) this.#doubtfulEndMs += stepMs;
+    this.#tracker.clockStepped(stepMs);
+  }
+
   /** `lateMs` is the time by which the tick is late. */
   tick(lateMs: number): void {
-    const { store, askOthers } = this.#options, nowMs = Date.now();
+    const { store, askOthers } = this.#options, nowMs = this.#options.nowMs();
     if (lateMs > TICK_MS) {
       // The agent was frozen. What it sees first after that is out of date.
       store.cover(nowMs - lateMs - TICK_MS, this.#visibility = Visibility.NONE);
@@ -159,29 +170,33 @@ export class Recorder implements Disposable {
 
   /** This node has lost the others a while before it knows, and may have blamed the first of them. */
   #loseMajority(nowMs: number): void {
-    const { core, store, startedMs } = this.#options, visibility = Visibility.MINORITY;
+    const { core, store } = this.#options, visibility = Visibility.MINORITY;
     const heardMs = Math.max(
       nowMs - MAX_UNNOTICED_MS,
       ...core.nodes().map(({ id }) => core.reads.presence(id).lastAliveMs ?? 0),
     );
-    store.cover(Math.max(startedMs, heardMs - HEARTBEAT_MS), visibility);
+    store.cover(Math.max(this.#startedMs, heardMs - HEARTBEAT_MS), visibility);
     for (const incident of store.incidents()) {
       const isRecent = incident.endedAtMs === 0 && incident.startedAtMs >= heardMs - MAX_UNNOTICED_MS;
-      if (isRecent && incident.kind === "node-down" && incident.visibility === Visibility.FULL) {
+      if (
+        isRecent && ["node-down", "stalled"].includes(incident.kind) &&
+        incident.visibility === Visibility.FULL
+      ) {
         store.putIncident({ ...incident, visibility });
       }
     }
   }
 
-  /** Reports whether an incident is the absence of another node, whose start this one has not seen with a majority. */
+  /** Reports whether the others may refute an incident, because this node has not seen its start with a majority. */
   #isDoubtful(incident: StoredIncident): boolean {
+    if (incident.visibility === Visibility.MINORITY) return true;
     return isAboutNode(incident) && incident.node !== this.#options.nodeName &&
       incident.visibility < Visibility.FULL;
   }
 
   #observe(): void {
     const { core, store, log } = this.#options, { subjects, nodes, shutdowns } = this.#changed;
-    const observer = this.#observer, nowMs = Date.now();
+    const observer = this.#observer, nowMs = this.#options.nowMs();
     clearTimeout(this.#timer);
     this.#timer = undefined;
     if (observer === undefined) return;

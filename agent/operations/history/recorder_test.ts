@@ -22,6 +22,7 @@ function started(
   const recorder = new Recorder(fake<RecorderOptions>({
     nodeName: "n4",
     startedMs: 0,
+    nowMs: () => Date.now(),
     respawns: true,
     hasBypasses: false,
     core: { list: () => [], replicas: () => hasReplica ? [{}] : [], reads: { instances: () => [] } },

@@ -10,11 +10,13 @@ import {
 import { Allowlist, splitEntry } from "../../../runtime/allowlist.ts";
 import { type DiskLevel, diskLevelOf } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
-import { nextTurn } from "../../../runtime/lib/async.ts";
+import { AbortScope, nextTurn, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { findSources } from "../../../runtime/volumes/node_paths.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
@@ -38,6 +40,7 @@ import { isNearlyUsedUp, type LimitUse } from "../../spec/limit_use.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
+import { downFindings, withDown } from "./core/down_findings.ts";
 import { entryFindings } from "./core/entry_findings.ts";
 import type { Finding } from "./core/finding.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
@@ -65,6 +68,8 @@ export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
   apps: Pick<AppStore, "names">;
+  appStates: Pick<AppStates, "list">;
+  core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
   fitness: RefusalsOptions["fitness"];
   network: Pick<PeerNetwork, "client">;
@@ -82,8 +87,8 @@ export class ClusterCheck {
 
   /** Returns all findings, the most severe first. */
   async all(signal: AbortSignal): Promise<Finding[]> {
-    const { snapshots } = this.#options;
-    const snapshot = snapshots.take();
+    const { snapshots, appStates, core } = this.#options;
+    const snapshot = snapshots.take(), down = downFindings(appStates.list(""), core.list());
     const live = liveNodes(snapshot);
     const [, sampling, domains] = await Promise.all([
       snapshots.addBackups(snapshot, snapshot.volumes, signal),
@@ -93,7 +98,7 @@ export class ClusterCheck {
     const { fates, omissions } = await this.#forecast(snapshot, live, signal);
     return [
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
-      ...ownerFindings(snapshot, fates.flat()),
+      ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...problemsOf(snapshot),
       ...entryFindings(snapshot, domains),
       ...omissions,
@@ -106,12 +111,16 @@ export class ClusterCheck {
    * Asks few nodes, and sends no probes. Throws `not-found`.
    */
   async of(name: string, signal: AbortSignal): Promise<Finding[]> {
-    const { snapshots, apps } = this.#options;
+    const { snapshots, apps, appStates, core } = this.#options;
     const snapshot = snapshots.take();
     const workloads = snapshot.workloads.filter((each) =>
       ownerOf(each).subject === name || each.state.id === name
     );
-    if (workloads.length === 0 && !apps.names.has(name)) {
+    const named = core.list().filter(({ workload }) =>
+      workload.id === name || workload.sourceRequest?.name === name
+    );
+    const down = downFindings(appStates.list(name), named);
+    if (workloads.length + down.length === 0 && !apps.names.has(name)) {
       throw new RuntimeError(
         "not-found",
         `Cannot check "${name.slice(0, 64)}": no application or workload has this name`,
@@ -140,7 +149,7 @@ export class ClusterCheck {
       firewallFindings(node, ({ certainty }) => certainty === "all")
     );
     return [
-      ...ownerFindings({ ...snapshot, workloads }, fates.flat()),
+      ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
       ...firewalls.sort(compareFindings),
     ];
@@ -226,7 +235,7 @@ export class ClusterCheck {
         const askedMs = Date.now();
         try {
           const { nowMs, ...probe } = node.id === nodeId
-            ? await probeNode(this.#options, request)
+            ? await this.#probeSelf(request, signal)
             : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
           // The node has read its clock at some time during the call.
           const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
@@ -238,6 +247,12 @@ export class ClusterCheck {
         }
       }, signal)
     ));
+  }
+
+  /** Has the deadline of a call to another node, because this one's runtime or disk may hang. */
+  async #probeSelf(request: Parameters<typeof probeNode>[1], signal: AbortSignal): Promise<NodeProbe> {
+    using scope = new AbortScope([signal], { timeoutMs: PROBE_MS, ignoresStalls: true });
+    return await untilAborted(probeNode(this.#options, request), scope.signal);
   }
 
   /** Adds what the nodes find out about the network to their descriptions. Returns a finding if that is only a sample of them. */

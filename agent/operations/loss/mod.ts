@@ -8,6 +8,7 @@ import { CheckRequestSchema, LossPeerService, LossService } from "../../../proto
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Revocation } from "../admin/revocation.ts";
+import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { NodeBackups } from "../../storage/backups/mod.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -51,6 +52,7 @@ export interface LossOptions {
   requestRecords: RequestRecords;
   imageRecords: ImageRecords;
   apps: AppStore;
+  appStates: AppStates;
   engine: ContainerEngine;
   images: Images;
   manager: WorkloadManager;
@@ -115,6 +117,8 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     nodeId,
     snapshots,
     apps,
+    appStates: options.appStates,
+    core,
     policies,
     fitness: options.placement.fitness,
     domainNetwork: options.domainNetwork,

@@ -168,7 +168,7 @@ export class Snapshots {
       const free = { milliCpus: 0, memoryMib: 0 };
       nodes.set(id, { id, name, life, tags: {}, version: "", isCordoned: false, free });
     }
-    for (const { id, name, kind, life, member, header } of core.nodes()) {
+    for (const { id, name, isSelf, kind, life, member, header } of core.nodes()) {
       if (kind !== "hypercore") nodes.delete(id);
       if (kind !== "hypercore" || enrolled.isDenied(id)) continue;
       const { milliCpus = 0, usedMilliCpus = 0, memoryBytes = 0n, usedMemoryBytes = 0n } = header?.capacity ??
@@ -176,6 +176,7 @@ export class Snapshots {
       nodes.set(id, {
         id,
         name,
+        isSelf,
         life: life === "live" ? life : life === "left" || member?.status === "left" ? "left" : "unreachable",
         tags: { ...member?.tags, ...header?.tags },
         version: header?.agentVersion ?? "",

@@ -194,7 +194,7 @@ class ClusterFeed {
       // Each change of a workload creates a new state object, so comparing references is sufficient.
       if (
         known?.workload === instance.workload && known.isLive === instance.isLive &&
-        known.nodeId === instance.nodeId
+        known.nodeId === instance.nodeId && known.impairment?.reason === instance.impairment?.reason
       ) continue;
       const view = workloadView(instance);
       this.#workloads.set(view.id, { instance, view });
@@ -230,7 +230,7 @@ function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): Node
   });
 }
 
-function workloadView({ nodeId, isLive, workload }: ListedInstance): WorkloadView {
+function workloadView({ nodeId, isLive, workload, impairment }: ListedInstance): WorkloadView {
   const { id, status, health, healthReason, reason, notice, restarts, url, sourceRequest: request } =
     workload;
   const { application, service, slot } = request?.replica ?? {};
@@ -242,6 +242,7 @@ function workloadView({ nodeId, isLive, workload }: ListedInstance): WorkloadVie
     status: isLive ? status || "running" : UNREACHABLE,
     health,
     reason: reason || (health === "unhealthy" ? healthReason : notice),
+    ...impairment,
     restarts,
     url,
     createdAtMs: workload.createdAtMs,

@@ -20,16 +20,19 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";
 import { copiesOf, mirrorState } from "../../storage/volumes/core/mirroring.ts";
+import { type NodeReach, reachOf } from "../../storage/volumes/core/node_reach.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { publishedUrl } from "../../workloads/routes.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
+import { Downtimes } from "./core/downtimes.ts";
 import { changesBetween } from "./core/plan.ts";
 import { replicaCount } from "./core/releases.ts";
 import {
   isSuspended,
   observe,
   type Observed,
+  type Trouble,
   TROUBLES,
   troublesOf,
   unavailableIds,
@@ -38,7 +41,7 @@ import type { ImageChoice } from "./image_choice.ts";
 
 export interface AppStatesOptions {
   store: AppStore;
-  core: Pick<ClusterCore, "replicas" | "unreachable">;
+  core: Pick<ClusterCore, "replicas" | "nodes">;
   volumeRecords: Pick<VolumeRecords, "holders" | "get">;
   urls: AppUrls;
   imageChoice: Pick<ImageChoice, "newerImage">;
@@ -47,6 +50,7 @@ export interface AppStatesOptions {
 /** Provides the state of applications for the API, based on this node's records and view of the cluster. */
 export class AppStates {
   readonly #options: AppStatesOptions;
+  readonly #downtimes = new Downtimes();
 
   constructor(options: AppStatesOptions) {
     this.#options = options;
@@ -57,14 +61,27 @@ export class AppStates {
    * returns all applications without their revisions, ordered by name.
    */
   list(application: string): AppState[] {
-    const { store } = this.#options;
-    if (application === "") return [...store.names].sort().flatMap((name) => this.#state(name) ?? []);
-    const state = this.#state(application);
+    const { store, core } = this.#options;
+    // Made only if there is a mirrored volume, because it lists all nodes.
+    let known: NodeReach | undefined;
+    const reach: NodeReach = (nodeId) => (known ??= reachOf(core.nodes()))(nodeId);
+    if (application === "") return [...store.names].sort().flatMap((name) => this.#state(name, reach) ?? []);
+    const state = this.#state(application, reach);
     if (state === undefined) return [];
     return [{ ...state, revisions: this.#revisions(application) }];
   }
 
-  #state(name: string): AppState | undefined {
+  /** Returns the services that are down for longer than an update explains. Must be called after each change of an application. */
+  trackDowntimes(name: string): Trouble[] {
+    const { store, core } = this.#options, rollout = store.rollout(name)?.value;
+    return this.#downtimes.observe(name, {
+      services: store.revision(name, rollout?.serving ?? "")?.services ?? [],
+      observed: observe(core.replicas(name), rollout),
+      nowMs: performance.now(),
+    });
+  }
+
+  #state(name: string, reach: NodeReach): AppState | undefined {
     const { store, core, urls } = this.#options;
     const record = store.record(name);
     if (record === undefined) return undefined;
@@ -72,12 +89,13 @@ export class AppStates {
     const shown = store.revision(name, rollout?.serving || record.revision);
     const observed = observe(core.replicas(name), rollout);
     const services = (shown?.services ?? []).map((release) => ({
-      ...this.#service(release, observed),
+      ...this.#service(release, { observed, reach }),
       newerImage: this.#options.imageChoice.newerImage(name, release.service!),
     }));
     // Records arrive in any order, so the end of a rollout can be here before its revision.
     const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
-    const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : [];
+    const lasting = status === "rolling out" ? this.trackDowntimes(name) : [];
+    const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : lasting;
     return create(AppStateSchema, {
       name,
       revision: BigInt(numberOf(rollout?.serving ?? "")),
@@ -93,7 +111,7 @@ export class AppStates {
 
   #service(
     { service, replicaIds }: ServiceRelease,
-    observed: Observed,
+    { observed, reach }: { observed: Observed; reach: NodeReach },
   ): ServiceState {
     const template = service!.template!, { instances } = observed;
     // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
@@ -111,7 +129,7 @@ export class AppStates {
       workloadIds: replicaIds,
       volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
       copies: Object.fromEntries(
-        holders.map(({ id, name }) => [name, this.#copiesOf(id)]).filter(([, text]) => text !== ""),
+        holders.map(({ id, name }) => [name, this.#copiesOf(id, reach)]).filter(([, text]) => text !== ""),
       ),
       restoredAtMs: Object.fromEntries(
         holders.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
@@ -122,10 +140,11 @@ export class AppStates {
   }
 
   /** Describes the copies of a mirrored volume; empty for another one. */
-  #copiesOf(volumeId: string): string {
-    const { core, volumeRecords } = this.#options;
-    return copiesOf(volumeRecords.get(volumeId))
-      .map((copy) => `${copy.nodeName} ${mirrorState(copy, core.unreachable([copy.nodeId]).length === 0)}`)
+  #copiesOf(volumeId: string, reach: NodeReach): string {
+    const register = this.#options.volumeRecords.get(volumeId);
+    if (register === undefined) return "";
+    return copiesOf(register)
+      .map((copy) => `${copy.nodeName} ${mirrorState(copy, { register, reach })}`)
       .join(", ");
   }
 

@@ -220,6 +220,7 @@ export function openApps(options: AppsOptions): Apps {
   );
   const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
   const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local });
+  watcher.listen((application) => appStates.trackDowntimes(application));
   const rollouts = { store, core, watcher, urls, manager };
   const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({

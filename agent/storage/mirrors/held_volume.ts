@@ -13,6 +13,7 @@ import { isNearlyFull } from "./core/growth.ts";
 import { amend, isPrimary } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
+import { StallWatch } from "./stall_watch.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
@@ -40,6 +41,7 @@ export class HeldVolume {
   /** Whether this node's own copy took no writes when it was last mounted. The node then gives up the volume's workloads. */
   hasDiskFailed = false;
   readonly #context: MirrorContext;
+  readonly #stalls: StallWatch;
   readonly #ended = new AbortController();
   /** Error of the latest iteration of each background loop, by the name of the loop. */
   readonly #failures = new Map<string, string>();
@@ -57,6 +59,7 @@ export class HeldVolume {
     this.#context = context;
     this.mount = new VolumeMount(context, { value, replace: (ids) => this.repairs.replace(ids) });
     this.repairs = new Repairs(context, this.mount);
+    this.#stalls = new StallWatch(context, this.mount);
     this.sizing = new Sizing(context, this);
     this.conversions = new Conversions(context, this);
   }
@@ -91,7 +94,9 @@ export class HeldVolume {
   async run(): Promise<void> {
     const { repairs } = this;
     const slow = { everyMs: UPKEEP_MS, retryMs: RETRY_MS };
+    using stalls = this.#stalls;
     await Promise.all([
+      this.#repeat("stalls", { everyMs: WATCH_MS, work: () => stalls.look(this.#failures.get("watch")) }),
       this.#repeat("watch", { everyMs: WATCH_MS, work: () => this.#watch() }),
       this.#repeat("repair", { everyMs: REPAIR_MS, work: () => this.#mayRepair ? repairs.run() : undefined }),
       this.#repeat("upkeep", { ...slow, work: () => this.#keepUp() }),
@@ -293,6 +298,7 @@ export class HeldVolume {
     const { name } = this.mount;
     note(`the workloads of volume "${name}" are interrupted, because ${reason}; it ${FORCED_UNMOUNT}`);
     this.#blocked = reason;
+    await this.#stalls.interrupted(reason);
     try {
       // Together, because a process that waits for a write ends only with the mount.
       await allDone([

@@ -1,10 +1,14 @@
 import { Gauge, type Registry } from "prom-client";
-import { copiesOf, isMirrored } from "../volumes/core/mirroring.ts";
+import { copiesOf, isMirrored, mirrorState } from "../volumes/core/mirroring.ts";
+import type { NodeReach } from "../volumes/core/node_reach.ts";
 import type { HeldVolume } from "./held_volume.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
 /** Registers the metrics of the mirrored volumes that this node holds. */
-export function registerMetrics(registry: Registry, held: HeldVolumes): void {
+export function registerMetrics(
+  registry: Registry,
+  { held, reach }: { held: HeldVolumes; reach: () => NodeReach },
+): void {
   const gauge = (
     name: string,
     help: string,
@@ -31,9 +35,14 @@ export function registerMetrics(registry: Registry, held: HeldVolumes): void {
   );
   gauge(
     "hypercore_volume_copy_in_sync",
-    "Whether the copy on a node has all confirmed writes",
-    ({ mount }) =>
-      copiesOf(mount.value).map(({ nodeName, isInSync }) => ({ copy: nodeName, value: Number(isInSync) })),
+    "Whether the copy on a node is known to have all confirmed writes",
+    ({ mount }) => {
+      const seen = { register: mount.value, reach: reach() };
+      return copiesOf(mount.value).map((each) => ({
+        copy: each.nodeName,
+        value: Number(mirrorState(each, seen) === "in sync"),
+      }));
+    },
   );
   gauge(
     "hypercore_volume_copy_progress_ratio",

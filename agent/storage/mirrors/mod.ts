@@ -37,6 +37,7 @@ import { Takeovers } from "./takeovers.ts";
 import { MirrorSpread } from "./mirror_spread.ts";
 import { VolumeGroups } from "./volume_groups.ts";
 import { Witness } from "./witness.ts";
+import { reachOf } from "../volumes/core/node_reach.ts";
 
 /** Finds the copies on this node's disk. */
 export function openCopyFiles(
@@ -82,7 +83,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   const takeovers = new Takeovers(context, held);
   const local = localMirrors(settings, held);
   volumes.copies.mirrors = mirroredVolumes(context, { held, settings });
-  registerMetrics(registry, held);
+  registerMetrics(registry, { held, reach: () => reachOf(options.cluster.core.nodes()) });
   let upkeep: Promise<void> | undefined;
   return {
     takeovers,

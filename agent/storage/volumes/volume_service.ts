@@ -29,6 +29,7 @@ import {
   mirrorState,
   mirrorWarnings,
 } from "./core/mirroring.ts";
+import { reachOf } from "./core/node_reach.ts";
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
@@ -59,7 +60,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     ...localArchives(options),
     async list({ name, sizes }, { signal }) {
       const wanted = (await manager.volumes()).filter((volume) => name === "" || volume.name === name);
-      const volumes: Volume[] = [];
+      const volumes: Volume[] = [], nodes = options.core.nodes();
       for (const { createdAtMs, path, usedBy, mirror, ...volume } of wanted) {
         volumes.push(create(VolumeSchema, {
           ...volume,
@@ -71,7 +72,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           usedBy,
           path,
           ...(path === undefined && { problem: mirror?.problem ?? "its data is missing" }),
-          ...mirrorFields(volumeRecords.get(volume.id), { core: options.core, status: mirror }),
+          ...mirrorFields(volumeRecords.get(volume.id), { nodes, status: mirror }),
           ...(sizes && path !== undefined && { sizeBytes: BigInt(await volumeSize(path, signal)) }),
         }));
       }
@@ -163,6 +164,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
         if (copy.node !== node && closedOn.get(copy.node)?.includes(id)) copy.state = "catching up";
       }
     }
+    const answering = core.nodes().filter(({ id }) => answered.has(id));
     for (const holder of holders()) {
       // A node can take over after its answer, while this call waits for the one that has failed.
       const hasMoved = (formerNodes.get(holder.id) ?? holder.nodeId) !== holder.nodeId;
@@ -174,7 +176,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const problem = answered.has(nodeId)
         ? "it has just moved to another node; list it again"
         : "its node is unreachable";
-      const mirrored = mirrorFields(volumeRecords.get(id), { core });
+      const mirrored = mirrorFields(volumeRecords.get(id), { nodes: answering });
       response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
     }
     const backups = await backupsByName(request.name, context.signal);
@@ -230,13 +232,13 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
 /** Returns the fields of a listed volume that describe its copies. Only its holder has the `status`. */
 function mirrorFields(
   register: Register | undefined,
-  { core, status }: Pick<ClusterVolumesOptions, "core"> & { status?: MirrorStatus },
+  { nodes, status }: { nodes: readonly KnownNode[]; status?: MirrorStatus },
 ) {
   if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
     return {};
   }
   const { wanted, copies } = register.mirroring;
-  const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+  const reach = reachOf(nodes);
   return {
     wantedCopies: wanted,
     minCopies: minCopiesOf(register),
@@ -244,7 +246,7 @@ function mirrorFields(
     grows: growsByItself(register),
     copies: copies.map((copy) => ({
       node: copy.nodeName,
-      state: mirrorState(copy, live.has(copy.nodeId)),
+      state: mirrorState(copy, { register, reach }),
       progress: status?.progress.get(copy.id)?.ratio,
       totalBytes: status?.progress.get(copy.id)?.totalBytes,
       nodeId: copy.nodeId,

@@ -104,7 +104,9 @@ export function portsText(
  */
 export function statusText({ status, exitCode, exitReason, reason, health, schedule }: WorkloadJson): string {
   if (schedule !== undefined) return scheduleText(schedule);
-  if (health !== undefined && status !== "unreachable") return `${status} (${health})`;
+  if (health !== undefined && status !== "unreachable" && status !== "stalled") {
+    return `${status} (${health})`;
+  }
   const end = exitReason ?? exitCode;
   return end !== undefined && hasStopped(status) && reason.endsWith(`${end}`) ? `${status} (${end})` : status;
 }

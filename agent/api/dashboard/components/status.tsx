@@ -15,6 +15,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   stopping: "busy",
   "backing-off": "warn",
   unhealthy: "bad",
+  stalled: "bad",
   failed: "bad",
   unreachable: "bad",
   // Results of the check

@@ -58,6 +58,7 @@ function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume 
     const [node, ...words] = entry.split(" ");
     const listed = volume?.copies.find((copy) => copy.node === node);
     if (!live.has(node) || words.join(" ") === "missing") return { node, state: "unreachable", tone: "bad" };
+    if (words.join(" ") === "unconfirmed") return { node, state: "unconfirmed", tone: "warn" };
     // Only the list knows of a mirror that has rebooted, and that its holder has not dropped yet.
     if (words.join(" ") === "in sync" && listed?.state !== "catching up") {
       return { node, state: "in sync", tone: "good" };

@@ -58,6 +58,7 @@ const OF_APPLICATION: Readonly<Record<string, string>> = {
   "out-of-memory": "Out of memory",
   crash: "Crash",
   unhealthy: "Failed health check",
+  stalled: "Stalled",
   "failed-update": "Failed update",
 };
 

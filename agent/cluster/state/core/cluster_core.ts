@@ -366,6 +366,12 @@ export class ClusterCore {
     return this.#reads;
   }
 
+  /** See `UnattendedWorkloads.writtenMs`; milliseconds since the epoch. */
+  unattendedWriteMs(id: string): number | undefined {
+    const steadyMs = this.#failover.unattended.writtenMs(id);
+    return steadyMs && this.#context.clock.toWallMs(steadyMs);
+  }
+
   /** Returns the highest-ranked instance of every workload, oldest workload first. */
   list(): ListedInstance[] {
     return this.#reads.list();

@@ -32,6 +32,7 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
     reason: given.reason.slice(0, MAX_REASON_LENGTH),
     backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
     lastSleep: given.lastSleep.slice(0, MAX_REASON_LENGTH),
+    stall: given.stall && { ...given.stall, reason: given.stall.reason.slice(0, MAX_REASON_LENGTH) },
     sourceRequest: source && publishedRequest(source),
     requestIsCut: given.requestIsCut || hasSecrets(source),
   });

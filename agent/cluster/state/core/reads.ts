@@ -4,6 +4,7 @@ import type {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
+import { type Impairment, impairmentOf } from "./impairment.ts";
 import { isRunning } from "./instances.ts";
 import { headerDigest, stateRoot } from "./state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
@@ -36,6 +37,8 @@ export interface ListedInstance {
   /** False if the node failed, left or is stale. */
   isLive: boolean;
   workload: WorkloadState;
+  /** Set only if its node is live. */
+  impairment?: Impairment;
 }
 
 /** What is known of a node's presence. */
@@ -228,17 +231,15 @@ export class Reads {
   }
 
   #listed(nodeId: string, workload: WorkloadState): ListedInstance {
-    if (nodeId === this.#self.id) {
-      return { nodeId, nodeName: this.#self.name, isSelf: true, isLive: true, workload };
-    }
-    const view = this.#context.table.get(nodeId);
-    return {
-      nodeId,
-      nodeName: this.nodeName(nodeId) ?? nodeId,
-      isSelf: false,
-      isLive: view?.life === "live",
-      workload,
-    };
+    const { table, own } = this.#context, isSelf = nodeId === this.#self.id, view = table.get(nodeId);
+    const nodeName = this.nodeName(nodeId) ?? nodeId;
+    const listed = { nodeId, nodeName, isSelf, isLive: isSelf || view?.life === "live", workload };
+    const impairment = listed.isLive && impairmentOf(workload, {
+      name: nodeName,
+      conditions: this.conditions(nodeId),
+      isOutdated: view?.kind === "hypercore" && !view.isCurrent && view.state?.hash === view.formerHash,
+    });
+    return impairment ? { ...listed, impairment } : listed;
   }
 }
 

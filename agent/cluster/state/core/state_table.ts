@@ -55,6 +55,8 @@ export interface NodeView {
   isCurrent: boolean;
   /** Whether its latest heartbeat has said that its link passes only small packets. */
   hasBadLink?: boolean;
+  /** Hash of its known state at the latest change of `life`, until a heartbeat has confirmed a state. */
+  formerHash?: KnownState["hash"];
   /** What the node contributes to the table's {@linkcode VersionSummary}. */
   summand: number;
 }
@@ -115,6 +117,7 @@ export class StateTable {
       view.lastAliveMs = life === "left" ? nowMs : Math.min(nowMs, heardMs);
     }
     view.life = life;
+    view.formerHash = view.state?.hash;
     view.isCurrent = false;
     if (life === "live") {
       view.heardMs = nowMs;

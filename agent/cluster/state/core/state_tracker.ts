@@ -142,6 +142,7 @@ export class StateTracker {
       view.hasBadLink = beat.hasBadLink;
       this.#heard(view, channel);
       view.isCurrent = missing === undefined;
+      if (view.isCurrent) view.formerHash = undefined;
     }
     this.versionExists(beat);
   }

@@ -17,6 +17,8 @@ interface Case {
   starts: number;
   /** What is known of the present absence. Set only on the nodes that would reschedule the workload. */
   evidence?: Pick<Absence, "writes" | "isCutOff">;
+  /** The latest write to its mirrors since the absence was detected. */
+  writtenMs?: number;
   isReported?: boolean;
 }
 
@@ -78,12 +80,18 @@ export class UnattendedWorkloads {
       if (idleMs === "unanswered") continue;
       const awayMs = nowMs - each.changedMs;
       each.evidence = { writes: judgeWrites({ idleMs, awayMs, agent: this.#fateOf(nodeId) }), isCutOff };
+      if (idleMs !== "unknown" && idleMs < awayMs) each.writtenMs = nowMs - idleMs;
       if (each.isReported || idleMs === "unknown" || idleMs >= awayMs || this.isDue(instance)) continue;
       const text = `Workload "${id}" stays on its node, which still writes to its mirror; that takes over ` +
         `once the agent has been away for ${AGENT_GRACE_MS / 1000} s while a majority is up`;
       each.isReported = true;
       this.#context.note(nodeId, text);
     }
+  }
+
+  /** Returns when the machine of a workload has last written to its mirrors without its agent; undefined if this node knows of no write. */
+  writtenMs(id: string): number | undefined {
+    return this.#cases.get(id)?.writtenMs;
   }
 
   /** Emits the effects that are due: questions to mirrors, and the end of crash loops. */

@@ -3,7 +3,7 @@ import { type Absence, type ObservedReplica, withoutSecrets } from "./observatio
 
 /** Something that is wrong with a replica now, or has gone wrong since it was last observed. */
 export interface Fault {
-  kind: "crash" | "unhealthy" | Absence["kind"];
+  kind: "crash" | "unhealthy" | "stalled" | Absence["kind"];
   id: string;
   node: string;
   state: WorkloadState;
@@ -21,6 +21,7 @@ export interface Fault {
 /** What is remembered of a replica from one observation to the next. */
 export interface Memory {
   node: string;
+  generation: bigint;
   crashes: number;
   /** Kind of its fault then, and its number of restarts; empty if it had none. */
   fault: string;
@@ -32,14 +33,25 @@ export function examine(
   { before, nowMs }: { before: Memory | undefined; nowMs: number },
 ): { fault?: Fault; memory?: Memory } {
   if (instance === undefined) return {};
-  const { node, state, absence } = instance, known = before?.node === node ? before : undefined;
+  const { node, state, absence, stall } = instance, known = before?.node === node ? before : undefined;
+  // When an update removes a replica that has failed over, the instance on its dead node is the only one again.
+  if ((absence ?? stall) !== undefined && before !== known && state.generation < before!.generation) {
+    return { memory: before };
+  }
   // A replica that has ended for good loses nothing with its node.
   if (absence !== undefined && state.status !== "failed") {
     return { fault: { id, node, state, ...absence, count: 0, reason: "" }, memory: known };
   }
+  if (stall !== undefined) {
+    const memory = { node, generation: state.generation, crashes: state.crashes, fault: "stalled" };
+    const isNew = known?.fault !== memory.fault, sinceMs = nowMs - (isNew ? state.stall?.waitedMs ?? 0 : 0);
+    const found = { id, node, state, sinceMs, isUnseen: before === undefined };
+    return { fault: { ...found, kind: "stalled", count: 0, reason: withoutSecrets(stall) }, memory };
+  }
   const kind = hasCrashed(state) ? "crash" : isUnhealthy(state) ? "unhealthy" : undefined;
   const memory = {
     node,
+    generation: state.generation,
     crashes: state.crashes,
     fault: kind === undefined ? "" : `${kind} ${state.restarts}`,
   };

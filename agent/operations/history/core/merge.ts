@@ -80,9 +80,17 @@ export function mergeIncidents(
   }
   for (const own of mine) {
     const isRefuted = own.visibility < Visibility.FULL && worst(comparison.theirs, own) === Visibility.FULL;
-    if (isRefuted && !matched.has(own) && isAboutNode(own)) merged.delete(own);
+    if (!isRefuted || matched.has(own)) continue;
+    if (isAboutNode(own) || isOfReplaced(own, merged)) merged.delete(own);
   }
   return [...merged].sort((a, b) => a.startedAtMs - b.startedAtMs);
+}
+
+/** Reports whether `own` is only what a node that was cut off has seen of an instance that the others have replaced. */
+function isOfReplaced(own: StoredIncident, all: Iterable<StoredIncident>): boolean {
+  const topic = topicOf({ ...own, kind: "node-down" });
+  const absences = [...all].filter((each) => each.startedAtMs <= own.endedAtMs && topicOf(each) === topic);
+  return absences.sort((a, b) => a.startedAtMs - b.startedAtMs).at(-1)?.outcome.startsWith("moved-") ?? false;
 }
 
 function overlap(a: StoredIncident, b: StoredIncident): boolean {

@@ -30,8 +30,8 @@ export interface ObservedReplica {
   id: string;
   /** Whether it can receive requests. */
   isAvailable: boolean;
-  /** Absent if no node has it. */
-  instance?: { node: string; state: WorkloadState; absence?: Absence };
+  /** Absent if no node has it. `stall` says why its node or volume keeps it from working. */
+  instance?: { node: string; state: WorkloadState; absence?: Absence; stall?: string };
 }
 
 /** Why a node cannot be counted on. */
@@ -43,6 +43,8 @@ export interface Absence {
   isUnseen?: boolean;
   /** Set if its agent was stopped, and the proxies of the other nodes reach the container without it. */
   isBypassed?: boolean;
+  /** When its machine has last written to the mirrors of the replica since then, if it has; milliseconds since the epoch. */
+  writtenMs?: number;
   /** Set if the node answers again, but has not yet said whether the container still runs. */
   isEnding?: boolean;
 }
@@ -86,10 +88,12 @@ export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {
   return kind === "node-down" || kind === "node-shutdown" || kind === "agent-stopped";
 }
 
-/** Reports whether an observation waits for the state of a node that has returned. */
+/** Reports whether an observation waits for news that has no event: the state of a node that has returned, or its next write. */
 export function awaitsState({ services }: Observation): boolean {
   return services.some(({ replicas, others }) =>
-    [...replicas, ...others].some(({ instance }) => instance?.absence?.isEnding)
+    [...replicas, ...others].some(({ instance }) =>
+      instance?.absence?.isEnding || instance?.absence?.writtenMs
+    )
   );
 }
 

@@ -19,7 +19,8 @@ export function endOf(
   const instances = affected.flatMap(({ id, instance }) => instance ? { id, ...instance } : []);
   if (instances.length === 0) return result(service?.replicas.length ? "replaced" : "removed");
   const moved = instances.filter(({ node }) => node !== incident.node);
-  if (isAboutNode(incident) && moved.length > 0) {
+  // Other incidents can concern replicas on several nodes, and name only the last of these.
+  if (moved.length > 0 && (isAboutNode(incident) || moved.length === instances.length)) {
     const { mirrored, sourceRequest } = moved[0].state;
     const hasData = sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;
     const nodes = [...new Set(moved.map(({ node }) => node))].sort().join(" and ");
@@ -27,7 +28,9 @@ export function endOf(
   }
   // The stored request of an absent node does not say when its container has started.
   const isSame = instances.every(({ id, state }) =>
-    state.startedAtMs <= (incident.replicas[id] || incident.startedAtMs)
+    incident.replicas[id]
+      ? Number(state.startedAtMs) === incident.replicas[id]
+      : state.startedAtMs <= incident.startedAtMs
   );
   return result(isSame && incident.kind !== "crash" ? "recovered" : "restarted");
 }

@@ -68,6 +68,8 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
       return `${who} failed its health check ${
         count > 1 ? `${count} times, the last time ` : ""
       }on node ${node}${reason && `: ${reason}`}.`;
+    case "stalled":
+      return `${who} could not work on node ${node}: ${reason}.`;
     case "failed-update":
       return `${
         servingRevision === 0 ? `The deploy of` : "The update to"
@@ -112,6 +114,7 @@ function responseText(part: StoredIncident, who: string): string {
       if (isAboutNode(part)) return `There was no failover: ${node} came back and started ${who} again.`;
       return `The cluster restarted it${count > 1 && kind === "crash" ? " each time" : ""}.`;
     case "recovered":
+      if (kind === "stalled") return "It continued without a restart.";
       return isAboutNode(part)
         ? `${who} kept running there, and ${kind === "agent-stopped" ? "the agent" : node} came back.`
         : "It got no requests until the check passed again.";
@@ -126,6 +129,9 @@ function responseText(part: StoredIncident, who: string): string {
     default:
       if (kind === "unhealthy" && outcome === "restart-no") {
         return "It gets no requests until the check passes again.";
+      }
+      if (kind === "stalled") {
+        return `It waits for a repair or a failover; "hypercore check" says what is wrong.`;
       }
       if (!isAboutNode(part)) return "The cluster is restarting it.";
       if (kind === "agent-stopped" && outcome === "pending") {
@@ -167,7 +173,7 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
       endedAtMs > 0 ? "kept" : "keep"
     } serving.`;
   }
-  const text = sentences(down, (part, who) => outageText(part, { who, nowMs }));
+  const text = sentences(down, (part, who) => outageText(part, { who, nowMs }) + unattendedText(part));
   const isOneSided = visibility === Visibility.MINORITY && kind === "node-down";
   return isOneSided
     ? `${text} That is the view of nodes without a majority; if only the network was split, the others may have served.`
@@ -179,7 +185,8 @@ function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: 
   const ms = outageOf(part, nowMs), isOver = downSinceMs === 0;
   // A node dies between two heartbeats, and a program fails before its check says so.
   const isUpperBound = hasGap || kind === "node-down" || kind === "agent-stopped" && !hasHttp;
-  const bound = isUpperBound ? "up to" : kind === "unhealthy" || mayBeOlder(part) ? "at least" : "about";
+  const isLowerBound = kind === "unhealthy" || part.isNoticedLate || mayBeOlder(part);
+  const bound = isUpperBound ? "up to" : isLowerBound ? "at least" : "about";
   const time = `${bound} ${
     durationText(ms, bound === "at least" ? Math.floor : isUpperBound ? Math.ceil : Math.round)
   }${count > 1 ? " in all" : ""}`;
@@ -193,6 +200,14 @@ function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: 
   return `Nothing served ${who} for ${time}${
     isUnchecked ? ", plus the program's own start (it has no health check)" : ""
   }.`;
+}
+
+/** The writes to a mirror show that the machine ran, but not that the program did. */
+function unattendedText({ unattendedMs }: StoredIncident): string {
+  if (unattendedMs === 0) return "";
+  return ` Not counted: ${
+    durationText(unattendedMs, Math.round)
+  } in which the machine ran without its agent, so that a crash would not have been seen.`;
 }
 
 function outageOf({ outageMs, downSinceMs }: StoredIncident, nowMs: number): number {

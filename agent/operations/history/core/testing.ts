@@ -22,8 +22,9 @@ export function replica(
     { id, status: "running", health: "healthy", startedAtMs: 1n, sourceRequest, ...given } as State,
   );
   const isLive = absence === undefined || absence.kind === "node-shutdown";
-  const isAvailable = isLive && state.status === "running" && ["", "healthy"].includes(state.health);
-  return { id, isAvailable, instance: { node, state, absence } };
+  const isAvailable = isLive && !state.stall && state.status === "running" &&
+    ["", "healthy"].includes(state.health);
+  return { id, isAvailable, instance: { node, state, absence, stall: state.stall?.reason } };
 }
 
 /** One node's observations of the application "shop". Times are seconds. */

@@ -4,8 +4,10 @@ import {
   StoredIncidentSchema,
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { isHealthy } from "../../../cluster/state/core/instances.ts";
 import { examine, type Fault, type Memory } from "./faults.ts";
 import { RELAPSE_MS } from "./limits.ts";
+import { shifted } from "./merge.ts";
 import {
   isAboutNode,
   isOfPredecessor,
@@ -52,6 +54,13 @@ export class IncidentTracker {
       ...earlier.filter(({ endedAtMs }) => endedAtMs === 0).map((each) => advance(each, removal)),
       ...this.#observe(observation, { ...moment, incidents: own }),
     ];
+  }
+
+  /** Follows a step of the clock by `stepMs`. */
+  clockStepped(stepMs: number): void {
+    for (const memory of this.#subjects.values()) {
+      memory.update &&= memory.update.map((each) => shifted(each, stepMs));
+    }
   }
 
   #observe(observation: Observation, moment: Moment): StoredIncident[] {
@@ -112,17 +121,22 @@ function withFault(
     options;
   const { id, kind, node, state: { startedAtMs, sourceRequest }, sinceMs } = fault;
   const about = { subject, name, service: service.name, kind, node, revision: 0 }, topic = topicOf(about);
-  const recent = isAboutNode(fault)
-    ? undefined
-    : incidents.findLast((each) => topicOf(each) === topic && nowMs - each.endedAtMs < RELAPSE_MS);
+  const last = incidents.findLast((each) => topicOf(each) === topic && each.endedAtMs <= nowMs);
+  // What a node sees without a majority stays apart, so that the account of the others can replace it.
+  const isRelapse = last !== undefined && (kind === "crash" || kind === "unhealthy") &&
+    nowMs - last.endedAtMs < RELAPSE_MS &&
+    (last.visibility === Visibility.MINORITY) === (visibility === Visibility.MINORITY);
+  const recent = isRelapse ? last : undefined;
   const known = open.get(topic) ??
     (recent && { ...recent, endedAtMs: 0, replicas: {}, count: recent.count + Number(fault.count === 0) });
   const incident = known ?? create(StoredIncidentSchema, {
     ...about,
     applicationId: applicationIds?.[0],
-    startedAtMs: sinceMs,
+    // With the start of an incident that has ended, it would replace that one.
+    startedAtMs: Math.max(sinceMs, last?.endedAtMs ?? 0),
     visibility: fault.isUnseen ? Visibility.NONE : visibility,
     hasGap: fault.isUnseen && isAboutNode(fault),
+    isNoticedLate: kind === "stalled" && !fault.state.stall?.waitedMs,
     hasHttp: !fault.isBypassed &&
       (Object.keys(sourceRequest?.ports ?? {}).length > 0 || sourceRequest?.routing !== undefined),
   });
@@ -181,7 +195,8 @@ function advance(before: StoredIncident, findings: Findings): StoredIncident {
     isLeftToOwnIncident(replica, { ...findings, incident: before });
   const affected = service?.replicas.filter(({ id }) => id in before.replicas) ?? [];
   const isHandedOver = affected.length > 0 && affected.every(isLeft);
-  const incident = withOutage(before, { ...findings, service: isHandedOver ? undefined : service });
+  const counted = withOutage(before, { ...findings, service: isHandedOver ? undefined : service });
+  const incident = withoutUnattendedTime(counted, affected);
   if (incident.kind === "failed-update") return advanceUpdate(incident, findings);
   const isOver = incident.downSinceMs === 0 &&
     affected.every((each) => each.isAvailable && each.instance?.absence === undefined || isLeft(each));
@@ -232,6 +247,18 @@ function withOutage(
     replicas.every(({ id, instance }) => faults.has(id) || instance === undefined);
   const sinceMs = isExplained || isUnwatched ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;
   return { ...incident, hasHealthCheck, downSinceMs: Math.max(sinceMs, startedAtMs + outageMs) };
+}
+
+/** Takes the time out of an outage in which only the agent was away. Only HTTP passes through the agent. */
+function withoutUnattendedTime(
+  incident: StoredIncident,
+  affected: readonly ObservedReplica[],
+): StoredIncident {
+  const { downSinceMs, hasHttp, unattendedMs } = incident;
+  if (!isAboutNode(incident) || hasHttp || downSinceMs === 0) return incident;
+  const running = affected.flatMap(({ instance }) => instance && isHealthy(instance.state) ? instance : []);
+  const writtenMs = Math.max(downSinceMs, ...running.map(({ absence }) => absence?.writtenMs ?? 0));
+  return { ...incident, downSinceMs: writtenMs, unattendedMs: unattendedMs + writtenMs - downSinceMs };
 }
 
 /** A failed update lasts until the revision before it is complete again, or a later one serves. */

@@ -253,3 +253,34 @@ Deno.test("a replica that serves after an unobserved time may not have served du
     .sees(201, { web: [replica({ startedAtMs: 200_500n }), other] });
   assert.match(told(witness)[0], /again. No outage was seen, but a part of this time was not observed.$/);
 });
+
+Deno.test("an update after a failover leaves the incident of the dead node as it is", () => {
+  const dead = replica({ absence: down, generation: 1n });
+  const witness = well().sees(108, { web: [dead] }).sees(110, {
+    web: [replica({ node: "n2", generation: 2n })],
+  });
+  const before = told(witness);
+  witness.sees(200, { web: [dead] }).sees(201, { web: [dead] }).sees(202, { web: [replica({ id: "w2" })] });
+  assert.deepEqual(told(witness), before);
+});
+
+Deno.test("a stall is an incident from the last confirmed write on", () => {
+  const stalled = replica({ stall: { reason: "its disk hangs", waitedMs: 12_000 } });
+  assert.deepEqual(told(well().sees(112, { web: [stalled] }).sees(130, { web: [replica()] })), [
+    `100-130 "web" could not work on node n1: its disk hangs. It continued without a restart. Nothing served "web" for about 30 s.`,
+  ]);
+});
+
+Deno.test("the time in which a machine writes without its agent is no outage, except for HTTP", () => {
+  for (
+    const [request, expected] of [[{ ports: {} }, /up to 5 s\. Not counted: 2 min /], [
+      {},
+      /up to 2 min 5 s\.$/,
+    ]] as const
+  ) {
+    const witness = well().sees(221, {
+      web: [replica({ request, absence: { ...down, writtenMs: 220_000 } })],
+    });
+    assert.match(told(witness.sees(225, { web: [replica({ node: "n2" })] }))[0], expected);
+  }
+});

@@ -22,6 +22,7 @@ import {
   liveMirrors,
   type NodeInfo,
   nodeName,
+  reachIn,
   type Snapshot,
   someOf,
   type WorkloadInfo,
@@ -372,7 +373,7 @@ function suspendedRecords({ suspended = 0 }: Snapshot): Finding[] {
 }
 
 function volumeProblems(snapshot: Snapshot): Finding[] {
-  const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
+  const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes)), reach = reachIn(snapshot);
   return snapshot.volumes.flatMap((volume): Finding[] => {
     const { name: subject, holder, restoredAtMs } = volume.register;
     const alarm = divergence(subject);
@@ -388,9 +389,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
       });
     }
     const isLive = snapshot.nodes.get(holder)?.life === "live";
-    const isReachable = (id: string) => snapshot.nodes.get(id)?.life === "live";
-    const text = mirrorProblem(volume.register, isReachable),
-      tooFew = copyAlarm(volume.register, isReachable);
+    const text = mirrorProblem(volume.register, reach), tooFew = copyAlarm(volume.register, reach);
     if (tooFew !== undefined) found.push({ status: "critical", topic: "copies", subject, ...tooFew });
     else if (text !== undefined) {
       found.push({

@@ -13,6 +13,7 @@ import { groupsOf } from "../../../spec/service_groups.ts";
 import { reservedMilliCpus } from "../../../spec/cpu_limit.ts";
 import { allocatedMib } from "../../../spec/memory_limit.ts";
 import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
+import { type NodeReach, reachOf } from "../../../storage/volumes/core/node_reach.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
 import type { ProbeReport } from "../../connectivity/survey.ts";
@@ -42,6 +43,7 @@ export interface Snapshot {
 export interface NodeInfo {
   id: string;
   name: string;
+  isSelf?: boolean;
   /** `left` if its agent was stopped gracefully. */
   life: "live" | "unreachable" | "left" | "revoked";
   tags: Readonly<Record<string, string>>;
@@ -134,6 +136,13 @@ export function backupTimes({ register, places }: VolumeInfo, without: ReadonlyS
 /** Returns the mirrors of a volume that could take over now. */
 export function liveMirrors({ nodes }: Pick<Snapshot, "nodes">, register: Register): MirrorCopy[] {
   return mirrorsInSync(register).filter(({ nodeId }) => nodes.get(nodeId)?.life === "live");
+}
+
+/** Returns the reach of the nodes, by which the states of their copies are judged. */
+export function reachIn({ nodes }: Pick<Snapshot, "nodes">): NodeReach {
+  return reachOf(
+    Array.from(nodes.values(), ({ id, life, isSelf, tags }) => ({ id, life, isSelf, header: { tags } })),
+  );
 }
 
 /** Reports whether a voter answers. */

@@ -31,15 +31,16 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
     if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
       return { status: "down", text: `"${name}" is down: no schedulable node meets its constraints` };
     }
-    const absent = unavailableIds({ service, replicaIds }, observed).filter((id) =>
-      !isSuspended(id, observed)
-    );
+    const unavailable = unavailableIds({ service, replicaIds }, observed);
+    const absent = unavailable.filter((id) => !isSuspended(id, observed));
     if (absent.length > 0) {
       const instance = observed.instances.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
       // A mirrored workload runs on without its agent.
-      const verb = instance?.isLive === false && instance.workload.mirrored ? "may be" : "is";
-      return absent.length === replicaIds.length
+      const mayServe = instance?.isLive === false && instance.workload.mirrored ||
+        instance?.impairment?.status === "unreachable";
+      const verb = mayServe ? "may be" : "is";
+      return unavailable.length === replicaIds.length
         ? { status: "down", text: `"${name}" ${verb} down: ${reason}` }
         : {
           status: "degraded",
@@ -75,7 +76,12 @@ export function unavailableIds(
 export function isAvailable(id: string, { instances, completedIds }: Observed): boolean {
   const instance = instances.get(id);
   return completedIds.includes(id) || instance?.workload.status === "completed" ||
-    (instance?.isLive === true && (isHealthy(instance.workload) || servesUnchecked(instance.workload)));
+    (instance !== undefined && isKnownToServe(instance));
+}
+
+/** Reports whether an instance serves, or sleeps until a request comes, by what its node says now. */
+export function isKnownToServe({ isLive, impairment, workload }: ListedInstance): boolean {
+  return isLive && impairment === undefined && (isHealthy(workload) || servesUnchecked(workload));
 }
 
 /** Reports whether a replica meets a condition of `depends_on` now. */
@@ -106,10 +112,14 @@ export function observe(instances: readonly ListedInstance[], rollout: AppRollou
   };
 }
 
-function absenceOf(instance: ListedInstance | undefined): string {
+/** Returns a clause that says why an instance does not serve. */
+export function absenceOf(instance: ListedInstance | undefined): string {
   if (instance === undefined) return "no node runs it";
   if (!instance.isLive) return `its node "${instance.nodeName}" is unreachable`;
+  if (instance.impairment !== undefined) return instance.impairment.reason;
   const { status, health, healthReason, reason } = instance.workload;
+  // What keeps it from starting matters more than how its last run has ended.
+  if (status === "backing-off" && reason !== "" && !reason.startsWith("ended: ")) return reason;
   if (status === "failed" || status === "backing-off") return endOf(instance.workload);
   if (status !== "running") return `it is ${status}${reason && `: ${reason}`}`;
   return health === "unhealthy"

@@ -74,7 +74,10 @@ Deno.test("of a holder that drops its mirror and that mirror, only one succeeds"
 Deno.test("a mirrored volume does not fail over to a backup", () => {
   const value = { ...volume("b"), leaseMs: 1 };
   assert.equal(failOver(value, { holder: "c", holderName: "c", copyId: "c" })(value), undefined);
-  assert.equal(mirrorProblem(value, (id) => id === "a"), "it has 1 of 2 copies in sync, b is missing");
+  assert.equal(
+    mirrorProblem(value, (id) => id === "b" ? "away" : "well"),
+    "it has 1 of 2 copies in sync, b is missing",
+  );
 });
 
 Deno.test("the file of a copy is deleted only if the volume has all its writes", () => {
@@ -211,7 +214,7 @@ Deno.test("min_copies spreads in a group, but not to another application's volum
 });
 
 Deno.test("one copy left is an alarm, two of three are not", () => {
-  const alarms = ["bc", "Bc"].map((each) => copyAlarm(amend(A, { wanted: 3 })(volume(each))!, () => true));
+  const alarms = ["bc", "Bc"].map((each) => copyAlarm(amend(A, { wanted: 3 })(volume(each))!, () => "well"));
   assert.deepEqual(alarms.map(Boolean), [true, false]);
 });
 

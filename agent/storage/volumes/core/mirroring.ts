@@ -4,7 +4,8 @@
  * @module
  */
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
-import type { MirrorCopy, Mirroring, Register } from "./register.ts";
+import type { NodeReach } from "./node_reach.ts";
+import { hasLiveMajority, type MirrorCopy, type Mirroring, type Register } from "./register.ts";
 
 /** Name of the disk image in a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
@@ -80,24 +81,31 @@ export function isInSyncOn(register: Register, nodeId: string): boolean {
   return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);
 }
 
-/** State of a copy for operators. */
-export type MirrorState = "in sync" | "catching up" | "missing";
+/** State of a copy for operators. An `unconfirmed` one was in sync, and this node cannot tell whether it still is. */
+export type MirrorState = "in sync" | "catching up" | "missing" | "unconfirmed";
 
-/** Returns the state of a copy whose node is reachable or not. */
-export function mirrorState({ isInSync }: MirrorCopy, isReachable: boolean): MirrorState {
-  return !isReachable ? "missing" : isInSync ? "in sync" : "catching up";
+/** Returns the state of a copy, as far as this node can know it. */
+export function mirrorState(
+  { isInSync, nodeId }: MirrorCopy,
+  { register, reach }: { register: Register; reach: NodeReach },
+): MirrorState {
+  const isLive = (id: string) => reach(id) !== "away";
+  if (!isLive(nodeId)) return "missing";
+  if (!isInSync) return "catching up";
+  // Otherwise the nodes out of reach may have continued with another copy.
+  const isCurrent = hasLiveMajority(register, isLive) ||
+    copiesOf(register).every((copy) => !copy.isInSync || isLive(copy.nodeId));
+  return isCurrent && reach(nodeId) === "well" ? "in sync" : "unconfirmed";
 }
 
 /** Returns a message if fewer copies of a volume are reachable and in sync than configured. */
-export function mirrorProblem(
-  { mirroring }: Register,
-  isLive: (nodeId: string) => boolean,
-): string | undefined {
+export function mirrorProblem(register: Register, reach: NodeReach): string | undefined {
+  const { mirroring } = register;
   if (mirroring === undefined || mirroring.wanted === 1) return undefined;
   const { wanted, copies } = mirroring;
   if (copies.length === 0) return "it is not mirrored yet";
   const others = copies.flatMap((copy) => {
-    const state = mirrorState(copy, isLive(copy.nodeId));
+    const state = mirrorState(copy, { register, reach });
     return state === "in sync" ? [] : `, ${copy.nodeName} is ${state}`;
   });
   const good = copies.length - others.length;
@@ -107,10 +115,11 @@ export function mirrorProblem(
 /** Returns an alert if a volume that should be mirrored has at most one copy reachable and in sync, or too few to take writes. */
 export function copyAlarm(
   register: Register,
-  isLive: (nodeId: string) => boolean,
+  reach: NodeReach,
 ): { text: string; remedy: string } | undefined {
-  const text = mirrorProblem(register, isLive), minCopies = minCopiesOf(register);
-  const count = copiesOf(register).filter(({ isInSync, nodeId }) => isInSync && isLive(nodeId)).length;
+  const text = mirrorProblem(register, reach), minCopies = minCopiesOf(register);
+  const count =
+    copiesOf(register).filter((copy) => mirrorState(copy, { register, reach }) === "in sync").length;
   if (text === undefined || count >= Math.max(2, minCopies)) return undefined;
   return {
     text: minCopies > 1 ? `${text}; writes need ${minCopies}` : text,

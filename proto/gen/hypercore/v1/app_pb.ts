@@ -1486,7 +1486,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   urls: string[];
 
   /**
-   * A sentence for each service that is unhealthy, degraded or down.
+   * A sentence for each service that is unhealthy, degraded or down. During a rollout, only for those that are down for long.
    *
    * @generated from field: repeated string troubles = 10;
    */

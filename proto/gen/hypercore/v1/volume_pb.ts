@@ -178,7 +178,7 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   node: string;
 
   /**
-   * "in sync", "catching up" or "missing".
+   * "in sync", "catching up", "missing" or "unconfirmed".
    *
    * @generated from field: string state = 2;
    */

@@ -1,0 +1,70 @@
+/**
+ * What should serve now and does not. For applications this repeats what `hypercore apps` says, so the two cannot differ.
+ *
+ * @module
+ */
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { absenceOf, isKnownToServe } from "../../../scheduling/apps/core/troubles.ts";
+import type { Finding } from "./finding.ts";
+
+const DOWN = { status: "critical", outcome: "down" } as const;
+/** Maximum number of services whose troubles a finding words. */
+const MAX_CAUSES = 3;
+
+/** Returns a finding for each application with a service that is down, and for each such workload of `spawn`. */
+export function downFindings(
+  applications: readonly AppState[],
+  instances: readonly ListedInstance[],
+): Finding[] {
+  return [...applications.flatMap(ofApplication), ...instances.flatMap(ofWorkload)];
+}
+
+/** Replaces the forecasts of what is down. One that already says so names the missing nodes, and stays with the causes added. */
+export function withDown(forecasts: readonly Finding[], down: readonly Finding[]): Finding[] {
+  const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
+  const lines = new Map(forecasts.map((each) => [keyOf(each), each]));
+  for (const each of down) {
+    const known = lines.get(keyOf(each));
+    lines.set(
+      keyOf(each),
+      known?.outcome === "down" ? { ...known, text: `${known.text} (${each.text})` } : each,
+    );
+  }
+  return [...lines.values()];
+}
+
+function ofApplication({ name, status, problem, troubles, services }: AppState): Finding[] {
+  const line = { ...DOWN, topic: "application", subject: name };
+  if (status === "failed") {
+    return [{
+      ...line,
+      text: `its first deploy has failed: ${problem}`,
+      remedy: "correct that and deploy it again, or remove it",
+    }];
+  }
+  const causes = troubles.filter((text) =>
+    services.some(({ name, ready }) => ready === 0 && text.startsWith(`"${name}" `))
+  );
+  if (causes.length === 0) return [];
+  const more = causes.length > MAX_CAUSES ? `; and ${causes.length - MAX_CAUSES} more` : "";
+  const remedy = `see "hypercore apps ${name}" and "hypercore logs ${name}"`;
+  return [{ ...line, text: causes.slice(0, MAX_CAUSES).join("; ") + more, remedy }];
+}
+
+function ofWorkload(instance: ListedInstance): Finding[] {
+  if (!instance.isLive || !shouldServe(instance) || isKnownToServe(instance)) return [];
+  const subject = instance.workload.sourceRequest!.name || instance.workload.id;
+  const remedy = `see "hypercore inspect ${subject}" and "hypercore logs ${subject}"`;
+  return [{ ...DOWN, topic: "workload", subject, text: `down now: ${absenceOf(instance)}`, remedy }];
+}
+
+/** Reports whether a workload of `spawn` is past its first start, and is neither a job nor meant to have ended. */
+function shouldServe({ workload }: ListedInstance): boolean {
+  const { sourceRequest: request, status, health, restarts, generation } = workload;
+  if (request === undefined || request.replica !== undefined || request.job !== undefined) return false;
+  if (status === "starting" || health === "starting") return restarts > 0 || generation > 1n;
+  return status === "failed"
+    ? request.restart !== "no"
+    : !["stopped", "stopping", "completed"].includes(status);
+}
