@@ -31,6 +31,8 @@ export class Database {
   /** The machine that has confirmed the last write, and all that had it then. */
   primary: Machine | undefined;
   copies: Machine[] = [];
+  /** Sum of the client's interruptions that have ended, milliseconds. */
+  interruptedMs = 0;
   readonly #machines: readonly Machine[];
   readonly #minCopies: number;
   readonly #confirmed: Table = {};
@@ -114,7 +116,10 @@ export class Database {
 
   #confirm(primary: Machine, copies: Machine[]): void {
     const names = (machines: Machine[]) => machines.map(({ name }) => name).join(", ");
-    if (this.waitMs > NO_WAIT_MS) record("client", `has waited for ${seconds(this.waitMs)}`);
+    if (this.waitMs > NO_WAIT_MS) {
+      record("client", `has waited for ${seconds(this.waitMs)}`);
+      this.interruptedMs += this.waitMs;
+    }
     if (names(copies) !== names(this.copies)) record("client", `its writes are stored on ${names(copies)}`);
     if (this.waitMs > NO_WAIT_MS || names(copies) !== names(this.copies)) this.#changedMs = scheduler.nowMs;
     assert(copies.length >= this.#minCopies, "a write is confirmed on fewer copies than min_copies");

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
+import { STALLED_MS } from "../../../agent/storage/mirrors/stall_watch.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
@@ -12,6 +13,7 @@ import type { Roles, World, WorldOptions } from "./world.ts";
 const [PLANNED_MS, BRIEF_MS, AILING_MS] = [10_000, 25_000, 50_000];
 /** Time in which an update or a move takes its steps, milliseconds. */
 const CHANGE_MS = 1_500;
+const CLOCK_STEP_MS = 3_600_000;
 
 /** A fault or an operation, and what the client may notice of it. */
 export interface Fault {
@@ -47,6 +49,27 @@ const PLANNED = { maxWaitMs: PLANNED_MS, maxStarts: 1 } satisfies Partial<Fault>
 const OF_MACHINES = {
   "the holder dies": { ...FAILOVER, story: (_, { holder }) => holder.powerOff() },
   "a mirror dies": { ...MIRROR_DROPPED, story: (_, { mirror }) => mirror.powerOff() },
+  "the holder dies, and the database is updated": {
+    ...FAILOVER,
+    maxStarts: 2,
+    async story(world, { holder, third }) {
+      holder.powerOff();
+      await world.pass(AILING_MS);
+      assert(await world.deploy(third), "the update fails");
+    },
+  },
+  "clocks jump during an outage": {
+    ...FAILOVER,
+    maxWaitMs: AILING_MS,
+    async story(world, { holder, mirror, third }) {
+      holder.disk.hangs = true;
+      await world.pass(STALLED_MS + 1_000, STALLED_MS + 3_000);
+      holder.powerOff();
+      const [ahead, behind] = shuffled([mirror, third]);
+      ahead.stepClock(CLOCK_STEP_MS);
+      behind.stepClock(-CLOCK_STEP_MS);
+    },
+  },
   "the holder shuts down without a hand-over": {
     ...FAILOVER,
     async story(world, { holder }) {
@@ -148,6 +171,13 @@ const OF_AGENTS = {
 
 const OF_LINKS = {
   "the holder is cut off": { ...FAILOVER, story: (_, { holder }) => holder.losePackets(1) },
+  "a mirror is cut off for long": {
+    ...MIRROR_DROPPED,
+    async story(world, { mirror }) {
+      mirror.losePackets(1);
+      await world.pass(60_000, 120_000);
+    },
+  },
   "the holder is cut off without its agent": {
     ...FAILOVER,
     async story(world, { holder }) {

@@ -16,8 +16,8 @@ import { Containerd } from "./containerd.ts";
 import { Containers } from "./containers.ts";
 import { DataPath } from "./data_path.ts";
 import { Host, MTU } from "./os/host.ts";
-import type { Process } from "./os/scheduler.ts";
-import { record } from "./timeline.ts";
+import { type Process, scheduler } from "./os/scheduler.ts";
+import { record, seconds } from "./timeline.ts";
 import { Watchdog } from "./watchdog.ts";
 
 export const DATA_DIR = "/var/lib/hypercore";
@@ -46,6 +46,8 @@ export class Machine extends Host {
   readonly containerd: Containerd;
   /** With a `failure`, its agent knows that it can start no container. */
   readonly runtimeCheck = { failure: undefined as string | undefined, hasResult: true };
+  /** When its agent was last ended or starved while the machine ran on, by the scheduler's clock. */
+  agentLeftMs = -Infinity;
   /** How its agent joins the cluster. */
   joining: Partial<ClusterConfig> = {};
   /** A new one after each boot. */
@@ -134,8 +136,15 @@ export class Machine extends Host {
     this.loss = share;
   }
 
+  /** Sets its system clock forward, or back if `stepMs` is negative. */
+  stepClock(stepMs: number): void {
+    record(this.name, `* the clock is set by ${seconds(stepMs)}`);
+    this.clockOffsetMs += stepMs;
+  }
+
   killAgent(): void {
     record(this.name, "* the agent is gone");
+    this.agentLeftMs = scheduler.nowMs;
     this.#agent?.process.kill();
     this.#agent = undefined;
   }
@@ -152,6 +161,7 @@ export class Machine extends Host {
   /** Gives the agent no CPU time for a while. */
   starveAgent(ms: number): void {
     record(this.name, "* the agent starves");
+    this.agentLeftMs = scheduler.nowMs;
     const { process } = this.#agent!;
     process.suspend();
     this.kernel!.after(ms, () => {

@@ -39,6 +39,8 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
     "the database moves",
     "the database is updated",
     "the holder cannot start the database again",
+    "the holder dies, and the database is updated",
+    "clocks jump during an outage",
   ]);
 });
 

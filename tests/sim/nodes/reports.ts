@@ -1,13 +1,19 @@
 import assert from "node:assert/strict";
+import { checkCode } from "../../../cli/exit.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import type { Machine } from "./machine.ts";
-import { record } from "./timeline.ts";
+import { record, seconds } from "./timeline.ts";
 import { CALM_MS, type World } from "./world.ts";
 
 /** Time after which an outage must be reported, milliseconds. */
-const NOTICED_MS = 30_000;
-/** Time in which a report must catch up with a recovery, milliseconds. Gossip tries a member that it takes for failed every 30 s. */
-const LAG_MS = 60_000;
+export const NOTICED_MS = 30_000;
+/**
+ * Time after {@linkcode CALM_MS} in which a report must catch up with a recovery, and the pause between attempts; milliseconds. Gossip
+ * dials a member that it takes for failed within 11 s, and its state is fetched after that.
+ */
+const [LAG_MS, RETRY_MS] = [6_000, 2_000];
+/** Time in which a command has read its node's state, and a database that had just started has answered; milliseconds. */
+const READ_MS = 500;
 
 /** What `apps` and `check` say about the database. */
 interface Report {
@@ -21,28 +27,85 @@ interface Report {
 
 /** Asserts that `apps` and `check` say on each healthy machine what the client sees, unless that has just changed. */
 export async function checkReports(world: World): Promise<void> {
+  for (const machine of world.machines) {
+    if (machine.isReady && !machine.isHealthy) await checkAilingMachine(world, machine);
+  }
   for (const machine of world.machines.filter(({ isHealthy }) => isHealthy)) {
-    for (let waitedMs = 0;; waitedMs += CALM_MS) {
+    for (let waitedMs = 0;; waitedMs += RETRY_MS) {
       const report = await readReport(machine);
       const hidden = hiddenTrouble(world, report), alarm = falseAlarm(world, report);
       assert(hidden === undefined, `${machine.name} does not report that ${hidden}`);
       if (alarm === undefined) break;
       assert(waitedMs < LAG_MS, `${machine.name} does not report that ${alarm}`);
-      await world.pass(CALM_MS);
+      await world.pass(RETRY_MS);
     }
   }
 }
 
+/** Asks each healthy machine at the moment when the client has waited for {@linkcode NOTICED_MS}. Ends only with a failed assertion. */
+export async function watchOutages(world: World): Promise<never> {
+  const { database, machines } = world;
+  while (true) {
+    while (database.waitMs < NOTICED_MS) await world.pass(NOTICED_MS - database.waitMs);
+    record("client", `has had no answer for ${seconds(database.waitMs)}`);
+    // Nothing waits for the answers, because a machine can lose power meanwhile.
+    for (const machine of machines.filter(({ isHealthy }) => isHealthy)) {
+      void checkOutageIsShown(world, machine);
+    }
+    while (database.waitMs >= NOTICED_MS) await world.pass(1_000);
+  }
+}
+
+async function checkOutageIsShown(world: World, machine: Machine): Promise<void> {
+  const { database } = world, { interruptedMs } = database;
+  const asked = Promise.all(["apps shop", "list", "check"].map((line) => machine.run(`${line} --json`)));
+  await world.pass(READ_MS);
+  if (database.interruptedMs !== interruptedMs || !machine.isHealthy) return;
+  const [apps, list, check] = await asked;
+  // Its agent has ended during the commands.
+  if (check.code === checkCode.unknown) return record(machine.name, check.err);
+  const { status, services: [{ ready }] } = JSON.parse(apps.out);
+  const { outcome, text } =
+    JSON.parse(check.out).findings.find(({ subject }: { subject: string }) => subject === "shop") ?? {};
+  record(machine.name, `apps: ${status}, ${ready} ready; check ends with ${check.code}: ${text}`);
+  const claim = (command: string) =>
+    `${command} on ${machine.name} does not report that the database is down`;
+  assert(status !== "running" && ready === 0, claim("apps"));
+  assert(!isListedAsRunning(JSON.parse(list.out)), claim("list"));
+  assert(check.code === checkCode.critical && outcome === "down", claim("check"));
+}
+
+function isListedAsRunning(workloads: { image: string; status: string }[]): boolean {
+  return workloads.some(({ image, status }) => image.includes("db:") && status === "running");
+}
+
+/** Asserts that `apps` and `volume list` call no copy in sync that lacks writes, on a machine whose agent runs despite its fault. */
+async function checkAilingMachine(world: World, machine: Machine): Promise<void> {
+  const { database } = world;
+  if (!isSteady(world) || database.steadyMs < NOTICED_MS) return;
+  const { services: [{ copies = {} }] } = await ask(machine, "apps shop");
+  const listed = machine.disk.hangs ? "" : (await machine.run("volume list")).out;
+  record(machine.name, `apps: ${copies[VOLUME]}`);
+  const behind = falselyInSync(world, `${copies[VOLUME]} ${listed}`);
+  if (database.steadyMs < NOTICED_MS) return;
+  assert(
+    behind === undefined,
+    `${machine.name} does not report that the copy on ${behind?.name} lacks writes`,
+  );
+}
+
+function falselyInSync({ database, machines }: World, text: string): Machine | undefined {
+  return machines.find((each) => !database.copies.includes(each) && text.includes(`${each.name} in sync`));
+}
+
 /** Returns the bad news that a report lacks. */
 function hiddenTrouble(world: World, { isRunning, ready, copies, outcome }: Report): string | undefined {
-  const { database, machines } = world;
+  const { database } = world;
   if (database.waitMs >= NOTICED_MS && (isRunning || ready > 0 || outcome !== "down")) {
     return "the database is down";
   }
   if (!isSteady(world)) return undefined;
-  const behind = machines.find((each) =>
-    !database.copies.includes(each) && copies.includes(`${each.name} in sync`)
-  );
+  const behind = falselyInSync(world, copies);
   if (behind !== undefined) return `the copy on ${behind.name} lacks writes`;
   if (database.copies.length === 1 && !["lost", "down"].includes(outcome)) {
     return "the data has only one copy";
@@ -76,11 +139,7 @@ function isSteady({ database }: World): boolean {
 }
 
 async function readReport(machine: Machine): Promise<Report> {
-  const [apps, check] = await Promise.all(["apps", "check shop"].map(async (line) => {
-    const { out, err } = await machine.run(`${line} --json`);
-    assert(out !== "", `${line} fails on ${machine.name}: ${err}`);
-    return JSON.parse(out);
-  }));
+  const [apps, check] = await Promise.all(["apps", "check shop"].map((line) => ask(machine, line)));
   const [{ status, services: [{ ready, volumes = {}, copies = {} }] }] = apps,
     [{ outcome, text }] = check.findings;
   record(machine.name, `apps: ${status}, ${ready} ready, ${copies[VOLUME]}; check: ${text}`);
@@ -92,4 +151,11 @@ async function readReport(machine: Machine): Promise<Report> {
     outcome,
     text,
   };
+}
+
+/** Runs a command with `--json`, and returns its parsed output. */
+export async function ask(machine: Machine, line: string) {
+  const { out, err } = await machine.run(`${line} --json`);
+  assert(out !== "", `${line} fails on ${machine.name}: ${err}`);
+  return JSON.parse(out);
 }

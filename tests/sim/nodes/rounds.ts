@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { NO_WAIT_MS } from "./database.ts";
 import { type Fault, type FaultName, FAULTS } from "./faults.ts";
+import { IncidentAudit } from "./incidents.ts";
 import { shuffled } from "./os/random.ts";
-import { checkReports } from "./reports.ts";
+import { checkReports, watchOutages } from "./reports.ts";
 import { record, seconds } from "./timeline.ts";
 import { type Roles, World } from "./world.ts";
 
@@ -34,14 +35,19 @@ export async function runRounds({ seed, faults, isVerbose }: RunOptions): Promis
   record("world", `seed ${seed}: ${copies} copies, min_copies ${minCopies}`);
   await world.start();
   await world.heal();
+  const incidents = new IncidentAudit(world);
+  void watchOutages(world);
   for (const name of names) {
     const roles = world.roles();
     record("round", `${name}  holder=${roles.holder.name}  mirror=${roles.mirror.name}`);
-    await runRound(world, { fault: FAULTS[name as FaultName], roles });
+    await runRound(world, { fault: FAULTS[name as FaultName], roles, incidents });
   }
 }
 
-async function runRound(world: World, { fault, roles }: { fault: Fault; roles: Roles }): Promise<void> {
+async function runRound(
+  world: World,
+  { fault, roles, incidents }: { fault: Fault; roles: Roles; incidents: IncidentAudit },
+): Promise<void> {
   const { database, options: { copies, minCopies } } = world,
     { keeps = [], withoutSpareCopy = fault } = fault;
   const { maxWaitMs, maxStarts = Infinity } = minCopies < copies ? fault : withoutSpareCopy;
@@ -68,6 +74,7 @@ async function runRound(world: World, { fault, roles }: { fault: Fault; roles: R
   await checkReports(world);
   await world.heal();
   await checkReports(world);
+  await incidents.check({ longestWaitMs, isWatched: maxWaitMs < Infinity });
   await world.afterRound?.();
   world.afterRound = undefined;
 }

@@ -13,6 +13,9 @@ import { record, seconds, timelineLog } from "./timeline.ts";
 /** Time in which a cluster without faults must repair itself, and for which it must then be calm; milliseconds. */
 export const [REPAIR_MS, CALM_MS] = [90_000, 10_000];
 
+/** By how much the clocks of the machines are wrong from the start, milliseconds. */
+const CLOCK_OFFSETS_MS = [0, 420_000, -180_000];
+
 export interface WorldOptions {
   copies: number;
   minCopies: number;
@@ -47,6 +50,7 @@ export class World {
   /** Forms the cluster with join tokens, and deploys the application. */
   async start(): Promise<void> {
     const [first] = this.machines;
+    shuffled(this.machines).forEach((machine, at) => machine.stepClock(CLOCK_OFFSETS_MS[at]));
     for (const machine of this.machines) {
       if (machine !== first) {
         const [joinToken, address] = JSON.parse((await first.run("join-token create --json")).out).join.split(

@@ -28,7 +28,7 @@ export function installClock(): void {
   const timer = (repeats: boolean) => (call: (...args: unknown[]) => void, delayMs = 0, ...args: unknown[]) =>
     new Timeout(() => call(...args), { delayMs, repeats });
   const clear = (timeout?: Timeout) => timeout?.cancel();
-  Date.now = () => START_MS + Math.floor(scheduler.nowMs);
+  Date.now = () => START_MS + Math.floor(scheduler.nowMs) + (Process.running?.host.clockOffsetMs ?? 0);
   performance.now = () => scheduler.nowMs - (Process.running?.startedMs ?? 0);
   Object.assign(Deno, { unrefTimer() {} });
   Object.assign(globalThis, {

@@ -26,6 +26,8 @@ export class Host {
   maxFrameBytes = MTU;
   /** Machines with which it can exchange no packets. */
   readonly severed = new Set<Host>();
+  /** By how much its system clock is ahead, in whole milliseconds. */
+  clockOffsetMs = 0;
   /** Listeners by port. */
   readonly tcp = new Map<number, (end: TcpEnd) => void>();
   readonly udp = new Map<number, (packet: Uint8Array, from: Deno.NetAddr) => void>();

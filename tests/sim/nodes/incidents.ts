@@ -1,0 +1,87 @@
+import assert from "node:assert/strict";
+import { TICK_MS } from "../../../agent/operations/history/recorder.ts";
+import type { Machine } from "./machine.ts";
+import { scheduler } from "./os/scheduler.ts";
+import { ask, NOTICED_MS } from "./reports.ts";
+import { record, seconds } from "./timeline.ts";
+import type { World } from "./world.ts";
+
+/** By how much one outage in an incident may differ from the client's wait, milliseconds: a heartbeat, and the spread of the news. */
+const TOLERANCE_MS = 8_000;
+/** By how much it may be longer if only an agent was away: the time until each node has asked the mirrors whether writes go on. */
+const UNATTENDED_MS = 30_000;
+/** Time before its round at which an outage may begin if no majority has watched it, milliseconds. Only the disks tell then. */
+const UNWATCHED_MS = 60_000;
+/** Time after its return in which a node has replaced its own account by that of the others, milliseconds. */
+const CORRECTED_MS = 2 * TICK_MS;
+
+/** An incident as `apps --json` prints it. */
+interface Incident {
+  kind: string;
+  count: number;
+  outageMs: number;
+  failure: string;
+}
+
+/** Compares the incidents that a round adds on each machine with what the client has seen in it. */
+export class IncidentAudit {
+  readonly #world: World;
+  readonly #known = new Map<Machine, Incident[]>();
+  #interruptedMs: number;
+  #checkedMs = scheduler.nowMs;
+
+  constructor(world: World) {
+    this.#world = world;
+    this.#interruptedMs = world.database.interruptedMs;
+  }
+
+  /** Asserts that no new incident is longer than the client's waits, and that they cover a long wait. All machines must be healthy. */
+  async check({ longestWaitMs, isWatched }: { longestWaitMs: number; isWatched: boolean }): Promise<void> {
+    await this.#world.pass(CORRECTED_MS);
+    const { database, machines } = this.#world, waitedMs = database.interruptedMs - this.#interruptedMs;
+    const excessMs = machines.some(({ agentLeftMs }) => agentLeftMs >= this.#checkedMs)
+      ? UNATTENDED_MS
+      : TOLERANCE_MS;
+    const roundMs = scheduler.nowMs - this.#checkedMs;
+    [this.#interruptedMs, this.#checkedMs] = [database.interruptedMs, scheduler.nowMs];
+    for (const machine of machines) {
+      const added = await this.#readAdded(machine);
+      for (const { failure, outageMs } of added) {
+        record(machine.name, `incident: ${seconds(outageMs)}: ${failure}`);
+      }
+      const claim = (ms: number) =>
+        `${machine.name} reports an outage of ${seconds(ms)}, but the client has waited for ${
+          seconds(waitedMs)
+        }`;
+      for (const { outageMs, count } of added) {
+        assert(
+          outageMs <= (isWatched ? waitedMs + count * excessMs : roundMs + UNWATCHED_MS),
+          claim(outageMs),
+        );
+      }
+      const totalMs = added.reduce((sum, { outageMs }) => sum + outageMs, 0);
+      if (isWatched && longestWaitMs >= NOTICED_MS) {
+        assert(totalMs >= longestWaitMs - TOLERANCE_MS, claim(totalMs));
+      }
+    }
+  }
+
+  /** Returns the new incidents, and what relapses have added to the known ones. Times do not identify them, because clocks jump. */
+  async #readAdded(machine: Machine): Promise<Incident[]> {
+    const { incidents }: { incidents: Incident[] } = await ask(machine, "apps shop");
+    const known = new Set(this.#known.get(machine));
+    this.#known.set(machine, incidents);
+    const take = (isSame: (each: Incident) => boolean) => {
+      const found = known.values().find(isSame);
+      return found && known.delete(found) ? found : undefined;
+    };
+    const changed = incidents.filter(({ failure, outageMs }) =>
+      !take((each) => each.failure === failure && each.outageMs === outageMs)
+    );
+    return changed.map((now) => {
+      const { outageMs = 0, count = 0 } = take(({ kind, count }) => kind === now.kind && count < now.count) ??
+        {};
+      return { ...now, outageMs: now.outageMs - outageMs, count: now.count - count };
+    });
+  }
+}
