@@ -135,6 +135,10 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
     // Only now, when no periodic backup can get it.
     for (const volume of ["shop_db", "wiki"]) await write(n3, volume, "newer");
     await until("only the replica without a volume has returned", () => running(n1) === "kept,web");
+    await until(
+      "it has passed its health check",
+      () => n1.running.cluster.core.replicas("site")[0].workload.health === "healthy",
+    );
     assert.equal(await outcomes(n1), "cache down,kept lost,plain down,shop down,site waits,wiki down");
   });
 

@@ -44,8 +44,9 @@ export class IncidentAudit {
       : TOLERANCE_MS;
     const roundMs = scheduler.nowMs - this.#checkedMs;
     [this.#interruptedMs, this.#checkedMs] = [database.interruptedMs, scheduler.nowMs];
+    const earlier = [...this.#known.values()].flat();
     for (const machine of machines) {
-      const added = await this.#readAdded(machine);
+      const added = await this.#readAdded(machine, earlier);
       for (const { failure, outageMs } of added) {
         record(machine.name, `incident: ${seconds(outageMs)}: ${failure}`);
       }
@@ -67,21 +68,26 @@ export class IncidentAudit {
   }
 
   /** Returns the new incidents, and what relapses have added to the known ones. Times do not identify them, because clocks jump. */
-  async #readAdded(machine: Machine): Promise<Incident[]> {
+  async #readAdded(machine: Machine, earlier: readonly Incident[]): Promise<Incident[]> {
     const { incidents }: { incidents: Incident[] } = await ask(machine, "apps shop");
-    const known = new Set(this.#known.get(machine));
+    const own = this.#known.get(machine) ?? [], known = new Set(own);
     this.#known.set(machine, incidents);
     const take = (isSame: (each: Incident) => boolean) => {
       const found = known.values().find(isSame);
       return found && known.delete(found) ? found : undefined;
     };
-    const changed = incidents.filter(({ failure, outageMs }) =>
-      !take((each) => each.failure === failure && each.outageMs === outageMs)
-    );
-    return changed.map((now) => {
+    const changed = incidents.filter((now) => !take((each) => isEqual(each, now)));
+    // After a crash, a node replaces its latest accounts by those of another node.
+    const isFetched = (now: Incident) =>
+      earlier.some((each) => isEqual(each, now)) && !own.some((each) => isEqual(each, now));
+    return changed.filter((now) => !isFetched(now)).map((now) => {
       const { outageMs = 0, count = 0 } = take(({ kind, count }) => kind === now.kind && count < now.count) ??
         {};
       return { ...now, outageMs: now.outageMs - outageMs, count: now.count - count };
     });
   }
+}
+
+function isEqual(a: Incident, b: Incident): boolean {
+  return a.failure === b.failure && a.outageMs === b.outageMs;
 }
