@@ -4,7 +4,7 @@ import type {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
-import { type Impairment, impairmentOf } from "./impairment.ts";
+import { type Impairment, impairmentOf } from "./liveness/impairment.ts";
 import { isRunning } from "./instances.ts";
 import { headerDigest, stateRoot } from "./state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
@@ -231,7 +231,7 @@ export class Reads {
   }
 
   #listed(nodeId: string, workload: WorkloadState): ListedInstance {
-    const { table, own } = this.#context, isSelf = nodeId === this.#self.id, view = table.get(nodeId);
+    const { table } = this.#context, isSelf = nodeId === this.#self.id, view = table.get(nodeId);
     const nodeName = this.nodeName(nodeId) ?? nodeId;
     const listed = { nodeId, nodeName, isSelf, isLive: isSelf || view?.life === "live", workload };
     const impairment = listed.isLive && impairmentOf(workload, {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppStateSchema, ServiceReleaseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { impairmentOf, type NodeFacts } from "../../../cluster/state/core/impairment.ts";
+import { impairmentOf, type NodeFacts } from "../../../cluster/state/core/liveness/impairment.ts";
 import { observe, troublesOf, unavailableIds } from "../../../scheduling/apps/core/troubles.ts";
 import { downFindings } from "./down_findings.ts";
 

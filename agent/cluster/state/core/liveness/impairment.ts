@@ -1,6 +1,6 @@
-import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { requestedVolumes } from "../../../spec/mounts.ts";
-import type { Condition } from "./liveness/conditions.ts";
+import type { WorkloadState } from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { requestedVolumes } from "../../../../spec/mounts.ts";
+import type { Condition } from "./conditions.ts";
 
 /** Why a workload that a live node has published as running must not be reported so. Only reports use it, and no failover. */
 export interface Impairment {
