@@ -173,7 +173,8 @@ function ailing(role: keyof Roles): Kind[] {
   return AILMENTS.map((name) => ({
     name: `ailing ${role}: ${name}`,
     victims: role,
-    mix: "gentle",
+    // An operation that the fault interrupts would excuse its service from answering.
+    mix: "none",
     async play(stage, cast) {
       await stage.begin(name, cast[role]);
       // A running service does not need containerd.
