@@ -136,7 +136,7 @@ const OF_AVAILABILITY: Record<string, Mutation> = {
 const OF_REPORTS: Record<string, Mutation> = {
   "each copy is reported as in sync": {
     file: MIRRORING,
-    edits: [['!isReachable ? "missing"', '!isReachable ? "in sync"']],
+    edits: [['return "missing"', 'return "in sync"']],
     round: [0, "a mirror dies"],
     message: /does not report that the copy on n. lacks writes/,
   },

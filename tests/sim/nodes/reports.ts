@@ -79,9 +79,17 @@ function isListedAsRunning(workloads: { image: string; status: string }[]): bool
   return workloads.some(({ image, status }) => image.includes("db:") && status === "running");
 }
 
-/** Asserts that `apps` and `volume list` call no copy in sync that lacks writes, on a machine whose agent runs despite its fault. */
+/** Asserts that a machine whose agent runs despite its fault hides no outage, and calls no copy in sync that lacks writes. */
 async function checkAilingMachine(world: World, machine: Machine): Promise<void> {
   const { database } = world;
+  if (database.waitMs >= NOTICED_MS) {
+    const { status, troubles } = await ask(machine, "apps shop");
+    record(machine.name, `apps: ${status}: ${troubles}`);
+    assert(
+      status !== "running" || database.waitMs < NOTICED_MS,
+      `${machine.name} does not report that the database is down`,
+    );
+  }
   if (!isSteady(world) || database.steadyMs < NOTICED_MS) return;
   const { services: [{ copies = {} }] } = await ask(machine, "apps shop");
   const listed = machine.disk.hangs ? "" : (await machine.run("volume list")).out;

@@ -230,6 +230,13 @@ export class Reads {
     return live.length > 0 ? live : ids;
   }
 
+  /** Reports whether a node's known state is from before its absence, or a newer one is held up by a bad link. */
+  #isOutdated({ id, kind, isCurrent, state, formerHash }: NodeView): boolean {
+    if (kind !== "hypercore" || isCurrent) return false;
+    return state?.hash === formerHash ||
+      [id, this.#self.id].some((each) => this.conditions(each).includes("network"));
+  }
+
   #listed(nodeId: string, workload: WorkloadState): ListedInstance {
     const { table } = this.#context, isSelf = nodeId === this.#self.id, view = table.get(nodeId);
     const nodeName = this.nodeName(nodeId) ?? nodeId;
@@ -237,7 +244,7 @@ export class Reads {
     const impairment = listed.isLive && impairmentOf(workload, {
       name: nodeName,
       conditions: this.conditions(nodeId),
-      isOutdated: view?.kind === "hypercore" && !view.isCurrent && view.state?.hash === view.formerHash,
+      isOutdated: view !== undefined && this.#isOutdated(view),
     });
     return impairment ? { ...listed, impairment } : listed;
   }

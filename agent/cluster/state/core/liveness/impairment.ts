@@ -14,7 +14,7 @@ export interface Impairment {
 export interface NodeFacts {
   name: string;
   conditions: readonly Condition[];
-  /** Whether its known state is still the one from before its absence. */
+  /** Whether its known state may be long out of date. */
   isOutdated: boolean;
 }
 
@@ -25,7 +25,7 @@ export function impairmentOf(workload: WorkloadState, node: NodeFacts): Impairme
   if (node.isOutdated) {
     return {
       status: "unreachable",
-      reason: `its node "${node.name}" is back, but has not said yet what it runs`,
+      reason: `its node "${node.name}" answers, but its present state has not arrived`,
     };
   }
   // A mirrored volume shows by its heartbeats whether the disk's failure affects it.
