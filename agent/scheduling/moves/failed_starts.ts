@@ -25,7 +25,7 @@ import type { Mover } from "./mover.ts";
 const POLL_MS = 2_000;
 /** Number of consecutive failures after which another node tries. */
 const MAX_FAILURES = 3;
-/** Time after which a failed takeover is not expected to be repeated, as after the return of the failed node; milliseconds. */
+/** Longest wait for the next attempt of a restart or takeover, milliseconds. Its backoff may be long, or nobody may repeat it. */
 const REPEAT_MS = 5_000;
 /** Delay after a search for a fit copy, and timeout of a move; milliseconds. */
 const [RETRY_MS, MOVE_MS] = [10_000, 600_000];
@@ -104,13 +104,15 @@ export class FailedStarts implements AsyncDisposable {
     return areHeld ? volumes.sort((a, b) => a.name < b.name ? -1 : 1) : [];
   }
 
-  #isDue(volumes: readonly Register[], { count, takeover, atMs }: StartFailure): boolean {
+  #isDue(volumes: readonly Register[], { request, count, takeover, atMs }: StartFailure): boolean {
     const users = this.#usersOf(volumes.map(({ name }) => name)), [self] = this.#options.core.nodes();
-    if (users.length === 0) {
-      return count >= MAX_FAILURES || (takeover !== undefined && performance.now() - atMs >= REPEAT_MS);
-    }
+    const isUrgent = users.length === 0
+      ? takeover !== undefined
+      : users.some(({ id }) => id === request.workloadId);
+    if (count < MAX_FAILURES && !(isUrgent && performance.now() - atMs >= REPEAT_MS)) return false;
+    if (users.length === 0) return true;
     // A node with a condition gives up its instances, and the others take the volumes without its help.
-    return count >= MAX_FAILURES && conditionsOf(self).length === 0 &&
+    return conditionsOf(self).length === 0 &&
       !users.some(({ phase }) => phase === "starting" || phase === "stopped");
   }
 

@@ -51,6 +51,8 @@ export const OF_FITNESS = {
       }
       for (const { containers } of world.machines) containers.failsStarts = false;
       await untilServing(world);
+      // Otherwise the next round would begin with the longest backoff of restarts.
+      assert(await world.deploy(holder), "the update fails");
     },
   },
   "the database keeps crashing": {
