@@ -35,6 +35,8 @@ const HEALTH_POLL_MS = 100;
  * being restarted.
  */
 const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
+/** Number of unanswered calls for its state after which the target of a move counts as failed, and not as slow. */
+const STATE_CALLS = 5;
 /** Number of restarts after which a workload of a moved group counts as unhealthy. */
 const MAX_GROUP_RESTARTS = 3;
 /** Timeout of a call that stops a workload's instance on another node, milliseconds; longer than any grace period. */
@@ -397,7 +399,10 @@ export class ClusterMoves {
 
   /** Reports whether a node answers, and has an instance of one of these workloads. */
   async hasAny(nodeId: string, workloads: readonly Movable[]): Promise<boolean> {
-    const answers = nodeId === this.#options.nodeId || await this.#options.states.refresh(nodeId);
+    let answers = nodeId === this.#options.nodeId;
+    for (let call = 0; !answers && call < STATE_CALLS; call++) {
+      answers = await this.#options.states.refresh(nodeId);
+    }
     return answers && workloads.some(({ id }) => this.generation({ id, nodeId }) !== undefined);
   }
 
