@@ -127,8 +127,10 @@ export class RuntimeCheck implements AsyncDisposable {
 }
 
 function failureOf(reason: string): string {
-  return `runc cannot start a container (${reason}); ` +
-    "repair or reinstall the packages runc and containerd, and the agent recovers by itself";
+  const remedy = /cgroup.*memory/.test(reason)
+    ? "enable the kernel's memory cgroup, for example with the boot option cgroup_enable=memory"
+    : "repair or reinstall the packages runc and containerd";
+  return `runc cannot start a container (${reason}); ${remedy}, and the agent recovers by itself`;
 }
 
 /** Options of {@linkcode ProbeContainer}. `dir` is in the state directory. */
