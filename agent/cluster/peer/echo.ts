@@ -10,33 +10,46 @@ import type { HostPort } from "../../config.ts";
 
 /** First byte of a connection for an echo. Neither TLS nor a memberlist stream starts with it. */
 export const ECHO = 0x45;
-/** Size of the largest echo, which fills an Ethernet frame; bytes. */
-export const FULL_ECHO_BYTES = 1_500;
+/**
+ * Sizes of the messages that test a link, bytes. The first is one large segment, because virtual switches let a burst of several pass
+ * whatever their MTU. The second exceeds a standard frame, for interfaces with jumbo frames.
+ */
+export const FULL_SIZES: readonly number[] = [1_420, 1_500];
+/** Sizes of messages that any link passes, bytes. */
+export const SMALL_SIZES: readonly number[] = [1];
+/** Most that one connection gets back, bytes. */
+export const MAX_ECHO_BYTES = 3_000;
 /** Time after which either side closes the connection, milliseconds. */
 const ECHO_MS = 3_000;
 
-/** Reports whether the agent at an address returns a message of this size in time, and before `signal` aborts. Never throws. */
+/** Reports whether the agent at an address returns messages of these sizes, one after the other, in time, and before `signal` aborts. Never throws. */
 export async function echoes(
   { host, port }: HostPort,
-  { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
+  { sizes, signal }: { sizes: readonly number[]; signal: AbortSignal },
 ): Promise<boolean> {
   if (signal.aborted) return false;
   using scope = new AbortScope([signal], { timeoutMs: ECHO_MS, ignoresStalls: true });
   const socket = net.connect({ host, port }).setNoDelay(true);
-  let missingBytes = sizeBytes;
+  const unsent = [...sizes];
+  let missingBytes = 0;
   return await new Promise<boolean>((resolve) => {
     const fail = () => resolve(false);
+    const sendNext = () => {
+      if (unsent.length === 0) return resolve(true);
+      missingBytes = unsent.shift()!;
+      socket.write(new Uint8Array(missingBytes).fill(ECHO));
+    };
     scope.signal.addEventListener("abort", fail);
     socket.on("error", fail).on("close", fail);
-    socket.on("connect", () => socket.write(new Uint8Array(sizeBytes).fill(ECHO)));
-    socket.on("data", ({ length }) => (missingBytes -= length) <= 0 && resolve(true));
+    socket.on("connect", sendNext);
+    socket.on("data", ({ length }) => (missingBytes -= length) <= 0 && sendNext());
   }).finally(() => socket.destroy());
 }
 
-/** Returns what a connection sends, and closes it if that is more than {@linkcode FULL_ECHO_BYTES}. */
+/** Returns what a connection sends, and closes it if that is more than {@linkcode MAX_ECHO_BYTES}. */
 export function answerEcho(socket: net.Socket): void {
   const timer = setTimeout(() => socket.destroy(), ECHO_MS);
-  let leftBytes = FULL_ECHO_BYTES;
+  let leftBytes = MAX_ECHO_BYTES;
   socket.once("close", () => clearTimeout(timer)).once("end", () => socket.destroy());
   socket.on("data", (bytes) => (leftBytes -= bytes.length) < 0 ? socket.destroy() : socket.write(bytes));
 }

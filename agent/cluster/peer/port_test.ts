@@ -16,7 +16,7 @@ import { PeerPort } from "./port.ts";
 import { testIdentity } from "./handshake/test_identity.ts";
 import { counting, keysOf, makePeerCertificate, refused, startPeer, turn } from "./testing.ts";
 import { until } from "../../../tests/support/until.ts";
-import { echoes, FULL_ECHO_BYTES } from "./echo.ts";
+import { echoes, FULL_SIZES, MAX_ECHO_BYTES, SMALL_SIZES } from "./echo.ts";
 
 Deno.test("UDP and TCP have the same port, on IPv4, IPv6 and both", async () => {
   const hosts = {
@@ -42,10 +42,10 @@ Deno.test("UDP and TCP have the same port, on IPv4, IPv6 and both", async () => 
   }
 });
 
-Deno.test("rule 8: the port echoes a full-sized message, and no larger one", async () => {
+Deno.test("rule 8: the port echoes full-sized messages, but not without end", async () => {
   await using b = await startPeer({ nodeId: "b" });
-  const { signal } = new AbortController(), sizes = [1, FULL_ECHO_BYTES, FULL_ECHO_BYTES + 1];
-  const answers = await Promise.all(sizes.map((sizeBytes) => echoes(b.address, { sizeBytes, signal })));
+  const { signal } = new AbortController(), series = [SMALL_SIZES, FULL_SIZES, [MAX_ECHO_BYTES, 1]];
+  const answers = await Promise.all(series.map((sizes) => echoes(b.address, { sizes, signal })));
   assert.deepEqual(answers, [true, true, false]);
 });
 

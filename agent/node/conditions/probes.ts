@@ -1,6 +1,6 @@
 import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
 import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
-import { echoes, FULL_ECHO_BYTES } from "../../cluster/peer/echo.ts";
+import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 import type { HostPort } from "../../config.ts";
 import type { Probe } from "./prober.ts";
 
@@ -49,18 +49,18 @@ export function runtimeProbe(
  * meanwhile, because a peer that is slow or gone says nothing about this node's link.
  */
 export function networkProbe(peers: () => HostPort[], signal: AbortSignal): Probe {
-  const anyEchoes = async (addresses: HostPort[], sizeBytes: number) =>
-    (await Promise.all(addresses.map((each) => echoes(each, { sizeBytes, signal })))).includes(true);
+  const anyEchoes = async (addresses: HostPort[], sizes: readonly number[]) =>
+    (await Promise.all(addresses.map((each) => echoes(each, { sizes, signal })))).includes(true);
   return {
     async run() {
       const addresses = peers();
-      if (await anyEchoes(addresses.slice(0, 1), FULL_ECHO_BYTES)) return;
+      if (await anyEchoes(addresses.slice(0, 1), FULL_SIZES)) return;
       const [large, small] = await Promise.all([
-        anyEchoes(addresses, FULL_ECHO_BYTES),
-        anyEchoes(addresses, 1),
+        anyEchoes(addresses, FULL_SIZES),
+        anyEchoes(addresses, SMALL_SIZES),
       ]);
       if (small && !large) {
-        throw new Error(`other nodes answer small messages, but none of ${FULL_ECHO_BYTES} bytes`);
+        throw new Error("other nodes answer small messages, but no full-sized ones");
       }
     },
   };

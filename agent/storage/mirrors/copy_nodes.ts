@@ -17,7 +17,7 @@ import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
 import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
-import { echoes, FULL_ECHO_BYTES } from "../../cluster/peer/echo.ts";
+import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -62,10 +62,10 @@ export class CopyNodes {
   /** Reports whether a node's agent answers a call, and a message of full size, before `signal` aborts. */
   async isResponsive(nodeId: string, signal: AbortSignal): Promise<boolean> {
     const { core, membership, network } = this.#options, address = membership.locate(nodeId);
-    const [self] = core.nodes(), sizeBytes = conditionsOf(self).includes("network") ? 1 : FULL_ECHO_BYTES;
+    const [self] = core.nodes(), sizes = conditionsOf(self).includes("network") ? SMALL_SIZES : FULL_SIZES;
     const answers = await Promise.all([
       network.peer(nodeId).checkNodes({}, { signal }).then(() => true, () => false),
-      address !== undefined && echoes(address, { sizeBytes, signal }),
+      address !== undefined && echoes(address, { sizes, signal }),
     ]);
     return !answers.includes(false);
   }

@@ -41,6 +41,8 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
     "the holder cannot start the database again",
     "the holder dies, and the database is updated",
     "clocks jump during an outage",
+    "the holder has a read-only disk",
+    "the holder has a link for small frames",
   ]);
 });
 
