@@ -148,7 +148,10 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       config,
       nodeId,
       cluster,
-      isHealthy: () => (options.runtimeCheck.failure ?? tunnel?.failure) === undefined,
+      // Without its disk, a node learns no new revisions, so its routes become outdated.
+      isHealthy: () =>
+        (options.runtimeCheck.failure ?? tunnel?.failure) === undefined &&
+        !cluster.core.reads.conditions(nodeId).includes("disk"),
       tunnel,
       machineNetwork: () => options.addresses.read(),
       publish: options.later.onChange,

@@ -41,7 +41,7 @@ export interface EntryOptions {
   config: Pick<AgentConfig, "entry" | "nodeName" | "dataDir">;
   nodeId: string;
   cluster: Pick<ClusterWing, "core" | "membership" | "members" | "durable" | "events">;
-  /** Reports whether this node can start containers, and reach those of other nodes. */
+  /** Reports whether this node can write to its disk, start containers, and reach those of other nodes. */
   isHealthy: () => boolean;
   /** This node's paths to the workloads of others, by node id; see `NodeTunnel`. Absent for nodes that share one network. */
   tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
