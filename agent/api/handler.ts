@@ -65,7 +65,7 @@ export interface ApiHandlerOptions {
   guard: GuardPolicy;
   audit: Audit;
   view: ScopeView;
-  core: Pick<ClusterCore, "hasMajority" | "headcount">;
+  core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "headcount">;
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
   log: Log;
   /** Receives the outcome of each call. */

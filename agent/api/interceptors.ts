@@ -93,19 +93,25 @@ export function guardDisk(
   };
 }
 
-/** Returns an interceptor that adds a warning to the responses of overridable calls while this node has no majority. */
+/** Returns an interceptor that adds a warning to the responses of overridable calls while this node reaches no majority. */
 export function warnOfMinority(
   table: AccessTable,
-  core: Pick<ClusterCore, "hasMajority" | "headcount">,
+  core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "headcount">,
 ): Interceptor {
   return (next) => async (request) => {
-    if (core.hasMajority || !table.get(callName(request.method))!.isOverridable) return await next(request);
+    const { hasMajority, hasBadLink } = core;
+    if ((hasMajority && !hasBadLink) || !table.get(callName(request.method))!.isOverridable) {
+      return await next(request);
+    }
     const { alive, known } = core.headcount;
     const reached = known === 1 ? "no other member since its start" : `only ${alive} of ${known} members`;
+    const trouble = hasBadLink
+      ? "this node's link passes only small packets, so the others may not learn of this change until it is repaired"
+      : `this node reaches ${reached}`;
     const response = await next(request);
     response.header.set(
       WARNING_HEADER,
-      `this node reaches ${reached}; a change that the others make meanwhile may override this one`,
+      `${trouble}; a change that the others make meanwhile may override this one`,
     );
     return response;
   };

@@ -463,6 +463,11 @@ export class ClusterCore {
     return this.#context.rank.hasMajority;
   }
 
+  /** Whether this node's link passes only small packets, so that it hears the others but exchanges no records with them. */
+  get hasBadLink(): boolean {
+    return this.#context.probes.failed.includes("network");
+  }
+
   /** Ids of the members whose volumes the next agent does not restore until it has seen them, if this one is stopped now. */
   get leftBehind(): string[] {
     return this.#context.absent.leftBehind;

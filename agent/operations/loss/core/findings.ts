@@ -217,7 +217,9 @@ function majority({ headcount }: Snapshot): Finding[] {
 function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   const held = Map.groupBy(volumes, ({ register }) => register.holder);
   const used = new Set(workloads.map(({ nodeId }) => nodeId));
-  return [...nodes.values()].flatMap(({ id, name, life }): Finding[] => {
+  return [...nodes.values()].flatMap(({ id, name, life, conditions }): Finding[] => {
+    // It is alive, and its condition has the better remedy.
+    if (conditions?.includes("network")) return [];
     const names = held.get(id)?.map(({ register }) => register.name) ?? [];
     if (life === "live" || (life === "revoked" && names.length === 0 && !used.has(id))) return [];
     const state = {
