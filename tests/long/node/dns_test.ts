@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
 import { TestHost } from "../../support/host.ts";
-import { LiveAgent } from "../support/live_agent.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { ownEtcFiles, startDnsmasq } from "../../support/machine_names.ts";
 import { until } from "../../support/until.ts";
 

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
-import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
-import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
-import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { until } from "../support/until.ts";
-import { MirroredShop } from "./mirrored_shop.ts";
-import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { copiesOf } from "../../../agent/storage/volumes/core/mirroring.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { MIN_COPY_BYTES } from "../../../runtime/mirror/contract.ts";
+import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import { until } from "../../support/until.ts";
+import { MirroredShop } from "../../cluster/mirrored_shop.ts";
+import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
 
 Deno.test("replicas are spread evenly over the nodes, whoever starts them", async (t) => {
   await using cluster = await startNodes(["n1", "n2", "n3", "n4"]);

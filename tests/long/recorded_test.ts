@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { compare } from "./comparison.ts";
-import { startHypercore } from "./engines.ts";
-import { loadRecording } from "./recording.ts";
-import { SCENARIOS } from "./scenarios.ts";
+import { compare } from "../docker/comparison.ts";
+import { startHypercore } from "../docker/engines.ts";
+import { loadRecording } from "../docker/recording.ts";
+import { SCENARIOS } from "../docker/scenarios.ts";
 
 const PATIENCE_MS = 90_000;
 

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
-import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import type { ContainerSpec, CreateOptions } from "../../runtime/engine.ts";
-import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { DEADLINE_MS, until } from "../support/until.ts";
-import { clientOf, isolate, startNodes, type TestNode } from "./nodes.ts";
+import { ApplicationSchema, AppService, type RolloutEvent } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { ContainerSpec, CreateOptions } from "../../../runtime/engine.ts";
+import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import { DEADLINE_MS, until } from "../../support/until.ts";
+import { clientOf, isolate, startNodes, type TestNode } from "../../cluster/nodes.ts";
 
 /** An engine that creates the directories of the volumes that it mounts, and whose health checks fail for the images in `ill`. */
 class MountingEngine extends MemoryEngine {

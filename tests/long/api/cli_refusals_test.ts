@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
-import { invocation } from "../support/deno_args.ts";
-import { LiveAgent, type Outcome } from "../support/live_agent.ts";
-import { assertRefused } from "./refusal.ts";
+import { invocation } from "../../e2e/support/deno_args.ts";
+import { LiveAgent, type Outcome } from "../../e2e/support/live_agent.ts";
+import { assertRefused } from "../../e2e/cli/refusal.ts";
 import { until } from "../../support/until.ts";
-import { IMAGE, sharedAgent } from "../support/shared_agent.ts";
+import { IMAGE, sharedAgent } from "../../e2e/support/shared_agent.ts";
 
 Deno.test("invalid input gets one line and an exit code, and changes nothing", async () => {
   const agent = await sharedAgent();

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
-import { ECHO_COMMAND, echoImage } from "../support/echo_workload.ts";
-import type { LiveAgent } from "../support/live_agent.ts";
-import { findOn, LiveCluster, step } from "../support/live_cluster.ts";
+import { ECHO_COMMAND, echoImage } from "../../e2e/support/echo_workload.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { findOn, LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 import { DEADLINE_MS } from "../../support/until.ts";
 
 /**

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
-import { fakeSystemd } from "../support/fake_systemd.ts";
-import { LiveAgent } from "../support/live_agent.ts";
+import { fakeSystemd } from "../../e2e/support/fake_systemd.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
 
 /** Each service notes its start, its readiness and its stop in one file. Both take a moment, so that a wrong order shows. */
 const COMPOSE = `

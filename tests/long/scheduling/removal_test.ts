@@ -1,17 +1,17 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { refuseRemoved } from "../../agent/cluster/members/removal_mark.ts";
-import { ImageRecords } from "../../agent/storage/images/image_records.ts";
-import type { Images } from "../../agent/storage/images/images.ts";
-import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { RemovalService, SuccessorService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
-import { until } from "../support/until.ts";
-import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { refuseRemoved } from "../../../agent/cluster/members/removal_mark.ts";
+import { ImageRecords } from "../../../agent/storage/images/image_records.ts";
+import type { Images } from "../../../agent/storage/images/images.ts";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { RemovalService, SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { until } from "../../support/until.ts";
+import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
+import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
 
 const HOUR_MS = 3_600_000;
 

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
-import { TargetRepository } from "../../agent/operations/offsite/target_repository.ts";
-import { runCli } from "../../cli/testing/run_cli.ts";
-import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
-import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { until } from "../support/until.ts";
-import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { startNodes, type TestNode } from "./nodes.ts";
+import { TargetRepository } from "../../../agent/operations/offsite/target_repository.ts";
+import { runCli } from "../../../cli/testing/run_cli.ts";
+import { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
+import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import { until } from "../../support/until.ts";
+import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
+import { startNodes, type TestNode } from "../../cluster/nodes.ts";
 
 /** Runs a command line that must succeed, and returns its output as JSON. */
 async function cli({ running }: TestNode, line: string, stdin = "") {

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import type { Inventory } from "../support/inventory.ts";
-import type { LiveAgent, Outcome } from "../support/live_agent.ts";
-import { commandLine, killAndWait } from "../support/processes.ts";
+import type { Inventory } from "../../e2e/support/inventory.ts";
+import type { LiveAgent, Outcome } from "../../e2e/support/live_agent.ts";
+import { commandLine, killAndWait } from "../../e2e/support/processes.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
-import { Load } from "../support/load.ts";
-import { IMAGE, sharedAgent } from "../support/shared_agent.ts";
+import { Load } from "../../e2e/support/load.ts";
+import { IMAGE, sharedAgent } from "../../e2e/support/shared_agent.ts";
 
 /** Polling interval, milliseconds; short compared to the steps of a spawn. */
 const LOOK_MS = 1;

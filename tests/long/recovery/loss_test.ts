@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
-import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
-import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { until } from "../support/until.ts";
-import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
-import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
-import { clientOf, isolate, newJoinToken, startNodes, type TestNode } from "./nodes.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { OffsiteService } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
+import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
+import { until } from "../../support/until.ts";
+import { OffsiteRecords } from "../../../agent/operations/offsite/offsite_records.ts";
+import { WARNING_HEADER } from "../../../agent/rpc/warning_header.ts";
+import { clientOf, isolate, newJoinToken, startNodes, type TestNode } from "../../cluster/nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);
 const ENROLLED = { isEnrolled: true, cluster: { key: KEY } };
