@@ -230,6 +230,12 @@ export class StateTracker {
   #miss(nodeId: string, version: StateVersion): void {
     const known = this.#missed.get(nodeId);
     if (known === undefined || isOlder(known, version)) this.#missed.set(nodeId, versionOf(version));
+    const before = known ?? this.#context.table.get(nodeId)?.state;
+    if (before && version.incarnation > before.incarnation && this.#fetches.failures(nodeId) > 0) {
+      // The backoff was for the agent's previous run. It could outlast this one, whose return would then go unnoticed.
+      this.#fetches.satisfied(nodeId);
+      this.#need(nodeId, false);
+    }
   }
 
   #need(nodeId: string, soon: boolean): void {
