@@ -165,7 +165,7 @@ function followGossip(
     moveTo(host) {
       const lostAddress = membership.self.address.host;
       membership.serf.moveTo(host);
-      network.moved();
+      network.reconnect("this node has another address now");
       hop.renew({ lostAddress });
       local.changed();
     },

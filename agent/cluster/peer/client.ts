@@ -84,9 +84,9 @@ export class PeerClients implements AsyncDisposable {
     }
   }
 
-  /** Closes all connections after this node has got another address. Calls in flight fail with `unavailable`; later ones reconnect. */
-  reset(): void {
-    for (const session of this.#sessions.values()) this.#drop(session, "this node has another address now");
+  /** Closes all connections. Calls in flight fail with `unavailable` and this reason; later ones reconnect. */
+  reset(reason: string): void {
+    for (const session of this.#sessions.values()) this.#drop(session, reason);
   }
 
   /** Closes all connections; calls in flight fail with `unavailable`. */

@@ -165,9 +165,9 @@ export class PeerNetwork implements AsyncDisposable {
     this.#server?.closeFormerMembers();
   }
 
-  /** Closes the connections to other nodes after this node has got another address. */
-  moved(): void {
-    this.#clients.reset();
+  /** Closes the connections to other nodes, which no longer work. Calls in flight fail with this reason. */
+  reconnect(reason: string): void {
+    this.#clients.reset(reason);
   }
 
   /** Closes the clients and the server for calls between nodes. Gossip continues. */

@@ -13,7 +13,7 @@ import {
   conditionText,
   type ProbeResults,
 } from "../../cluster/state/core/liveness/conditions.ts";
-import type { Cluster } from "../../cluster/state/mod.ts";
+import type { ClusterWing } from "../../cluster/mod.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { StorageWing } from "../../storage/mod.ts";
 import type { NodeContext } from "../../wing.ts";
@@ -23,7 +23,7 @@ import { markUnseenExits } from "./unseen_exits.ts";
 import { UnservedWorkloads, type UnservedWorkloadsOptions } from "./unserved_workloads.ts";
 
 export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
-  cluster: Pick<Cluster, "core" | "driver" | "events">;
+  cluster: Pick<ClusterWing, "network" | "core" | "driver" | "events">;
   storage: Pick<StorageWing, "failedVolumes">;
   processes: RuntimeProcesses;
   runtimeCheck: { readonly failure: string | undefined };
@@ -76,7 +76,7 @@ export class NodeConditions implements Feature {
   }
 
   #publish(): void {
-    const { core, driver } = this.#options.cluster, before = this.#results;
+    const { core, driver, network } = this.#options.cluster, before = this.#results;
     const parts = (test: (prober: Prober) => boolean) =>
       [...this.#probers].filter(([, prober]) => test(prober)).map(([part]) => part);
     const results = this.#results = {
@@ -84,6 +84,8 @@ export class NodeConditions implements Feature {
       inDoubt: parts(({ isInDoubt }) => isInDoubt),
     };
     if (isDeepStrictEqual(results, before)) return;
+    // TCP may wait for minutes before it repeats what the link has dropped.
+    if (core.hasBadLink && !results.failed.includes("network")) network.reconnect("this node's link was bad");
     driver.input((nowMs) => core.probed(nowMs, results));
     if (!isDeepStrictEqual(results.failed, before.failed)) this.#report(results.failed);
   }

@@ -37,15 +37,17 @@ export class Prober {
   readonly #probe: Probe;
   #wait: Wait | undefined;
   #isRunning = false;
+  /** Whether the latest pass has ended a failure. */
+  #hasJustRecovered = false;
   #untilDueMs = PROBE_MS;
 
   constructor(probe: Probe) {
     this.#probe = probe;
   }
 
-  /** Whether the part fails, or may turn out to. */
+  /** Whether the part fails, may turn out to, or has just recovered. Nodes that shared its trouble then get time to recover too. */
   get isInDoubt(): boolean {
-    return (this.#wait?.totalMs ?? 0) >= DOUBT_MS;
+    return this.#hasJustRecovered || (this.#wait?.totalMs ?? 0) >= DOUBT_MS;
   }
 
   /** Why the part fails; undefined if it does not. */
@@ -77,6 +79,8 @@ export class Prober {
     this.#untilDueMs = PROBE_MS;
     try {
       await this.#probe.run();
+      this.#hasJustRecovered = this.failure !== undefined;
+      if (this.#hasJustRecovered) this.#untilDueMs = PROBE_MS;
       this.#wait = undefined;
     } catch (error) {
       wait.error = reasonOf(error);

@@ -170,7 +170,10 @@ async function nothingMoves(world: World, holder: Machine, trouble: () => Promis
   await trouble();
   assert.deepEqual(await placement(), before, "a workload is moved");
   assert(world.database.primary === holder, "the database is moved");
-  world.afterRound = () => removeSite(world);
+  world.afterRound = async () => {
+    assert.deepEqual(await placement(), before, "a workload is moved during the recovery");
+    await removeSite(world);
+  };
 }
 
 /** Returns the site's replicas, like {@linkcode replicasOn}. */

@@ -130,11 +130,12 @@ export class ClusterCore {
   /** Handles a change of the results of this node's probes. */
   probed(nowMs: number, results: ProbeResults): ClusterEffect[] {
     return this.#input(nowMs, () => {
-      const before = this.#context.probes;
+      const hadBadLink = this.hasBadLink;
       this.#context.probes = results;
       this.#updateOwn();
+      if (hadBadLink && !this.hasBadLink) this.#sync.retryNow(this.#context.table.nodes.keys());
       // Only a heartbeat is small enough for a bad link.
-      if (results.failed.includes("network") !== before.failed.includes("network")) {
+      if (this.hasBadLink !== hadBadLink) {
         this.#heartbeats.ask(this.#context.ring.watchers().map(({ id }) => id));
         this.#announcer.refute(this.#context.nowMs);
       }

@@ -139,6 +139,7 @@ export class StateTracker {
     this.#compareRecords(beat.nodeId, beat.records);
     const missing = table.compare(beat);
     if (!isOlder(beat, view.state)) {
+      if (view.hasBadLink && !beat.hasBadLink) this.retryNow([view.id]);
       view.hasBadLink = beat.hasBadLink;
       this.#heard(view, channel);
       view.isCurrent = missing === undefined;
@@ -195,6 +196,15 @@ export class StateTracker {
       if (view.kind === "hypercore" && view.life === "live" && view.state === undefined) {
         this.#need(view.id, false);
       }
+    }
+  }
+
+  /** Repeats failed fetches without their backoff, because a link is repaired. */
+  retryNow(nodeIds: Iterable<string>): void {
+    for (const nodeId of nodeIds) {
+      if (this.#fetches.failures(nodeId) === 0) continue;
+      this.#fetches.drop(nodeId);
+      this.#need(nodeId, true);
     }
   }
 

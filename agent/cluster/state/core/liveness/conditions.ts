@@ -30,14 +30,15 @@ export interface ProbeResults {
 /** A node as `ClusterCore.nodes` lists it. */
 interface ConditionSource {
   header?: { tags?: Readonly<Record<string, string>> };
-  /** What the latest heartbeat of another node has said. */
+  /** What the latest heartbeat of another node has said. Its state may be older. */
   hasBadLink?: boolean;
 }
 
 /** Returns the conditions that a node has last reported; none if it is well. A node with any gets no new work. */
 export function conditionsOf({ header, hasBadLink }: ConditionSource): Condition[] {
-  const names = header?.tags?.[TAG.conditions]?.split(",") ?? [];
-  if (hasBadLink && !names.includes("network")) names.push("network");
+  const stated = header?.tags?.[TAG.conditions]?.split(",") ?? [],
+    names = stated.filter((name) => name !== "network");
+  if (hasBadLink ?? stated.includes("network")) names.push("network");
   return names.filter((name): name is Condition => Object.hasOwn(CONDITIONS, name));
 }
 
