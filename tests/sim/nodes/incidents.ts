@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { TICK_MS } from "../../../agent/operations/history/recorder.ts";
+import { TICK_MS, TICKS_PER_TOUCH } from "../../../agent/operations/history/recorder.ts";
 import type { Machine } from "./machine.ts";
 import { scheduler } from "./os/scheduler.ts";
 import { ask, NOTICED_MS } from "./reports.ts";
@@ -12,6 +12,10 @@ const TOLERANCE_MS = 8_000;
 const UNATTENDED_MS = 30_000;
 /** Time before its round at which an outage may begin if no majority has watched it, milliseconds. Only the disks tell then. */
 const UNWATCHED_MS = 60_000;
+/** Interval at which an agent leaves a sign of life on its disk, milliseconds. */
+const TOUCH_MS = TICKS_PER_TOUCH * TICK_MS;
+/** The words of an incident which counts from the last sign of life on a disk, and says that this is only a bound. */
+const UNSEEN = "went down at this time or later";
 /** Time after its return in which a node has replaced its own account by that of the others, milliseconds. */
 const CORRECTED_MS = 2 * TICK_MS;
 
@@ -28,6 +32,7 @@ export class IncidentAudit {
   readonly #world: World;
   readonly #known = new Map<Machine, Incident[]>();
   #interruptedMs: number;
+  #rolledBackMs = 0;
   #checkedMs = scheduler.nowMs;
 
   constructor(world: World) {
@@ -44,6 +49,9 @@ export class IncidentAudit {
       : TOLERANCE_MS;
     const roundMs = scheduler.nowMs - this.#checkedMs;
     [this.#interruptedMs, this.#checkedMs] = [database.interruptedMs, scheduler.nowMs];
+    const rolledBackMs = machines.reduce((sum, each) => sum + each.rolledBackMs, 0);
+    const unseenMs = TOUCH_MS + rolledBackMs - this.#rolledBackMs;
+    this.#rolledBackMs = rolledBackMs;
     const earlier = [...this.#known.values()].flat();
     for (const machine of machines) {
       const added = await this.#readAdded(machine, earlier);
@@ -54,9 +62,10 @@ export class IncidentAudit {
         `${machine.name} reports an outage of ${seconds(ms)}, but the client has waited for ${
           seconds(waitedMs)
         }`;
-      for (const { outageMs, count } of added) {
+      for (const { outageMs, count, failure } of added) {
+        const maxMs = waitedMs + count * excessMs + (failure.includes(UNSEEN) ? unseenMs : 0);
         assert(
-          outageMs <= (isWatched ? waitedMs + count * excessMs : roundMs + UNWATCHED_MS),
+          outageMs <= (isWatched ? maxMs : roundMs + UNWATCHED_MS),
           claim(outageMs),
         );
       }

@@ -26,6 +26,8 @@ const STATE_DIR = "/run/hypercore";
 const API_PORT = 8_000;
 /** Delay after which systemd starts an agent that has ended by itself, milliseconds. */
 const RESTART_MS = 2_000;
+/** Time after which Linux writes changed pages to the disk by default, milliseconds. */
+const WRITEBACK_MS = 30_000;
 /** Space that the ballast frees on a full disk. */
 const BALLAST_BYTES = 256 << 10;
 
@@ -48,6 +50,8 @@ export class Machine extends Host {
   readonly runtimeCheck = { failure: undefined as string | undefined, hasResult: true };
   /** When its agent was last ended or starved while the machine ran on, by the scheduler's clock. */
   agentLeftMs = -Infinity;
+  /** Sum of the times by which snapshots have set its disk back, milliseconds. */
+  rolledBackMs = 0;
   /** How its agent joins the cluster. */
   joining: Partial<ClusterConfig> = {};
   /** A new one after each boot. */
@@ -108,12 +112,13 @@ export class Machine extends Host {
 
   /** Takes a snapshot of the agent's files and the copies. Returns a function that turns the machine off and restores them. */
   snapshot(): () => void {
-    const files = this.disk.get(DATA_DIR).snapshot();
+    const files = this.disk.get(DATA_DIR).snapshot(), takenMs = scheduler.nowMs;
     const images = Array.from(this.images, ([id, image]) => [id, image.clone()] as const);
     record(this.name, "* a snapshot is taken");
     return () => {
       this.powerOff();
       record(this.name, "* the disk returns to its snapshot");
+      this.rolledBackMs += scheduler.nowMs - takenMs;
       this.disk.remove(DATA_DIR, { recursive: true });
       this.disk.link(DATA_DIR, files);
       this.images.clear();
@@ -183,6 +188,13 @@ export class Machine extends Host {
     this.dataPath = new DataPath(this, { network: this.#options.dataPaths, images: this.images });
     this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.kill(id));
     kernel.run(() => setInterval(() => this.#watchdog.enforce(), 1_000));
+    kernel.run(() => setInterval(() => this.#writeHistoryBack(), WRITEBACK_MS));
+  }
+
+  /** Only the history may rely on the kernel's writeback. Other files stay at risk until they are synced. */
+  #writeHistoryBack(): void {
+    if (this.disk.hangs || this.disk.failure) return;
+    this.disk.find(`${DATA_DIR}/history`)?.entries?.forEach((file) => file.synced = file.data);
   }
 
   #restartAgent(): void {
