@@ -1,14 +1,15 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { CONDITION_FAILURE_MS, CONDITION_PROBE_MS } from "../../cluster/state/core/limits.ts";
 
 /** Interval at which {@linkcode Prober.tick} must be called, milliseconds. Time is counted in ticks, so a stall of the agent is none. */
 export const TICK_MS = 1_000;
 /** Interval of a probe that passes, milliseconds. One that fails is repeated at each tick. */
-const PROBE_MS = 8_000;
+const PROBE_MS = CONDITION_PROBE_MS;
 /**
  * Times without a pass after which a part is in doubt, is restarted, and fails; milliseconds. The first and {@linkcode PROBE_MS} are
  * less than the last, so if all nodes get the same trouble, each doubts itself before any reports a condition.
  */
-const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, 15_000];
+const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, CONDITION_FAILURE_MS];
 /** Factor by which a part that is merely slow gets more time. */
 const SLOW_FACTOR = 4;
 

@@ -50,7 +50,7 @@ export function openHistory(
     store,
     respawns: respawn,
     hasBypasses,
-    seesCluster: () => core.hasMajority && (core.headcount.alive > 1 || !isAwaiting()),
+    seesCluster: () => core.hasMajority && !core.hasBadLink && (core.headcount.alive > 1 || !isAwaiting()),
     isInformed: () => !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1),
     askOthers: () => catchUp.restart(),
     log,

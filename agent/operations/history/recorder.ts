@@ -14,7 +14,7 @@ import { Observer } from "./observer.ts";
 /** Interval at which {@linkcode Recorder.tick} is due, milliseconds. */
 export const TICK_MS = 5_000;
 /** Number of ticks after which the agent records that it still runs. It bounds the error of a failure that no other node has seen. */
-const TICKS_PER_TOUCH = 6;
+export const TICKS_PER_TOUCH = 6;
 /** Time for which changes are collected before their subjects are observed, milliseconds. */
 const SETTLE_MS = 50;
 /** Interval at which a subject is observed while it {@linkcode awaitsState}; milliseconds. */
@@ -33,7 +33,7 @@ export interface RecorderOptions {
   respawns: boolean;
   /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
   hasBypasses: boolean;
-  /** Reports whether this node reaches a majority of the cluster. */
+  /** Reports whether this node reaches a majority of the cluster, over a link that passes their states. */
   seesCluster: () => boolean;
   /** Reports whether this node has got the records and the states of the others since its start. */
   isInformed: () => boolean;

@@ -15,6 +15,8 @@ export const HEARTBEATS_PER_DIGEST = 8;
 export const MISSED_HEARTBEATS = 3;
 /** Time within which a silent node becomes stale, milliseconds. It dates the failure of a node that this one had no reason to hear. */
 export const MAX_UNNOTICED_MS = 30_000;
+/** Interval at which a node probes a part of itself that works, and the time without a pass after which it reports a condition. */
+export const [CONDITION_PROBE_MS, CONDITION_FAILURE_MS] = [8_000, 15_000];
 /** Further time for which the workloads of such a node are not rescheduled, milliseconds. Its machine may still run them. */
 export const STALE_AGENT_MS = 2_600;
 /** Time by which a heartbeat may be late before the node's machine is probed, milliseconds. */

@@ -55,6 +55,8 @@ export interface NodeView {
   isCurrent: boolean;
   /** Whether its latest heartbeat has said that its link passes only small packets. */
   hasBadLink?: boolean;
+  /** While it has a bad link: when its probe of the link has last passed. Its heartbeats since then do not show that it has served. */
+  linkWorkedMs?: number;
   /** Hash of its known state at the latest change of `life`, until a heartbeat has confirmed a state. */
   formerHash?: KnownState["hash"];
   /** What the node contributes to the table's {@linkcode VersionSummary}. */
@@ -114,7 +116,7 @@ export class StateTable {
     if (view.life === life) return false;
     if (view.life === "live") {
       const heardMs = Math.max(view.heardMs, view.reportedMs ?? -Infinity, nowMs - MAX_UNNOTICED_MS);
-      view.lastAliveMs = life === "left" ? nowMs : Math.min(nowMs, heardMs);
+      view.lastAliveMs = life === "left" ? nowMs : Math.min(view.linkWorkedMs ?? nowMs, heardMs);
     }
     view.life = life;
     view.formerHash = view.state?.hash;

@@ -6,6 +6,8 @@ import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import type { CoreContext } from "./context.ts";
 import type { StateVersion } from "./contract.ts";
 import {
+  CONDITION_FAILURE_MS,
+  CONDITION_PROBE_MS,
   FETCH_ALL_MS,
   FETCH_ALL_RETRY_MS,
   FETCH_DELAY_MS,
@@ -141,6 +143,8 @@ export class StateTracker {
     if (!isOlder(beat, view.state)) {
       if (view.hasBadLink && !beat.hasBadLink) this.retryNow([view.id]);
       view.hasBadLink = beat.hasBadLink;
+      if (!beat.hasBadLink) view.linkWorkedMs = undefined;
+      else view.linkWorkedMs ??= this.#context.nowMs - CONDITION_FAILURE_MS - CONDITION_PROBE_MS;
       this.#heard(view, channel);
       view.isCurrent = missing === undefined;
       if (view.isCurrent) view.formerHash = undefined;
