@@ -6,6 +6,7 @@
 import { AssertionError } from "node:assert";
 import { parseArgs } from "node:util";
 import { Host } from "./os/host.ts";
+import { loadDynamicImports } from "./os/imports.ts";
 import { installOs } from "./os/mod.ts";
 import { scheduler } from "./os/scheduler.ts";
 import { record } from "./timeline.ts";
@@ -25,6 +26,7 @@ const seed = Number(values.seed);
 
 installOs(seed);
 const { runRounds } = await import("./rounds.ts");
+await loadDynamicImports();
 // An uncaught error would also end a real agent.
 addEventListener("error", ({ error }) => fail(error));
 addEventListener("unhandledrejection", ({ reason }) => fail(reason));

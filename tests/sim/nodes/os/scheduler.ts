@@ -17,7 +17,6 @@ class Scheduler {
   nowMs = 0;
   readonly #timers = new TimerHeap();
   readonly #due: (() => void)[] = [];
-  readonly #holds: Promise<unknown>[] = [];
   #countdown: { left: number; resolve: () => void } | undefined;
 
   /** Schedules an event that belongs to no process, such as the arrival of a packet. */
@@ -28,11 +27,6 @@ class Scheduler {
   /** Resolves after this many events of any process. Only one caller can wait at a time. */
   passEvents(count: number): Promise<void> {
     return new Promise((resolve) => this.#countdown = { left: Math.ceil(count) || 1, resolve });
-  }
-
-  /** Stops the clock until real work has settled. */
-  holdFor(work: Promise<unknown>): void {
-    this.#holds.push(work);
   }
 
   /** Runs events until `story` has settled, and returns its result. */
@@ -53,9 +47,8 @@ class Scheduler {
   /** Waits for all consequences of an event. Node's HTTP/2 defers some of them with the real `setImmediate`. */
   async #settle(): Promise<void> {
     do {
-      if (this.#holds.length > 0) await Promise.allSettled(this.#holds.splice(0));
       await realTurn();
-    } while (this.#holds.length > 0 || process.getActiveResourcesInfo().includes("Immediate"));
+    } while (process.getActiveResourcesInfo().includes("Immediate"));
   }
 }
 
