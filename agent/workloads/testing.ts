@@ -250,6 +250,7 @@ export async function startManager(
     beforeStart?: (manager: WorkloadManager) => void;
     policies?: WorkloadManagerOptions["policies"];
     volumes?: WorkloadManagerOptions["volumes"];
+    devices?: WorkloadManagerOptions["devices"];
     ballast?: WorkloadManagerOptions["ballast"];
     observe?: WorkloadManagerOptions["observe"];
     dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
@@ -288,7 +289,7 @@ export async function startManager(
     transfers: () => undefined,
     backupProgram: { require: done },
     allowlist: { refused: (wanted) => given.refusesPrivileges ? [...wanted] : [], paths: () => [] },
-    devices: { check: done },
+    devices: given.devices ?? { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: () => undefined,
     isRemoving: () => false,

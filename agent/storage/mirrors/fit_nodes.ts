@@ -7,6 +7,8 @@ import type { Candidate } from "./core/copy_plan.ts";
 
 /** Time after which a node is asked again, and for which it must be unfit before its copy is replaced; milliseconds. */
 export const [FIT_MS, UNFIT_MS] = [60_000, 120_000];
+/** Replaces {@linkcode UNFIT_MS} if a node lacks room that it had before, as during a job or the drain of another node. */
+export const CROWDED_MS = 3_600_000;
 /** Time after which a group is forgotten that none of its volumes has described, milliseconds. */
 const FORGET_MS = 15_000;
 
@@ -35,6 +37,8 @@ interface Answer {
   askedMs: number;
   /** Time of the first of its consecutive refusals. */
   unfitMs?: number;
+  /** Its room when it was last fit. */
+  formerRoom?: Capacity;
 }
 
 /** The workloads of this node that share some volumes, with the answers about them. */
@@ -99,9 +103,12 @@ export class FitNodes {
   judge(group: MirroredGroup, candidate: Candidate): Candidate {
     const { id } = candidate, answer = group.answers.get(id);
     if (answer === undefined || (this.isDue(group, id) && !group.nodeIds.includes(id))) return candidate;
-    const { fit, askedMs, unfitMs = Infinity } = answer;
+    const { fit, askedMs, unfitMs = Infinity, formerRoom } = answer;
     if (fit !== undefined && this.#refusal(group, { nodeId: id, fit }) === undefined) return candidate;
-    return { ...candidate, isEligible: false, isUnfit: candidate.isUnfit || askedMs - unfitMs >= UNFIT_MS };
+    const hasRoom = (room?: Capacity) =>
+      fit && room && this.#hasRoom(group, { nodeId: id, needs: fit.needs, room });
+    const graceMs = hasRoom(formerRoom) && !hasRoom(fit?.room) ? CROWDED_MS : UNFIT_MS;
+    return { ...candidate, isEligible: false, isUnfit: candidate.isUnfit || askedMs - unfitMs >= graceMs };
   }
 
   async #ask(group: MirroredGroup, nodeId: string): Promise<void> {
@@ -117,11 +124,19 @@ export class FitNodes {
     if (unfitMs === askedMs) {
       log.info("a node could not take over mirrored volumes", { node: nodeId, of: key, reason });
     }
-    answers.set(nodeId, { fit, askedMs, unfitMs });
+    const formerRoom = fit && reason === undefined ? fit.room : answers.get(nodeId)?.formerRoom;
+    answers.set(nodeId, { fit, askedMs, unfitMs, formerRoom });
+  }
+
+  #refusal(group: MirroredGroup, { nodeId, fit }: { fit: GroupFit; nodeId: string }): string | undefined {
+    return fit.refusal ??
+      (this.#hasRoom(group, { ...fit, nodeId })
+        ? undefined
+        : "other workloads of this node would take its room");
   }
 
   /** All groups of this node fail over at once, so those with mirrors on one node share its room, in the order of their keys. */
-  #refusal(group: MirroredGroup, { nodeId, fit }: { nodeId: string; fit: GroupFit }): string | undefined {
+  #hasRoom(group: MirroredGroup, { nodeId, ...fit }: GroupFit & { nodeId: string }): boolean {
     const isNew = !group.nodeIds.includes(nodeId);
     const rivals = [...this.#groups.values()]
       .filter(({ key, nodeIds }) => nodeIds.includes(nodeId) && (isNew || key < group.key))
@@ -131,7 +146,6 @@ export class FitNodes {
     const isShort = (kind: keyof Capacity) =>
       fit.needs[kind] > 0 &&
       [fit, ...rivals].reduce((sum, { needs }) => sum + needs[kind], 0) > fit.room[kind];
-    const isFull = isShort("milliCpus") || isShort("memoryBytes");
-    return fit.refusal ?? (isFull ? "other workloads of this node would take its room" : undefined);
+    return !isShort("milliCpus") && !isShort("memoryBytes");
   }
 }

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { FIT_MS, FitNodes, type FitNodesOptions, type GroupFit } from "./fit_nodes.ts";
+import { CROWDED_MS, FIT_MS, FitNodes, type FitNodesOptions, type GroupFit, UNFIT_MS } from "./fit_nodes.ts";
 
 const NODE = { id: "pi", name: "pi", isEligible: true, isUnfit: false, hasGroup: false };
 const ROOM_FOR_TWO = { needs: { milliCpus: 0, memoryBytes: 2 }, room: { milliCpus: 0, memoryBytes: 5 } };
@@ -40,4 +40,22 @@ Deno.test("the groups of a node share the room of their mirror", async () => {
   const judge = judgeBy(() => Promise.resolve(ROOM_FOR_TWO));
   assert.deepEqual([await judge("b"), await judge("c"), await judge("a", [])], ["fit", "fit", "avoid"]);
   assert.deepEqual([await judge("d"), await judge("c")], ["avoid", "fit"]);
+});
+
+Deno.test("a mirror outlasts a passing lack of room, but not a service that has outgrown it", async () => {
+  using time = new FakeTime();
+  const rows = [
+    [{ room: { milliCpus: 0, memoryBytes: 1 } }, CROWDED_MS],
+    [{ needs: { milliCpus: 0, memoryBytes: 6 } }, UNFIT_MS],
+  ] as const;
+  for (const [change, graceMs] of rows) {
+    let answer: GroupFit = ROOM_FOR_TWO;
+    const judge = judgeBy(() => Promise.resolve(answer));
+    assert.equal(await judge("db"), "fit");
+    answer = { ...answer, ...change, refusal: "too little memory is left" };
+    for (let unfitMs = 0; unfitMs <= graceMs; unfitMs += FIT_MS) {
+      await time.tick(FIT_MS);
+      assert.equal(await judge("db"), unfitMs < graceMs ? "avoid" : "replace");
+    }
+  }
 });
