@@ -249,7 +249,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
       mover: moves.mover,
       sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
       placer: placement.placer,
-      isWanted: (application, id) => apps.shouldServe(application, id),
+      apps,
       note(text) {
         log.info("moves", { note: text });
         cluster.events.emit(config.nodeName, { case: "note", value: text }, { isShared: true });

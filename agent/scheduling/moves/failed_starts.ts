@@ -1,5 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
@@ -29,6 +30,8 @@ const MAX_FAILURES = 3;
 const REPEAT_MS = 5_000;
 /** Delay after a search for a fit copy, and timeout of a move; milliseconds. */
 const [RETRY_MS, MOVE_MS] = [10_000, 600_000];
+/** Time for which a node is left out after a move to it has failed. */
+const AFTER_FAILED_MOVE = { firstMs: 2 * RETRY_MS, maxMs: 600_000 };
 /** Time for which a group must run before its failed starts are forgotten, and the interval of that check; milliseconds. */
 const RECOVERED_MS = 20_000;
 
@@ -43,8 +46,11 @@ export interface FailedStartsOptions {
   /** Moves volumes without a workload to the node with the id `to`. */
   sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
   placer: Pick<Placer, "putBack">;
-  /** Reports whether a replica should run, and no rollout decides about it. */
-  isWanted(application: string, id: string): boolean;
+  apps: {
+    /** Reports whether a replica should run, and no rollout decides about it. */
+    shouldServe(application: string, id: string): boolean;
+    rollout(application: string): { value: { serving: string } } | undefined;
+  };
   /** Emits a message to `hypercore events`. */
   note(text: string): void;
   log: Log;
@@ -59,6 +65,8 @@ export class FailedStarts implements AsyncDisposable {
   readonly #closing = new AbortController();
   /** Attempts that are in progress or recent, by the id of the group's first volume. `untilMs` is monotonic. */
   readonly #attempts = new Map<string, { done: Promise<void>; untilMs: number }>();
+  /** By the ids of the group's first volume and of the target. `untilMs` is monotonic. */
+  readonly #failedMoves = new Map<string, { count: number; untilMs: number }>();
   #running: Promise<unknown> | undefined;
 
   constructor(options: FailedStartsOptions) {
@@ -81,10 +89,13 @@ export class FailedStarts implements AsyncDisposable {
       for (const [key, { untilMs }] of this.#attempts) {
         if (untilMs < performance.now()) this.#attempts.delete(key);
       }
-      for (const failure of startFailures.list()) {
+      const failures = startFailures.list();
+      if (failures.length === 0) this.#failedMoves.clear();
+      for (const failure of failures) {
         const { request } = failure, volumes = this.#isWanted(request) ? this.#heldVolumes(request) : [];
-        if (volumes.length === 0) startFailures.forget(request.workloadId);
-        else if (this.#isDue(volumes, failure)) {
+        if (volumes.length === 0 || this.#runsHere(request, volumes)) {
+          startFailures.forget(request.workloadId);
+        } else if (this.#isDue(volumes, failure)) {
           this.#attempt(volumes[0], () => this.#passOn(volumes, failure));
         }
       }
@@ -92,8 +103,15 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   #isWanted({ workloadId: id, replica }: VmSpawnRequest): boolean {
-    const { core, isWanted } = this.#options;
-    return !core.isStopped(id) && (replica === undefined || isWanted(replica.application, id));
+    const { core, apps } = this.#options;
+    return !core.isStopped(id) && (replica === undefined || apps.shouldServe(replica.application, id));
+  }
+
+  /** A node can refuse an offer for a workload that it has, for example while it has a condition. */
+  #runsHere({ workloadId }: VmSpawnRequest, volumes: readonly Register[]): boolean {
+    return this.#usersOf(volumes.map(({ name }) => name)).some((each) =>
+      each.id === workloadId && isUp(each)
+    );
   }
 
   /** Returns the volumes of a workload and its group in the order of their names; none unless all are mirrored and held here. */
@@ -130,9 +148,11 @@ export class FailedStarts implements AsyncDisposable {
     volumes: Register[],
     { request, reason, takeover }: StartFailure,
   ): Promise<void> {
-    const { nodeId, manager: { startFailures }, registers, placer, note } = this.#options;
+    const { nodeId, manager: { startFailures }, registers, placer, apps, note } = this.#options;
     const [first] = volumes, { workloadId } = request, earlier = first.mirroring!.failedStart;
-    const revision = request.replica?.revision ?? workloadId;
+    // The replicas of a group can be of different revisions, and must not reset each other's list.
+    const revision = (request.replica && apps.rollout(request.replica.application)?.value.serving) ??
+      workloadId;
     const nodeIds = [...new Set([...earlier?.revision === revision ? earlier.nodeIds : [], nodeId])];
     const target = await this.#fitMirror(volumes, { request, without: nodeIds });
     if (target === undefined || !startFailures.has(workloadId)) return;
@@ -144,6 +164,11 @@ export class FailedStarts implements AsyncDisposable {
       await this.#move(volumes, target.id);
       startFailures.forget(workloadId);
     } catch (error) {
+      const key = `${first.id} ${target.id}`, count = this.#failedMoves.get(key)?.count ?? 0;
+      this.#failedMoves.set(key, {
+        count: count + 1,
+        untilMs: performance.now() + backoffMs(count, AFTER_FAILED_MOVE),
+      });
       // In the same epoch, the other node has not had the volumes, and so has not tried.
       if (registers.records.get(first.id)?.epoch !== first.epoch) {
         await this.#store(first, { revision, nodeIds: [...nodeIds, target.id] });
@@ -176,6 +201,7 @@ export class FailedStarts implements AsyncDisposable {
       if (
         without.includes(node.id) || exclusion(node) || !volumes.every((each) => isInSyncOn(each, node.id))
       ) continue;
+      if (performance.now() < (this.#failedMoves.get(`${volumes[0].id} ${node.id}`)?.untilMs ?? 0)) continue;
       const refusal = await fitness.ofGroup(members, { nodeId: node.id, signal }).then(
         (fit) => fit.refusal,
         reasonOf,
@@ -204,9 +230,9 @@ export class FailedStarts implements AsyncDisposable {
 
   #hasRecovered({ id, name }: Register): boolean {
     const { groups, manager } = this.#options, users = this.#usersOf(groups.around([name]));
-    const isUp = ({ phase, record }: Workload) =>
-      ["running", "sleeping"].includes(phase) && Math.abs(Date.now() - record.startedAtMs) >= RECOVERED_MS;
-    return users.length > 0 && users.every(isUp) &&
+    const staysUp = (each: Workload) =>
+      isUp(each) && Math.abs(Date.now() - each.record.startedAtMs) >= RECOVERED_MS;
+    return users.length > 0 && users.every(staysUp) &&
       !manager.startFailures.list().some(({ request }) => this.#heldVolumes(request).at(0)?.id === id);
   }
 
@@ -217,4 +243,8 @@ export class FailedStarts implements AsyncDisposable {
   async #store(value: Register, failedStart: FailedStart | undefined): Promise<void> {
     await this.#options.registers.change(value, amend(value, { failedStart }));
   }
+}
+
+function isUp({ phase }: Workload): boolean {
+  return phase === "running" || phase === "sleeping";
 }

@@ -107,7 +107,7 @@ export interface Mirroring {
 
 /** The nodes that have held a volume, and could not start one of its workloads. */
 export interface FailedStart {
-  /** Key of that replica's revision, or the id of a workload of `spawn`. With another one, all nodes may try again. */
+  /** Key of the revision that serves, or the id of a workload of `spawn`. With another one, all nodes may try again. */
   revision: string;
   nodeIds: string[];
 }
