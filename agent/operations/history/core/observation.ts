@@ -71,6 +71,8 @@ export type Outcome =
   | `moved-${"none" | "mirror" | "backup"}`
   /** Another revision, or another replica, has taken its place. */
   | "replaced"
+  /** It was stalled until its node failed, which is another incident. */
+  | "node-failed"
   /** It was stopped or removed. */
   | "removed"
   /** It has ended, and its restart policy allows no further start. */

@@ -122,6 +122,8 @@ function responseText(part: StoredIncident, who: string): string {
       return `Other replicas took the place of ${who}.`;
     case "removed":
       return `Then ${who} got stopped or removed.`;
+    case "node-failed":
+      return `Then ${node} became unreachable.`;
     case "gave-up":
       return `The cluster does not restart ${who} any more; "hypercore restart" does.`;
     case "blocked":

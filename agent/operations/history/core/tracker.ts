@@ -194,6 +194,12 @@ function advance(before: StoredIncident, findings: Findings): StoredIncident {
   const isLeft = (replica: ObservedReplica) =>
     isLeftToOwnIncident(replica, { ...findings, incident: before });
   const affected = service?.replicas.filter(({ id }) => id in before.replicas) ?? [];
+  const causes = affected.map(({ id }) => findings.faults.get(id));
+  if (before.kind === "stalled" && causes.length > 0 && causes.every((each) => each?.kind === "node-down")) {
+    const endedAtMs = Math.max(...causes.map((each) => each!.sinceMs));
+    const until = withOutage(before, { ...findings, nowMs: endedAtMs });
+    return ended(until, { outcome: "node-failed", outcomeDetail: "", endedAtMs });
+  }
   const isHandedOver = affected.length > 0 && affected.every(isLeft);
   const counted = withOutage(before, { ...findings, service: isHandedOver ? undefined : service });
   const incident = withoutUnattendedTime(counted, affected);
@@ -214,7 +220,7 @@ function isLeftToOwnIncident(
 ): boolean {
   const fault = faults.get(id);
   if (!isAboutNode(incident) || fault === undefined || isAboutNode(fault)) return false;
-  return incident.kind === "agent-stopped" || fault.state.status === "failed" ||
+  return incident.kind === "agent-stopped" || fault.kind === "stalled" || fault.state.status === "failed" ||
     incidents.some(({ kind, endedAtMs, startedAtMs, replicas }) =>
       kind === fault.kind && endedAtMs === 0 && startedAtMs < incident.startedAtMs && id in replicas
     );

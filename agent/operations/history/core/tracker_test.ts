@@ -284,3 +284,16 @@ Deno.test("the time in which a machine writes without its agent is no outage, ex
     assert.match(told(witness.sees(225, { web: [replica({ node: "n2" })] }))[0], expected);
   }
 });
+
+Deno.test("a stall and the absence of its node count no time twice", () => {
+  const stall = { reason: "its disk hangs", waitedMs: 12_000 };
+  const witness = well().sees(112, { web: [replica({ stall })] })
+    .sees(128, { web: [replica({ stall, absence: { ...down, sinceMs: 120_000 } })] })
+    .sees(140, { web: [replica({ stall })] }).sees(150, { web: [replica()] });
+  assert.deepEqual(witness.incidents.map(({ kind, outageMs }) => `${kind} ${outageMs}`), [
+    "stalled 20000",
+    "node-down 20000",
+    "stalled 10000",
+  ]);
+  assert.match(told(witness).join(), /100-120 [^,]* Then n1 became unreachable\./);
+});
