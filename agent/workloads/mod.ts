@@ -9,6 +9,7 @@ import type { ContainerInfo } from "../../runtime/engine.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
+import { impairmentOf } from "../cluster/state/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
 import { agentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
@@ -16,6 +17,7 @@ import { allocatedMib } from "../spec/memory_limit.ts";
 import type { NodeContext } from "../wing.ts";
 import { type AdmissionPolicies, type Capacity, NodeDevices } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
+import { workloadState } from "./convert.ts";
 import { decodeLabels } from "./labels.ts";
 import { WorkloadManager } from "./manager.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
@@ -121,7 +123,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     observe: observer(registry),
     log,
   });
-  addMetrics(registry, manager);
+  addMetrics(registry, { manager, conditions: options.later.conditions });
   return { manager: stack.use(manager), workloadSecrets: secrets };
 }
 
@@ -231,7 +233,10 @@ function observer(registry: Registry): (observation: Observation) => void {
   };
 }
 
-function addMetrics(registry: Registry, manager: WorkloadManager): void {
+function addMetrics(
+  registry: Registry,
+  { manager, conditions }: { manager: WorkloadManager } & Pick<WorkloadManagerOptions, "conditions">,
+): void {
   const registers = [registry];
   const { gauge, counter } = polledMetrics(registry);
   gauge("hypercore_workload_count", "Workloads on this node", () => manager.list().length);
@@ -241,9 +246,11 @@ function addMetrics(registry: Registry, manager: WorkloadManager): void {
     labelNames: ["status"],
     registers,
     collect() {
-      const statuses = manager.list().map(({ phase, stall, givenUp }) =>
-        phase === "running" && (stall || givenUp?.hasEnded) ? "stalled" : phase
-      );
+      const node = { name: "", conditions: conditions?.() ?? [], isOutdated: false };
+      const statuses = manager.list().map((each) => {
+        const state = { ...workloadState(each, ""), mirrored: manager.isMirrored(each) };
+        return impairmentOf(state, node)?.status ?? state.status;
+      });
       for (const status of [...PHASES, "stalled"]) {
         this.set({ status }, statuses.filter((each) => each === status).length);
       }

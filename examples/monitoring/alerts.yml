@@ -16,6 +16,11 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $value }} workloads on {{ $labels.instance }} end again and again; `hypercore list`, `hypercore logs ID`"
+      - alert: HypercoreWorkloadStalled
+        expr: hypercore_workloads{status="stalled"} > 0
+        for: 2m
+        annotations:
+          summary: "{{ $value }} workloads on {{ $labels.instance }} cannot work; `hypercore check` says why"
       - alert: HypercoreWorkloadUnhealthy
         expr: hypercore_unhealthy_workloads > 0
         for: 5m
