@@ -34,6 +34,8 @@ const MAX_CONCURRENT_SLEEPS = 16;
 const MAX_CONCURRENT_WAKES = 8;
 /** Delay after a failed preparation of an adopted workload, milliseconds. */
 export const PREPARE_AGAIN_MS = 5_000;
+/** Interval at which a workload that could not wake looks for room, milliseconds. */
+const ROOM_POLL_MS = 2_000;
 
 /** A workload that is awake and may fall asleep. */
 interface Watch {
@@ -303,7 +305,7 @@ export class Sleeper implements WorkloadSleeper {
 
   /** Enters the phase "sleeping", and releases the workload's CPU and most of its memory. */
   #enter(workload: Workload): void {
-    workload.enter("sleeping", `no requests for ${workload.spec.sleepAfterMs! / 1000} s`);
+    workload.enter("sleeping", idleReason(workload));
     this.#context.ledger.adopt(workload.id, allocationOf(workload));
   }
 
@@ -489,12 +491,23 @@ export class Sleeper implements WorkloadSleeper {
     });
   }
 
+  /** Ends the report that a workload cannot wake once it could, because its next request may be far away. */
+  #awaitRoom(workload: Workload): void {
+    const { ledger, options: { setTimer } } = this.#context;
+    workload.setTimer(setTimer(() => {
+      if (workload.phase !== "sleeping") return;
+      if (ledger.refusal(workload.spec, new Set([workload.id]))) this.#awaitRoom(workload);
+      else workload.enter("sleeping", idleReason(workload));
+    }, ROOM_POLL_MS));
+  }
+
   async #refuse(workload: Workload, reason: string): Promise<void> {
     const { id } = workload;
     const text = `${CANNOT_WAKE}: ${reason.replace(/^Cannot admit the workload: /, "")}`;
     if (workload.reason !== text) {
       workload.enter("sleeping", text);
       this.#context.emit("wake-failed", id, text);
+      this.#awaitRoom(workload);
     }
     this.#gates.get(id)?.refuse();
     await this.#context.options.proxy.sleeping.refuse(
@@ -502,4 +515,8 @@ export class Sleeper implements WorkloadSleeper {
       `the workload is asleep, and ${text}`,
     );
   }
+}
+
+function idleReason({ spec }: Workload): string {
+  return `no requests for ${spec.sleepAfterMs! / 1000} s`;
 }

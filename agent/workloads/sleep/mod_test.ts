@@ -117,7 +117,11 @@ Deno.test("a workload whose node has no room stays asleep with a reason until th
   await assert.rejects(manager.keepAwake(workload.id), /8 vCPUs are asked for/);
   await assert.rejects(manager.restart(workload.id), /8 vCPUs are asked for/);
   assert.equal(workload.phase, "sleeping");
+  await test.pass(SLEEP_AFTER_MS);
+  assert.match(workload.reason, /^it cannot wake/);
   await drain(clock, manager.stop(other.id));
+  await test.pass(SLEEP_AFTER_MS);
+  assert.match(workload.reason, /^no requests/);
   using _session = await manager.keepAwake(workload.id);
   assert.equal(workload.phase, "running");
   await test.pass(SLEEP_AFTER_MS);

@@ -40,7 +40,7 @@ export function changeOf(
   }
   if (after.status === before.status && after.restarts === before.restarts) {
     const { health, healthReason, reason } = after;
-    if (after.status === "sleeping" && reason !== before.reason && reason.startsWith(CANNOT_WAKE)) {
+    if (failsToWake(after) && reason !== before.reason) {
       return { type: "wake-failed", detail: reason };
     }
     const isResult = health !== before.health && (health === "healthy" || health === "unhealthy");
@@ -77,4 +77,9 @@ function startDetail(before: WorkloadState, after: WorkloadState): string {
   const cause = crashes > before.crashes ? ` after ${exitReason || `exit code ${exitCode}`}` : "";
   const restart = restarts > before.restarts ? `restart ${restarts}${cause}` : "";
   return notice === before.notice ? restart : `${restart}; ${notice}`;
+}
+
+/** Reports whether a workload sleeps, and its node has had no room to wake it since a request came. */
+export function failsToWake({ status, reason }: Pick<WorkloadState, "status" | "reason">): boolean {
+  return status === "sleeping" && reason.startsWith(CANNOT_WAKE);
 }

@@ -5,6 +5,7 @@
  */
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
 import { absenceOf, isKnownToServe } from "../../../scheduling/apps/core/troubles.ts";
 import type { Finding } from "./finding.ts";
 
@@ -53,7 +54,8 @@ function ofApplication({ name, status, problem, troubles, services }: AppState):
 }
 
 function ofWorkload(instance: ListedInstance): Finding[] {
-  if (!instance.isLive || !shouldServe(instance) || isKnownToServe(instance)) return [];
+  if (!instance.isLive || !shouldServe(instance)) return [];
+  if (isKnownToServe(instance) && !failsToWake(instance.workload)) return [];
   const subject = instance.workload.sourceRequest!.name || instance.workload.id;
   const remedy = `see "hypercore inspect ${subject}" and "hypercore logs ${subject}"`;
   return [{ ...DOWN, topic: "workload", subject, text: `down now: ${absenceOf(instance)}`, remedy }];

@@ -1,6 +1,7 @@
 import type { AppRollout, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
 import { endOf } from "./readiness.ts";
 
 /** Statuses of a service that does not run as it should, the worst first. */
@@ -59,7 +60,7 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
   });
 }
 
-/** Returns the replicas of a service that are not available, less one for each new replica that serves in their place. */
+/** Returns the replicas of a service that are not available or fail to wake, less one for each new replica that serves in their place. */
 export function unavailableIds(
   { service, replicaIds }: Pick<ServiceRelease, "service" | "replicaIds">,
   observed: Observed,
@@ -69,7 +70,8 @@ export function unavailableIds(
     instances.get(id)?.workload.sourceRequest?.replica?.service === service!.name &&
     !replicaIds.includes(id) && isAvailable(id, observed)
   );
-  return replicaIds.filter((id) => !isAvailable(id, observed)).slice(successors.length);
+  const staysAsleep = (id: string) => instances.has(id) && failsToWake(instances.get(id)!.workload);
+  return replicaIds.filter((id) => !isAvailable(id, observed) || staysAsleep(id)).slice(successors.length);
 }
 
 /** Reports whether a replica can receive requests, or has completed. */
@@ -118,6 +120,7 @@ export function absenceOf(instance: ListedInstance | undefined): string {
   if (!instance.isLive) return `its node "${instance.nodeName}" is unreachable`;
   if (instance.impairment !== undefined) return instance.impairment.reason;
   const { status, health, healthReason, reason } = instance.workload;
+  if (failsToWake(instance.workload)) return reason;
   // What keeps it from starting matters more than how its last run has ended.
   if (status === "backing-off" && reason !== "" && !reason.startsWith("ended: ")) return reason;
   if (status === "failed" || status === "backing-off") return endOf(instance.workload);
