@@ -23,7 +23,7 @@ const BYTES_PER_SECOND = 64 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
 const REPLACE_MS = 600_000;
 /** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
-const MOVE_PEER_MS = 120_000;
+export const MOVE_PEER_MS = 120_000;
 /** First and longest delay after a failed repair, milliseconds. */
 const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
 /** Number of failed repairs after which a caller stops waiting. */

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { MOVE_PEER_MS } from "../../../agent/storage/mirrors/repairs.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
 import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
@@ -37,6 +38,8 @@ export class World {
   afterRound: (() => Promise<void>) | undefined;
   #version = 0;
   #sizeMib = 16;
+  /** Until when the latest move to a machine without a copy entitles the volume to an extra one, by the scheduler's clock. */
+  #extraCopyUntilMs = 0;
 
   constructor(readonly options: WorldOptions) {
     const hosts: Host[] = [], dataPaths = new Set<MemoryBlockStore>();
@@ -104,14 +107,18 @@ export class World {
 
   /** Moves the database to another machine. */
   move(machine: Machine, target: Machine): Promise<boolean> {
-    return this.operate(machine, `move shop/db.1 --to ${target.name}`);
+    const moved = this.operate(machine, `move shop/db.1 --to ${target.name}`);
+    if (this.database.copies.includes(target)) return moved;
+    const allowExtraCopy = () => this.#extraCopyUntilMs = scheduler.nowMs + MOVE_PEER_MS;
+    // The command never ends if its machine loses power.
+    allowExtraCopy();
+    return moved.finally(allowExtraCopy);
   }
 
   /** Ends all faults, and waits until the database has served with all its copies for a while. A move leaves an extra copy at first. */
   async heal({ allowsExtraCopy = false } = {}): Promise<void> {
-    const { machines, database } = this;
     record("world", "* all faults end");
-    for (const machine of machines) {
+    for (const machine of this.machines) {
       machine.loss = 0;
       machine.maxFrameBytes = MTU;
       machine.disk.failure = machine.containerd.hangs = undefined;
@@ -122,6 +129,15 @@ export class World {
       Object.assign(machine.containers, { failsStarts: false, failedStarts: 0 });
       machine.runtimeCheck.failure = undefined;
     }
+    if (!allowsExtraCopy && scheduler.nowMs < this.#extraCopyUntilMs) {
+      await this.#untilWhole({ allowsExtraCopy: true });
+      await this.pass(Math.max(0, this.#extraCopyUntilMs - scheduler.nowMs));
+    }
+    await this.#untilWhole({ allowsExtraCopy });
+  }
+
+  async #untilWhole({ allowsExtraCopy }: { allowsExtraCopy: boolean }): Promise<void> {
+    const { machines, database } = this;
     let troubledMs = scheduler.nowMs;
     await this.until("the database serves with all its copies", () => {
       const extra = database.copies.length - this.options.copies;
