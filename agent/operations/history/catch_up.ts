@@ -5,6 +5,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { worstBetween } from "./core/coverage.ts";
+import { SAME_CLOCK_MS } from "./core/limits.ts";
 import { isBetterCovered, shifted } from "./core/merge.ts";
 import type { Excerpt, HistoryStore } from "./history_store.ts";
 
@@ -15,8 +16,6 @@ const MAX_ATTEMPTS = 3;
 const CALL_MS = 60_000;
 /** Number of events or incidents in one response. */
 const BATCH = 500;
-/** Difference between two clocks that is taken for the delay of the call, and ignored; milliseconds. */
-const SAME_CLOCK_MS = 2_000;
 
 export interface CatchUpOptions {
   nodeName: string;
@@ -64,7 +63,7 @@ export class CatchUp {
     ).sort((a, b) => Number(a.header!.incarnation - b.header!.incarnation));
     for (const { id, name } of chooseSources(sources, SOURCES - answered.size)) {
       try {
-        await this.#ask(id);
+        await this.#ask(id, { isLastAttempt: failures.get(id) === MAX_ATTEMPTS - 1 });
         answered.add(id);
       } catch (error) {
         if (signal.aborted) return;
@@ -74,7 +73,7 @@ export class CatchUp {
     }
   }
 
-  async #ask(nodeId: string): Promise<void> {
+  async #ask(nodeId: string, { isLastAttempt }: { isLastAttempt: boolean }): Promise<void> {
     const { network, store, nodeName, onMerged, signal } = this.#options;
     const excerpt: Excerpt = { coverage: [], incidents: [], events: [] };
     const request = { nowMs: Date.now(), coverage: [...store.coverage] };
@@ -84,6 +83,10 @@ export class CatchUp {
         timeoutMs: CALL_MS,
       })
     ) {
+      // The other node takes the delay of the request for a difference between the clocks, and shifts all its times by that.
+      if (part.coverage.length > 0 && Date.now() - request.nowMs > SAME_CLOCK_MS && !isLastAttempt) {
+        throw new Error("its answer is too late to compare the clocks");
+      }
       excerpt.coverage = [
         ...excerpt.coverage,
         ...part.coverage.map(({ fromMs, visibility }) => ({ fromMs, visibility })),
@@ -124,11 +127,11 @@ export function historyForPeers(
         .filter(({ startedAtMs, endedAtMs }) =>
           worstBetween(mine, startedAtMs, endedAtMs || nowMs) < Visibility.FULL
         );
+      // It does not vouch for the future.
+      yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
       const events = (await store.events((atMs) => isBetterCovered(atMs + offsetMs, { mine, theirs }))).map((
         event,
       ) => ({ ...event, atMs: event.atMs + offsetMs }));
-      // It does not vouch for the future.
-      yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
       for (let i = 0; i < Math.max(incidents.length, events.length); i += BATCH) {
         yield { incidents: incidents.slice(i, i + BATCH), events: events.slice(i, i + BATCH) };
       }

@@ -12,3 +12,5 @@ export const MAX_HISTORY_TEXT_LENGTH = 500;
 export const MAX_PERIODS = 200;
 /** Time after the end of an incident within which another crash or failed check continues it, milliseconds. */
 export const RELAPSE_MS = 600_000;
+/** Difference between two clocks that is taken for the delay of a call, and ignored; milliseconds. */
+export const SAME_CLOCK_MS = 2_000;

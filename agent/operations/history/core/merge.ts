@@ -4,6 +4,7 @@ import {
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { type Coverage, leadMs, visibilityAt, worstBetween } from "./coverage.ts";
+import { SAME_CLOCK_MS } from "./limits.ts";
 import { isAboutNode, topicOf } from "./observation.ts";
 import { ended } from "./outcomes.ts";
 
@@ -72,7 +73,8 @@ export function mergeIncidents(
     for (const own of same) matched.add(own);
     if (same.length === 0) {
       const seen = worst(comparison.mine, their);
-      if (seen < Visibility.FULL && seen <= their.visibility) merged.add(their);
+      const isKnown = byTopic.get(topicOf(their))?.some((own) => endsSameRun(own, their));
+      if (!isKnown && seen < Visibility.FULL && seen <= their.visibility) merged.add(their);
     } else if (same.every((own) => isBetter([their, own], comparison))) {
       for (const own of same) merged.delete(own);
       merged.add(withEndOf(their, same.at(-1)!));
@@ -93,6 +95,12 @@ function isOfReplaced(own: StoredIncident, all: Iterable<StoredIncident>): boole
   return absences.sort((a, b) => a.startedAtMs - b.startedAtMs).at(-1)?.outcome.startsWith("moved-") ?? false;
 }
 
+/** Recognizes an incident without its times, which differ between nodes once a clock has been set: a run is moved only once. */
+function endsSameRun(a: StoredIncident, b: StoredIncident): boolean {
+  return a.outcome.startsWith("moved-") && a.outcome === b.outcome &&
+    Object.entries(a.replicas).some(([id, startedAtMs]) => startedAtMs > 0 && b.replicas[id] === startedAtMs);
+}
+
 function overlap(a: StoredIncident, b: StoredIncident): boolean {
   // Nodes see a short incident at slightly different times.
   const slackMs = isAboutNode(a) ? 0 : SAME_EVENT_MS;
@@ -106,7 +114,7 @@ function isBetter(
 ): boolean {
   if (their.visibility !== own.visibility) return their.visibility > own.visibility;
   // Both starts are only bounds, of which the closer one counts.
-  if (own.visibility === Visibility.NONE && their.startedAtMs !== own.startedAtMs) {
+  if (own.visibility === Visibility.NONE && Math.abs(their.startedAtMs - own.startedAtMs) > SAME_CLOCK_MS) {
     return their.startedAtMs > own.startedAtMs === isAboutNode(own);
   }
   const fromMs = Math.min(their.startedAtMs, own.startedAtMs);
@@ -119,7 +127,9 @@ function isBetter(
 /** Returns an incident with the end that another account has, if its own node was away then. */
 function withEndOf(incident: StoredIncident, other: StoredIncident): StoredIncident {
   const { endedAtMs, outcome, outcomeDetail } = other;
-  const isEarlier = endedAtMs > incident.startedAtMs && endedAtMs < (incident.endedAtMs || Infinity);
+  // Without the margin, each exchange of the same account would shorten it by the delay of the call.
+  const isEarlier = endedAtMs > incident.startedAtMs &&
+    endedAtMs < (incident.endedAtMs || Infinity) - SAME_CLOCK_MS;
   if (!isAboutNode(incident) || !incident.hasGap || !isEarlier) return incident;
   const total = incident.outageMs +
     (incident.downSinceMs > 0 ? Math.max(0, endedAtMs - incident.downSinceMs) : 0);

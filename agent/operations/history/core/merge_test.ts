@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { StoredEventSchema, Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { bestOf, continued, type Coverage } from "./coverage.ts";
 import { MAX_PERIODS } from "./limits.ts";
-import { isSuperseded, mergeIncidents, missingEvents } from "./merge.ts";
+import { isSuperseded, mergeIncidents, missingEvents, shifted } from "./merge.ts";
 import { replica, told, Witness } from "./testing.ts";
 
 const { NONE, MINORITY, FULL } = Visibility;
@@ -69,6 +69,17 @@ Deno.test("after an outage of all nodes, the closest bounds remain", () => {
     coverage({ 0: FULL, 90: NONE, 500: FULL }),
   ]);
   assert.match(seen, /^100-500 .* stopped answering.* for up to 6 min 40 s.$/);
+});
+
+Deno.test("an account that returns with other times is neither shortened nor repeated", () => {
+  const gap = coverage({ 0: FULL, 70: NONE, 900: FULL }),
+    comparison = { mine: gap, theirs: gap, nowMs: 1_000_000 };
+  const { incidents } = new Witness().sees(500, { web: [lost(80, { isUnseen: true })] })
+    .sees(500, { web: [replica({ node: "n2" })] });
+  for (const offsetMs of [-10, 10, -3_600_000]) {
+    const returned = incidents.map((each) => shifted(each, offsetMs));
+    assert.deepEqual(mergeIncidents([incidents, returned], comparison), incidents);
+  }
 });
 
 Deno.test("the events of a gap are those of the other node, and a node's own once", () => {
