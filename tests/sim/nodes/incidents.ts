@@ -25,12 +25,15 @@ interface Incident {
   count: number;
   outageMs: number;
   failure: string;
+  endedAt: string | null;
 }
 
 /** Compares the incidents that a round adds on each machine with what the client has seen in it. */
 export class IncidentAudit {
   readonly #world: World;
   readonly #known = new Map<Machine, Incident[]>();
+  /** The accounts of all machines after all earlier rounds. */
+  #audited: Incident[] = [];
   #interruptedMs: number;
   #rolledBackMs = 0;
   #checkedMs = scheduler.nowMs;
@@ -52,9 +55,9 @@ export class IncidentAudit {
     const rolledBackMs = machines.reduce((sum, each) => sum + each.rolledBackMs, 0);
     const unseenMs = TOUCH_MS + rolledBackMs - this.#rolledBackMs;
     this.#rolledBackMs = rolledBackMs;
-    const earlier = [...this.#known.values()].flat();
+    const earlier = this.#audited = [...this.#audited, ...this.#known.values()].flat();
     for (const machine of machines) {
-      const added = await this.#readAdded(machine, earlier);
+      const added = await this.#readAdded(machine, { earlier, roundMs });
       for (const { failure, outageMs } of added) {
         record(machine.name, `incident: ${seconds(outageMs)}: ${failure}`);
       }
@@ -76,8 +79,11 @@ export class IncidentAudit {
     }
   }
 
-  /** Returns the new incidents, and what relapses have added to the known ones. Times do not identify them, because clocks jump. */
-  async #readAdded(machine: Machine, earlier: readonly Incident[]): Promise<Incident[]> {
+  /** Returns the round's incidents, and what its relapses have added to known ones. Asserts that no older incident has grown. */
+  async #readAdded(
+    machine: Machine,
+    { earlier, roundMs }: { earlier: readonly Incident[]; roundMs: number },
+  ): Promise<Incident[]> {
     const { incidents }: { incidents: Incident[] } = await ask(machine, "apps shop");
     const own = this.#known.get(machine) ?? [], known = new Set(own);
     this.#known.set(machine, incidents);
@@ -86,10 +92,14 @@ export class IncidentAudit {
       return found && known.delete(found) ? found : undefined;
     };
     const changed = incidents.filter((now) => !take((each) => isEqual(each, now)));
-    // After a crash, a node replaces its latest accounts by those of another node.
-    const isFetched = (now: Incident) =>
-      earlier.some((each) => isEqual(each, now)) && !own.some((each) => isEqual(each, now));
-    return changed.filter((now) => !isFetched(now)).map((now) => {
+    // After a gap, a node takes or combines the accounts of others, also of earlier rounds. Those have ended before the calm.
+    const calmMs = Date.now() + machine.clockOffsetMs - roundMs - CORRECTED_MS / 2;
+    const isOld = ({ endedAt }: Incident) => endedAt !== null && Date.parse(endedAt) < calmMs;
+    for (const { kind, outageMs, failure } of changed.filter(isOld)) {
+      const account = earlier.find((each) => each.kind === kind && each.outageMs >= outageMs);
+      assert(account, `${machine.name} reports ${seconds(outageMs)} for an earlier round: ${failure}`);
+    }
+    return changed.filter((now) => !isOld(now)).map((now) => {
       const { outageMs = 0, count = 0 } = take(({ kind, count }) => kind === now.kind && count < now.count) ??
         {};
       return { ...now, outageMs: now.outageMs - outageMs, count: now.count - count };
