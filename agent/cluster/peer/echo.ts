@@ -19,16 +19,20 @@ export const FULL_SIZES: readonly number[] = [1_420, 1_500];
 export const SMALL_SIZES: readonly number[] = [1];
 /** Most that one connection gets back, bytes. */
 export const MAX_ECHO_BYTES = 3_000;
-/** Time after which either side closes the connection, milliseconds. */
-const ECHO_MS = 3_000;
+/** Time after which either side closes the connection, milliseconds. It lets a kernel that probes the MTU find it in both directions. */
+export const ECHO_MS = 8_000;
 
 /** Reports whether the agent at an address returns messages of these sizes, one after the other, in time, and before `signal` aborts. Never throws. */
 export async function echoes(
   { host, port }: HostPort,
-  { sizes, signal }: { sizes: readonly number[]; signal: AbortSignal },
+  { sizes, signal, timeoutMs = ECHO_MS }: {
+    sizes: readonly number[];
+    signal: AbortSignal;
+    timeoutMs?: number;
+  },
 ): Promise<boolean> {
   if (signal.aborted) return false;
-  using scope = new AbortScope([signal], { timeoutMs: ECHO_MS, ignoresStalls: true });
+  using scope = new AbortScope([signal], { timeoutMs, ignoresStalls: true });
   const socket = net.connect({ host, port }).setNoDelay(true);
   const unsent = [...sizes];
   let missingBytes = 0;

@@ -8,6 +8,8 @@ import type { Probe } from "./prober.ts";
 const PROBE_FILE = "disk-probe";
 /** ENOMEM, ENFILE and EMFILE, which say nothing about a disk. */
 const OUT_OF_RESOURCES = /os error (12|23|24)\b/;
+/** Time within which an echo is prompt, milliseconds. A full-sized one has several times as long, so a congested link is not a bad one. */
+const PROMPT_MS = 2_000;
 
 /** Writes a byte to the disk. It does so in place, so that it need not wait for the file system's journal. A full disk passes. */
 export function diskProbe(dataDir: string): Probe {
@@ -46,20 +48,20 @@ export function runtimeProbe(
 
 /**
  * Exchanges a full-sized message with the first of a few `peers`, or else with any. Fails only if one of them returns a small message
- * meanwhile, because a peer that is slow or gone says nothing about this node's link.
+ * promptly meanwhile, because a peer that is slow or gone says nothing about this node's link.
  */
-export function networkProbe(peers: () => HostPort[], signal: AbortSignal): Probe {
-  const anyEchoes = async (addresses: HostPort[], sizes: readonly number[]) =>
-    (await Promise.all(addresses.map((each) => echoes(each, { sizes, signal })))).includes(true);
+export function networkProbe(peers: () => HostPort[], signal: AbortSignal, echo = echoes): Probe {
+  const anyEchoes = (addresses: HostPort[], sizes: readonly number[], timeoutMs?: number) =>
+    Promise.any(
+      addresses.map(async (each) => await echo(each, { sizes, signal, timeoutMs }) || Promise.reject()),
+    )
+      .catch(() => false);
   return {
     async run() {
       const addresses = peers();
-      if (await anyEchoes(addresses.slice(0, 1), FULL_SIZES)) return;
-      const [large, small] = await Promise.all([
-        anyEchoes(addresses, FULL_SIZES),
-        anyEchoes(addresses, SMALL_SIZES),
-      ]);
-      if (small && !large) {
+      if (await anyEchoes(addresses.slice(0, 1), FULL_SIZES, PROMPT_MS)) return;
+      const large = anyEchoes(addresses, FULL_SIZES);
+      if (await anyEchoes(addresses, SMALL_SIZES, PROMPT_MS) && !await large) {
         throw new Error("other nodes answer small messages, but no full-sized ones");
       }
     },
