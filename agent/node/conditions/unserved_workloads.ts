@@ -92,7 +92,8 @@ function isAffected(
   const volumes = volumeNames(spec.mounts);
   if (volumes.some((name) => failedVolumes.includes(name))) return true;
   // Its own files are on that disk. Volumes may be on another one, and report their failure themselves.
-  if (conditions.includes("disk") && volumes.length === 0) return true;
+  const needsNoDisk = spec.security?.isReadOnly && health?.status === "healthy";
+  if (conditions.includes("disk") && volumes.length === 0 && !needsNoDisk) return true;
   const needsStart = phase !== "running" || (health?.status === "unhealthy" && spec.health.restarts);
   // Until a move has ended, its source decides where the workload runs.
   return conditions.length > 0 && needsStart && record.takenFrom === undefined;
