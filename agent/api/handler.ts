@@ -27,6 +27,7 @@ import {
   accessTable,
   guardDisk,
   guardHostPrivileges,
+  guardLink,
   limitToScopes,
   stopAtLostAccess,
   warnOfMinority,
@@ -65,7 +66,7 @@ export interface ApiHandlerOptions {
   guard: GuardPolicy;
   audit: Audit;
   view: ScopeView;
-  core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "headcount">;
+  core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "hasWorseLink" | "headcount">;
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
   log: Log;
   /** Receives the outcome of each call. */
@@ -95,6 +96,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
       translateErrors(log),
       limitToScopes(table),
       guardHostPrivileges(table, view),
+      guardLink(table, core),
       warnOfMinority(table, core),
       guardDisk(table, ballast),
     ],

@@ -1,6 +1,7 @@
 import { isMessage, type Message } from "@bufbuild/protobuf";
 import { Code, ConnectError, createContextKey, type Interceptor } from "@connectrpc/connect";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
@@ -89,6 +90,22 @@ export function guardDisk(
     const { stores, freesSpace } = table.get(callName(request.method))!;
     if (stores !== undefined) await ballast.requireRoom(stores);
     if (freesSpace) await ballast.makeRoom("removal");
+    return await next(request);
+  };
+}
+
+/** Returns an interceptor that refuses changes of applications on a node that the others take for failed because of its link. */
+export function guardLink(table: AccessTable, core: Pick<ClusterCore, "hasWorseLink">): Interceptor {
+  return (next) => async (request) => {
+    if (
+      core.hasWorseLink && request.service === AppService &&
+      table.get(callName(request.method))!.isOverridable
+    ) {
+      throw new ConnectError(
+        "Cannot change the application: this node's link passes only small packets; run the command on another node",
+        Code.FailedPrecondition,
+      );
+    }
     return await next(request);
   };
 }

@@ -50,7 +50,7 @@ export class LaterWings {
 
   /** Publishes this node's state. */
   readonly onChange = () => this.opened.wings?.scheduling.placement.local.changed();
-  readonly conditions = () => this.opened.wings?.cluster.core.reads.conditions(this.#node.nodeId) ?? [];
+  readonly conditions = () => this.opened.wings?.cluster.core.barringConditions ?? [];
   readonly addressSupply = () => this.opened.wings?.cluster.subnets.supply;
   /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */
   readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();

@@ -74,7 +74,7 @@ export interface WorkloadManagerOptions {
   backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
-  /** Returns the conditions of this node. With any, it admits no workload. */
+  /** Returns the conditions for which this node admits no workload. */
   conditions?: () => readonly Condition[];
   /** Disk space for the time when the disk is full; absent for none. */
   ballast?: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;

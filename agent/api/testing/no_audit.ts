@@ -30,7 +30,7 @@ export function testHandler(
       find: () => assert.fail("no client has a scope"),
       apps: { names: new Set<string>(), releases: () => [] },
     },
-    core: { hasMajority: true, hasBadLink: false, headcount: { alive: 1, known: 1 } },
+    core: { hasMajority: true, hasBadLink: false, hasWorseLink: false, headcount: { alive: 1, known: 1 } },
     ballast: { makeRoom: done, requireRoom: done },
     log: silentLog,
     count() {},

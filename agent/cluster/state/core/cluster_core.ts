@@ -36,7 +36,7 @@ import { StateTracker } from "./state_tracker.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./witnesses.ts";
-import { conditionText, type ProbeResults } from "./liveness/conditions.ts";
+import { type Condition, conditionText, type ProbeResults } from "./liveness/conditions.ts";
 
 /** Least time between two effects `message-refused`, so that a member cannot fill the log; milliseconds. */
 const REFUSAL_REPORT_MS = 60_000;
@@ -278,7 +278,8 @@ export class ClusterCore {
   /** Handles the result of the effect `ask-witness`. */
   witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
     // A small answer can pass a bad link, and does not show that its node can serve.
-    if (this.#context.table.get(question.nodeId)?.hasBadLink) return [];
+    const view = this.#context.table.get(question.nodeId);
+    if (view?.hasBadLink && view.life !== "live") return [];
     return this.#input(nowMs, () => this.#failover.witnesses.answered(question, unreachable));
   }
 
@@ -467,6 +468,17 @@ export class ClusterCore {
   /** Whether this node's link passes only small packets, so that it hears the others but exchanges no records with them. */
   get hasBadLink(): boolean {
     return this.#context.probes.failed.includes("network");
+  }
+
+  /** Whether this node has a bad link and another live one has not, so that it counts as failed there. */
+  get hasWorseLink(): boolean {
+    return this.hasBadLink &&
+      this.#context.ring.others.some(({ life, hasBadLink }) => life === "live" && !hasBadLink);
+  }
+
+  /** The conditions for which this node admits no workload. A bad link that all have is none, because no other node would do better. */
+  get barringConditions(): Condition[] {
+    return this.#context.probes.failed.filter((each) => each !== "network" || this.hasWorseLink);
   }
 
   /** Ids of the members whose volumes the next agent does not restore until it has seen them, if this one is stopped now. */

@@ -465,3 +465,16 @@ Deno.test("rule 4h: no condition restores a backup, but the death of its node do
     assert.notDeepEqual(started(bench), []);
   }
 });
+
+Deno.test("a bad link that all nodes have prevents neither admissions nor the failover of a dead node", () => {
+  const bench = cluster([withSecret()]), b = bench.cores.get("b")!;
+  for (const id of ["a", "c"]) probed(bench, id, { inDoubt: ["network"] });
+  probed(bench, "b", { failed: ["network"] });
+  assert.deepEqual(b.barringConditions, ["network"]);
+  for (const id of ["a", "c"]) probed(bench, id, { failed: ["network"] });
+  bench.advance(10_000);
+  assert.deepEqual(b.barringConditions, []);
+  fail(bench, "a");
+  bench.advance(8_000);
+  assert.equal(started(bench)[0]?.id, ID);
+});
