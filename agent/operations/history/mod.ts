@@ -50,7 +50,10 @@ export function openHistory(
     store,
     respawns: respawn,
     hasBypasses,
-    seesCluster: () => core.hasMajority && !core.hasBadLink && (core.headcount.alive > 1 || !isAwaiting()),
+    // Without its disk, a node gets no records, and so misses the rollouts of the others.
+    seesCluster: () =>
+      core.hasMajority && !core.hasBadLink &&
+      (core.headcount.alive > 1 ? !core.barringConditions.includes("disk") : !isAwaiting()),
     isInformed: () => !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1),
     askOthers: () => catchUp.restart(),
     log,

@@ -25,7 +25,7 @@ import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import type { AbsentHolder, AppStep } from "./core/situation.ts";
-import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { conditionsOf, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -146,6 +146,7 @@ export class AppController implements Disposable {
           to,
           previousNodeId,
           lostNodeId,
+          exclude: lostNodeId === undefined ? undefined : new Set([lostNodeId]),
           isReturning,
           signal,
           by,
@@ -252,7 +253,7 @@ export interface LiveAppsViewOptions {
   store: AppStore;
   core: Pick<
     ClusterCore,
-    "nodes" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
+    "nodes" | "reads" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
   >;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers" | "declaredBy">;
@@ -296,16 +297,22 @@ export class LiveAppsView implements AppsView {
 
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
     const { core, enrolled, volumeRecords } = this.#options;
-    const [nodeId] = core.unreachable(this.holdersOf(volumes));
+    const registers = volumes.flatMap((name) => volumeRecords.registers(name));
+    const holders = this.holdersOf(volumes), mirrored = registers.filter(isMirrored);
+    // A condition restores no backup.
+    const ailing = mirrored.length < registers.length
+      ? undefined
+      : mirrored.find(({ holder }) => startsNothing(core.reads.conditions(holder)))?.holder;
+    const [nodeId = ailing] = core.unreachable(holders);
     if (nodeId === undefined) return undefined;
     const life = core.nodes().find(({ id }) => id === nodeId)?.life;
-    const mirrored = volumes.flatMap((name) => volumeRecords.registers(name)).filter(isMirrored);
     return {
       nodeId,
       hasMirrors: mirrored.length > 0,
       hasUnmounted: mirrored.some(({ mirroring }) => mirroring!.isClean),
       lacksMajority: mirrored.some((value) => !hasLiveMajority(value, this.isLive)),
-      hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId),
+      hasFailed: (life === "live" && nodeId === ailing) || life === "failed" || life === "stale" ||
+        enrolled.isDenied(nodeId),
     };
   }
 
@@ -315,9 +322,10 @@ export class LiveAppsView implements AppsView {
       const live = this.#options.core.nodes().filter(({ life, kind }) =>
         life === "live" && kind === "hypercore"
       );
-      // A controller must store the progress of its rollouts.
-      const able = live.filter((node) => !conditionsOf(node).includes("disk"));
-      this.#ranking = { nodes: new Rendezvous(able.map(({ id }) => id)), atMs: nowMs };
+      // A controller must store the progress of its rollouts, and call other nodes. If none can, each does what it can.
+      const able = live.filter((node) => conditionsOf(node).every((each) => each === "runtime"));
+      const ids = (able.length > 0 ? able : live).map(({ id }) => id);
+      this.#ranking = { nodes: new Rendezvous(ids), atMs: nowMs };
     }
     const rank = this.#ranking.nodes.position(`app/${application}`, this.#options.nodeId, { most: MAX_RANK });
     return rank < 0 || rank >= MAX_RANK ? Infinity : rank;

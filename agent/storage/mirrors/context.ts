@@ -39,8 +39,8 @@ export interface MirrorContext {
   moveAway: (id: string) => Promise<void>;
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
   evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
-  /** Returns the requests of the workloads that a node has given up. */
-  givenUpBy: (nodeId: string) => VmSpawnRequest[];
+  /** Reports whether a node has given up a workload that passes `isUser`, or has none left and could start none. */
+  hasGivenUp: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
   /** Emits a message to `hypercore events`. */
   note: (text: string) => void;
   /** Aborts when the agent stops. */

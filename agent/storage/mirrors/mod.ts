@@ -9,6 +9,8 @@ import type { Registry } from "prom-client";
 import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../../runtime/mirror/contract.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
+import { startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import { mirrorHost } from "../../spec/agent_ports.ts";
@@ -88,9 +90,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   return {
     takeovers,
     failedVolumes() {
-      const isAiling = options.cluster.core.reads.conditions(options.nodeId).some((each) =>
-        each !== "network"
-      );
+      const isAiling = startsNothing(options.cluster.core.reads.conditions(options.nodeId));
       return held.list().filter((each) =>
         each.hasDiskFailed || (isAiling && each.status.problem !== undefined)
       )
@@ -181,10 +181,14 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
         .map(({ workload }) => workload.id);
       options.cluster.driver.input((nowMs) => core.evacuate(nowMs, { ids, from }));
     },
-    givenUpBy: (from) =>
-      core.reads.workloadIds(from).flatMap((id) => core.reads.instances(id))
-        .filter(({ nodeId, workload }) => nodeId === from && workload.givenUp !== "")
-        .flatMap(({ workload }) => workload.sourceRequest ?? []),
+    hasGivenUp(from, isUser) {
+      const users = core.reads.workloadIds(from).flatMap((id) => core.reads.instances(id))
+        .filter(({ nodeId, workload: { sourceRequest } }) =>
+          nodeId === from && sourceRequest && isUser(sourceRequest)
+        );
+      return users.some(({ workload }) => workload.givenUp !== "") ||
+        (startsNothing(core.reads.conditions(from)) && users.every(({ workload }) => hasEnded(workload)));
+    },
     note(text) {
       log.info("mirrors", { note: text });
       events.emit(config.nodeName, { case: "note", value: text });

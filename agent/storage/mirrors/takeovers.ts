@@ -204,9 +204,11 @@ export class Takeovers {
   }
 
   #isGivenUp({ id, holder }: Register): boolean {
-    const { groups, givenUpBy } = this.#context;
-    return givenUpBy(holder).some((request) =>
-      groups.ofWorkload(requestedVolumes(request), request.replica).some((value) => value.id === id)
+    const { groups, hasGivenUp } = this.#context;
+    return hasGivenUp(
+      holder,
+      (request) =>
+        groups.ofWorkload(requestedVolumes(request), request.replica).some((value) => value.id === id),
     );
   }
 

@@ -122,6 +122,13 @@ export const OF_AILING_MACHINES = {
       assert(await world.deploy(third), "the update fails");
     },
   },
+  "the holder's disk fails as an update begins": {
+    maxWaitMs: RETURN_MS,
+    async story(world, { holder, third }) {
+      holder.disk.failure = "EROFS";
+      await world.deploy(third);
+    },
+  },
 } satisfies Record<string, Fault>;
 
 function forEachAilment<Who extends string>(who: Who, faultOf: (ailment: Ailment) => Fault) {
@@ -155,6 +162,10 @@ function oneAils(role: keyof Roles, ailment: Ailment): Fault["story"] {
         check.out.includes(conditionText([ailment.condition])!),
         `check on ${machine.name} hides the condition`,
       );
+    }
+    if (ailment.condition === "network") {
+      const { err } = await ailing.run("scale site/web=1");
+      assert.match(err, /run the command on another node/, "a change without effect is accepted");
     }
     world.afterRound = () => removeSite(world);
   };

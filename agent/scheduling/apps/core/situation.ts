@@ -41,7 +41,7 @@ export interface Situation {
   memory: AppMemory;
 }
 
-/** An unreachable node with volumes. */
+/** An unreachable node with volumes, or one with mirrored volumes whose disk or runtime fails. */
 export interface AbsentHolder {
   nodeId: string;
   /** Whether it is known to have failed, or was revoked. Otherwise its agent may have been stopped on purpose. */

@@ -128,7 +128,9 @@ export class StartPlan {
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
     if (holder.lacksMajority || !failover.failsOver || isRescheduled) return;
-    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + failover.afterMs, nowMs)) {
+    // A live node has said itself that it cannot start the replica.
+    const waitMs = this.#situation.isLive(holder.nodeId) ? 0 : MISSING_MS + failover.afterMs;
+    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, waitMs, nowMs)) {
       this.start(replica, holder.nodeId);
     }
   }
@@ -161,7 +163,7 @@ export class StartPlan {
       id,
       request: this.#request(replica),
       generation: Number(halted?.generation ?? 0) + 1,
-      to: replica.node?.id ?? dataOn ?? this.#plannedNode(replica),
+      to: replica.node?.id ?? (dataOn === lostNodeId ? undefined : dataOn) ?? this.#plannedNode(replica),
       previousNodeId: rollout.halted.find((each) => each.id === predecessor)?.nodeId,
       lostNodeId,
       isReturning,

@@ -42,6 +42,11 @@ export function conditionsOf({ header, hasBadLink }: ConditionSource): Condition
   return names.filter((name): name is Condition => Object.hasOwn(CONDITIONS, name));
 }
 
+/** Reports whether a node with these conditions is unable to start containers. */
+export function startsNothing(conditions: readonly Condition[]): boolean {
+  return conditions.some((each) => each !== "network");
+}
+
 /** Returns a clause about a node, such as "it cannot write to its disk"; undefined without conditions. */
 export function conditionText(conditions: readonly Condition[]): string | undefined {
   return conditions.map((each) => CONDITIONS[each].text).join(", and ") || undefined;
