@@ -269,11 +269,10 @@ function tokenFromFile(dataDir: string, io: Io): string | undefined {
       return undefined;
     }
     throw new CommandError(
-      `Cannot read the token "${dataDir}/${TOKEN_FILE}": ${(error as Error).message}`,
+      `Cannot read the token "${dataDir}/${TOKEN_FILE}": ${(error as Error).message}; ` +
+        "check that disk, or run the command on another node",
       1,
-      {
-        cause: error,
-      },
+      { cause: error },
     );
   }
 }
