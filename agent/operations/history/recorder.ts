@@ -57,6 +57,7 @@ export class Recorder implements Disposable {
   #timer: ReturnType<typeof setTimeout> | undefined;
   #ticks = 0;
   #startedMs: number;
+  #cutOffUntilMs: number | undefined;
   /** When the latest absence that this node may have imagined has ended, until the others have been asked about it. */
   #doubtfulEndMs: number | undefined;
 
@@ -125,6 +126,7 @@ export class Recorder implements Disposable {
   clockStepped(stepMs: number): void {
     this.#startedMs += stepMs;
     if (this.#doubtfulEndMs !== undefined) this.#doubtfulEndMs += stepMs;
+    if (this.#cutOffUntilMs !== undefined) this.#cutOffUntilMs += stepMs;
     this.#tracker.clockStepped(stepMs);
   }
 
@@ -163,6 +165,8 @@ export class Recorder implements Disposable {
     const before = this.#visibility, visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
     if (visibility === before) return;
     this.#visibility = visibility;
+    // The nodes that make up the new majority were heard just before.
+    if (before === Visibility.MINORITY) this.#cutOffUntilMs = nowMs - HEARTBEAT_MS;
     if (before !== Visibility.FULL) store.cover(nowMs, visibility);
     else this.#loseMajority(nowMs);
     if (visibility === Visibility.FULL) askOthers();
@@ -219,7 +223,10 @@ export class Recorder implements Disposable {
         }
         if (awaitsState(observation)) waiting.push(subject);
         const moment = { nowMs, visibility: this.#visibility, incidents: store.incidents(subject) };
-        const incidents = this.#tracker.observe(observation, moment);
+        const incidents = this.#tracker.observe(observation, {
+          ...moment,
+          cutOffUntilMs: this.#cutOffUntilMs,
+        });
         for (const incident of incidents) store.putIncident(incident);
         if (incidents.some((each) => each.endedAtMs > 0 && this.#isDoubtful(each))) {
           this.#doubtfulEndMs = nowMs;

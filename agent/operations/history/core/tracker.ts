@@ -24,6 +24,8 @@ export interface Moment {
   /** Milliseconds since the epoch. */
   nowMs: number;
   visibility: Visibility;
+  /** Until when this node was last without a majority. A silence that has begun before may be its own; milliseconds since the epoch. */
+  cutOffUntilMs?: number;
   /** The incidents of the observed subject so far. */
   incidents: readonly StoredIncident[];
 }
@@ -129,12 +131,13 @@ function withFault(
   const recent = isRelapse ? last : undefined;
   const known = open.get(topic) ??
     (recent && { ...recent, endedAtMs: 0, replicas: {}, count: recent.count + Number(fault.count === 0) });
+  const wasCutOff = kind === "node-down" && sinceMs < (options.cutOffUntilMs ?? 0);
   const incident = known ?? create(StoredIncidentSchema, {
     ...about,
     applicationId: applicationIds?.[0],
     // With the start of an incident that has ended, it would replace that one.
     startedAtMs: Math.max(sinceMs, last?.endedAtMs ?? 0),
-    visibility: fault.isUnseen ? Visibility.NONE : visibility,
+    visibility: fault.isUnseen ? Visibility.NONE : wasCutOff ? Visibility.MINORITY : visibility,
     hasGap: fault.isUnseen && isAboutNode(fault),
     isNoticedLate: kind === "stalled" && !fault.state.stall?.waitedMs,
     hasHttp: !fault.isBypassed &&
