@@ -178,6 +178,7 @@ export class WorkloadContext {
       steadyMs: options.steadyMs,
       setTimer: options.setTimer,
       random: options.random,
+      hasRuntimeFailed: () => options.conditions?.().includes("runtime") ?? false,
       onResult: (workload, { status, reason }) => this.#checked(workload, { status, reason }),
       onProven: (workload) => {
         workload.endProbation();

@@ -252,6 +252,7 @@ export async function startManager(
     volumes?: WorkloadManagerOptions["volumes"];
     devices?: WorkloadManagerOptions["devices"];
     ballast?: WorkloadManagerOptions["ballast"];
+    conditions?: WorkloadManagerOptions["conditions"];
     observe?: WorkloadManagerOptions["observe"];
     dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
   } = {},
@@ -283,6 +284,7 @@ export async function startManager(
     drainMs: DRAIN_MS,
     sleepGates,
     ballast: given.ballast,
+    conditions: given.conditions,
     policies: given.policies ?? NO_POLICIES,
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },

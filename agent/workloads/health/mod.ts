@@ -26,6 +26,8 @@ export interface HealthChecksOptions {
   /** Starts a timer. Returns a function that cancels it. */
   setTimer: (callback: () => void, delayMs: number) => () => void;
   random: () => number;
+  /** Reports whether this node has found that its container runtime does not work. */
+  hasRuntimeFailed: () => boolean;
   /** Called when the health status of a workload changes, and after each further check while the workload is unhealthy. */
   onResult: (workload: Workload, schedule: HealthSchedule) => void;
   /** Called when a workload has run for the time of its probation. */
@@ -69,7 +71,7 @@ export class HealthChecks implements AsyncDisposable {
     }
     const status = record.health ?? "starting";
     workload.health = { status, reason: "" };
-    const { engine, nowMs, steadyMs, setTimer, random, onResult } = this.#options;
+    const { engine, nowMs, steadyMs, setTimer, random, onResult, hasRuntimeFailed } = this.#options;
     const ageMs = nowMs() - record.startedAtMs;
     const schedule = new HealthSchedule(check.timing, { status, ageMs, nowMs: steadyMs(), random });
     const probe = openProbe(check.test, { container, engine });
@@ -81,6 +83,7 @@ export class HealthChecks implements AsyncDisposable {
       steadyMs,
       setTimer,
       onResult,
+      hasRuntimeFailed,
     };
     this.#watches.set(id, new HealthWatch(workload, container, options));
   }
@@ -125,7 +128,8 @@ export class HealthChecks implements AsyncDisposable {
   }
 }
 
-interface HealthWatchOptions extends Pick<HealthChecksOptions, "steadyMs" | "setTimer" | "onResult"> {
+interface HealthWatchOptions
+  extends Pick<HealthChecksOptions, "steadyMs" | "setTimer" | "onResult" | "hasRuntimeFailed"> {
   schedule: HealthSchedule;
   probe: Probe;
   places: Semaphore;
@@ -185,7 +189,8 @@ class HealthWatch implements AsyncDisposable {
   #act(): void {
     if (this.#schedule.isChecking) {
       return this.#update((nowMs) => {
-        if (this.#schedule.poll(nowMs)?.kind === "cancel") this.#check?.abort(new Error("timed out"));
+        const action = this.#schedule.poll(nowMs, { hasRuntimeFailed: this.#options.hasRuntimeFailed() });
+        if (action?.kind === "cancel") this.#check?.abort(new Error("timed out"));
       });
     }
     void this.#begin();

@@ -88,6 +88,28 @@ Deno.test("an unhealthy workload is restarted by its policy if it asks for that"
   assert.equal(workloadState(restarted, "").exitReason, "unhealthy");
 });
 
+Deno.test("a check that a failed runtime does not launch leaves the workload healthy", async () => {
+  const clock = new FakeClock(), conditions: "runtime"[] = [];
+  const { engine } = checkedEngine(clock);
+  const { manager, proxy } = await startManager({ engine, clock, conditions: () => conditions });
+  await using _manager = manager;
+  const workload = await manager.spawn(request());
+  await pass(clock, 1_000);
+  engine.exec = (_id, { signal }) => untilAborted(new Promise<never>(() => {}), signal!);
+  const afterChecks = async () => {
+    for (let i = 0; i < 10; i++) await pass(clock, INTERVAL_MS);
+    return [workload.health?.status, proxy.routes.length];
+  };
+  conditions.push("runtime");
+  assert.deepEqual(await afterChecks(), ["healthy", 1]);
+  conditions.pop();
+  assert.deepEqual(
+    await afterChecks(),
+    ["unhealthy", 0],
+    "with a working runtime, the container is the cause",
+  );
+});
+
 Deno.test("rule 8: concurrent health checks are limited, and others wait without failing", async () => {
   const clock = new FakeClock();
   const { engine } = checkedEngine(clock);

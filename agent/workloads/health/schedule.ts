@@ -83,8 +83,8 @@ export class HealthSchedule {
     return Math.max(this.#timing.timeoutMs, this.#launchedMs === undefined ? LAUNCH_TIMEOUT_MS : 0);
   }
 
-  /** Returns the action that is due, if any. A check that has timed out counts as failed. */
-  poll(nowMs: number): CheckAction | undefined {
+  /** Returns the action that is due, if any. A check that has timed out counts as failed, unless a failed runtime has not launched it. */
+  poll(nowMs: number, { hasRuntimeFailed = false } = {}): CheckAction | undefined {
     if (nowMs < this.nextMs) return undefined;
     if (this.#checkingMs === undefined) {
       this.#checkingMs = nowMs;
@@ -93,7 +93,8 @@ export class HealthSchedule {
     }
     const check = this.#checks;
     const reason = `no result within ${this.#timeoutMs / 1000} s`;
-    this.finish(check, { outcome: "failed", reason }, nowMs);
+    const outcome = hasRuntimeFailed && this.#launchedMs === undefined ? "unknown" : "failed";
+    this.finish(check, { outcome, reason }, nowMs);
     return { kind: "cancel", check };
   }
 
