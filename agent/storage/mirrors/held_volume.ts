@@ -23,6 +23,8 @@ const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
 const IDLE_WATCH_MS = 2_000;
 /** Delay after a conversion, comparison or move that has failed, milliseconds. */
 const RETRY_MS = 60_000;
+/** Delay after a failed mount while the disk fails, milliseconds. Each attempt changes the register. */
+const BAD_DISK_REMOUNT_MS = 10_000;
 /** Interval of comparisons, milliseconds. */
 const COMPARE_MS = 7 * 86_400_000;
 /** Time after which waiting writes fail, milliseconds. Until then their processes cannot be killed, nor the machine shut down. */
@@ -54,6 +56,8 @@ export class HeldVolume {
   #healthyUntilMs = 0;
   /** Set while {@linkcode MAX_SHORT_MS} is running. */
   #shortSinceMs: number | undefined;
+  /** The latest mount that the supervision has tried, if it has failed. */
+  #failedMount: { error: unknown; retryAtMs: number } | undefined;
 
   constructor(context: MirrorContext, value: Register) {
     this.#context = context;
@@ -264,13 +268,16 @@ export class HeldVolume {
   }
 
   async #reopen(): Promise<void> {
-    const { directories, files } = this.#context;
-    const { mount, mount: { name } } = this;
+    const { directories, files, nodes, nodeId } = this.#context;
+    const { mount, mount: { name } } = this, failed = this.#failedMount;
+    if (failed && performance.now() < failed.retryAtMs && !nodes.canStore(nodeId)) throw failed.error;
+    this.#failedMount = undefined;
     try {
       if (await mount.isBroken()) await this.#restart("its mount has failed");
       await this.#makeDirectory();
       await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
     } catch (error) {
+      this.#failedMount = { error, retryAtMs: performance.now() + BAD_DISK_REMOUNT_MS };
       const isUnusable = !await files.has(mount.primary.copyId) || await files.refusal(0) !== undefined;
       if (isUnusable && this.#canLeave()) await this.#leave();
       await this.#leaveIfShort(error);

@@ -1,0 +1,33 @@
+import assert from "node:assert/strict";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import type { Register } from "../volumes/core/register.ts";
+import type { MirrorContext } from "./context.ts";
+import { HeldVolume } from "./held_volume.ts";
+
+Deno.test("a holder with a bad disk seldom retries its mount, but at once when the disk works again", async () => {
+  using time = new FakeTime();
+  let canStore = false, attempts = 0;
+  const value = { id: "v", name: "data", holder: "a", copyId: "c" } as Register;
+  const held = new HeldVolume(
+    fake<MirrorContext>({
+      nodeId: "a",
+      nodes: { canStore: () => canStore },
+      registers: { records: { get: () => value } },
+      files: { has: () => Promise.reject(new Error("input/output error")) },
+      store: { path: () => "/volumes/data", dataPath: () => "/volumes/data/_data" },
+      log: { warn() {} },
+    }),
+    value,
+  );
+  held.mount.isBroken = () => Promise.reject(new Error(`attempt ${++attempts} fails`));
+  const running = held.run();
+  await time.run(sleep(25_000));
+  assert.equal(attempts, 3);
+  canStore = true;
+  await time.run(sleep(1_000));
+  assert(attempts > 3);
+  held.end();
+  await time.run(running);
+});
