@@ -1,4 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { conditionRefusal, startsNothing } from "../cluster/state/core/liveness/conditions.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
@@ -29,7 +30,11 @@ export async function restartWorkload(
   workload: Workload,
   { graceMs }: { graceMs?: number } = {},
 ): Promise<void> {
-  const { id, spec } = workload;
+  const { id, spec } = workload, conditions = context.options.conditions?.() ?? [];
+  // Checked outside the queue, which a hung runtime may block.
+  if (startsNothing(conditions)) {
+    throw refusal(id, `its node could not start it, because ${conditionRefusal(conditions)}`);
+  }
   await context.queue.run(id, async () => {
     if (context.isShuttingDown) throw refusal(id, "its node is shutting down");
     if (spec.job !== undefined) throw refusal(id, "it is a job, which runs once");

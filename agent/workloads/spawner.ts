@@ -29,7 +29,7 @@ import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 import { parseContainerOptions } from "../spec/container_options.ts";
-import { conditionText } from "../cluster/state/core/liveness/conditions.ts";
+import { conditionRefusal } from "../cluster/state/core/liveness/conditions.ts";
 
 /** Maximum number of volumes that a warning lists by path. */
 export const MAX_NAMED_VOLUMES = 8;
@@ -116,7 +116,7 @@ export async function checkAdmission(
  */
 export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
   const { runtimeCheck, ballast, engine } = context.options;
-  const failure = runtimeCheck?.failure ?? conditionText(context.options.conditions?.() ?? []);
+  const failure = runtimeCheck?.failure ?? conditionRefusal(context.options.conditions?.() ?? []);
   if (failure !== undefined) throw new RuntimeError("precondition", `Cannot admit the workload: ${failure}`);
   checkRunning(context);
   await ballast?.requireRoom("spawn the workload");

@@ -12,6 +12,7 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded, isServing } from "../../cluster/state/core/instances.ts";
+import { conditionRefusal, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -22,6 +23,7 @@ import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import { howToLeave, pinnedFolders } from "../../spec/folders.ts";
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -285,10 +287,20 @@ export class ClusterMoves {
     }).catch(async (error) => {
       // Gossip may not have told yet that the new instance is gone, or that the workload was stopped.
       if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
-      throw error;
+      const needsSource = involved.size > 1 && requestedVolumes(request).length > 0;
+      throw needsSource && !signal.aborted ? this.#blameSource(workload, error) : error;
     });
     await this.#catchUp(placedOn);
     return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
+  }
+
+  /** Replaces the error of a move's target if the source has a condition, with which it cannot hand over volumes. */
+  #blameSource({ id, nodeId, nodeName }: Movable, cause: unknown): unknown {
+    const conditions = this.#options.core.reads.conditions(nodeId);
+    if (!startsNothing(conditions)) return cause;
+    const reason = `node "${nodeName}" cannot hand it over, because ${conditionRefusal(conditions)}; ` +
+      "or turn that machine off, if its volumes have mirrors in sync";
+    return refusal(id, "precondition", reason, { cause });
   }
 
   /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The `companions` that run beside it stop with it. */

@@ -56,3 +56,8 @@ export function conditionText(conditions: readonly Condition[]): string | undefi
 export function conditionRemedy(conditions: readonly Condition[]): string {
   return conditions.map((each) => CONDITIONS[each].remedy).join("; ");
 }
+
+/** Returns the cause and the remedy for an error message, beginning like {@linkcode conditionText}; undefined without conditions. */
+export function conditionRefusal(conditions: readonly Condition[]): string | undefined {
+  return conditions.length > 0 ? `${conditionText(conditions)}; ${conditionRemedy(conditions)}` : undefined;
+}
