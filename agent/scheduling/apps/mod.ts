@@ -191,7 +191,7 @@ export function openApps(options: AppsOptions): Apps {
     volumeRecords,
     defaultCopies: () => volumes.copies.mirrors?.byDefault() ?? 1,
     uniqueness,
-    preflight: new Preflight({ nodeId, store, core, placer, manager, network }),
+    preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
     imageChoice,
     nodeId,

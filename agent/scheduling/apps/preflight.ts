@@ -29,8 +29,8 @@ import {
   type RollingRoomPlan,
   type Successor,
 } from "./core/rolling_room.ts";
-import { desiredReplicas } from "./core/situation.ts";
-import { followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
+import { desiredReplicas, type Situation } from "./core/situation.ts";
+import { ailingHolder, followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 
@@ -38,6 +38,7 @@ export interface PreflightOptions {
   nodeId: string;
   store: Pick<AppStore, "rollout" | "revision" | "revisions">;
   core: Pick<ClusterCore, "nodes" | "replicas">;
+  view: Pick<Situation, "absentHolder" | "isLive">;
   placer: Pick<Placer, "eligibility">;
   manager: Pick<WorkloadManager, "preview">;
   network: Pick<PeerNetwork, "peer">;
@@ -165,7 +166,7 @@ export class Preflight {
   }
 
   async #turnover(application: string, { key, value, action, signal }: Subject): Promise<Turnover> {
-    const { store, core, placer } = this.#options;
+    const { store, core, placer, view } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
     const instances = core.replicas(application), desired = desiredReplicas(value);
     const served = store.revision(application, serving), earlier = desiredReplicas(served);
@@ -175,6 +176,7 @@ export class Preflight {
     const ending = new Set(
       replaced.filter(({ workload }) => !templates.has(workload.id) && !isServing(workload)),
     );
+    const wanted = desired.map(({ release }) => release.service!.template!);
     const starts: Start[] = [], yielding: ListedInstance[] = [];
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
       const service = replica.release.service!;
@@ -194,7 +196,11 @@ export class Preflight {
         templates.has(id) && sourceRequest?.replica?.slotId === request.replica!.slotId
       );
       if (before && pace?.stopFirst) yielding.push(before);
+      const lostNodeId = before
+        ? undefined
+        : ailingHolder(service.template!, { view, instances, templates: wanted });
       const eligibility = await placer.eligibility(request, {
+        ...lostNodeId !== undefined && { lostNodeId, exclude: new Set([lostNodeId]) },
         to: before && followsFolders(replica, templates.get(before.workload.id)!)
           ? before.nodeId
           : replica.node?.id,

@@ -45,7 +45,7 @@ import { OriginalNodes } from "./original_nodes.ts";
 import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from "./round.ts";
 import type { Spreading } from "./spreading.ts";
 import { addressesOf, type Uniqueness } from "./uniqueness.ts";
-import type { VolumeNodes } from "./volume_nodes.ts";
+import { type VolumeNodes, withoutVolumes } from "./volume_nodes.ts";
 import { WorkloadCounts } from "./workload_counts.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 
@@ -108,7 +108,7 @@ export interface Placed {
 
 /** The nodes on which a workload may start. */
 export interface Eligibility {
-  /** The request as nodes receive it, with its policy. */
+  /** The request as nodes receive it, with its policy. It has no volumes if these are yet to be taken over. */
   request: VmSpawnRequest;
   /** Excludes a node. */
   refuse(nodeId: string, reason: string): void;
@@ -209,12 +209,12 @@ export class Placer {
   /** Returns the nodes that a workload's data, constraints and policies allow. Throws if its data allows none. */
   async eligibility(
     request: VmSpawnRequest,
-    options: Pick<RoundOptions, "signal" | "to" | "id">,
+    options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId">,
   ): Promise<Eligibility> {
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes });
     return {
-      request: round.request,
+      request: options.lostNodeId === undefined ? round.request : withoutVolumes(round.request),
       refuse: (nodeId, refusal) => round.failed(nodeId, new Error(refusal)),
       preferenceOf: (nodeId) => round.preferenceOf(nodeId),
       nodeIds() {

@@ -1,6 +1,10 @@
 /** Faults of machines whose agents still answer. Each round also has a site without volumes, with a replica on each machine. @module */
 import assert from "node:assert/strict";
-import { type Condition, conditionText } from "../../../agent/cluster/state/core/liveness/conditions.ts";
+import {
+  type Condition,
+  conditionRefusal,
+  conditionText,
+} from "../../../agent/cluster/state/core/liveness/conditions.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import type { Fault } from "./faults.ts";
 import type { Machine } from "./machine.ts";
@@ -120,6 +124,31 @@ export const OF_AILING_MACHINES = {
       holder.disk.failure = "EROFS";
       await world.pass(RETURN_MS);
       assert(await world.deploy(third), "the update fails");
+    },
+  },
+  "the operator works on a holder with a hung runtime": {
+    ...UNNOTICED,
+    async story(world, { holder, third }) {
+      holder.containerd.hangs = "for good";
+      await world.pass(RETURN_MS);
+      assert(!await world.deploy(third), "an update is accepted that cannot stop the database");
+      for (const line of ["deploy --yes", "restart shop/db.1", `drain ${holder.name}`]) {
+        const { err } = await third.run(line);
+        record("operator", err);
+        assert(err.includes(conditionRefusal(["runtime"])!), `${line} hides the condition or its remedy`);
+      }
+      await world.operate(third, `uncordon ${holder.name}`);
+    },
+  },
+  "the database is scaled down and up while its holder's runtime hangs": {
+    maxWaitMs: Infinity,
+    maxStarts: 1,
+    async story(world, { holder, third }) {
+      holder.containerd.hangs = "for good";
+      await world.pass(RETURN_MS);
+      await world.operate(third, "scale shop/db=0");
+      await world.pass(0, 20_000);
+      assert(await world.operate(third, "scale shop/db=1"), "the database stays down");
     },
   },
   "the holder's disk fails as an update begins": {

@@ -117,7 +117,7 @@ function roll(situation: Situation): AppStep[] {
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
     if (instances.has(id) || rollout.suspendedIds.includes(id)) continue;
     const wait = waitOf(situation, service!);
-    if (wait === undefined) starts.start(replica);
+    if (wait === undefined) starts.rollOut(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
       return [failed(situation, replica, `it waits: ${wait.reason}`)];
     }

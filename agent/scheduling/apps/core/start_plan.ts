@@ -135,6 +135,16 @@ export class StartPlan {
     }
   }
 
+  /** Starts a replica in a rollout. One that replaces none takes its volumes from an {@linkcode ailingHolder}. */
+  rollOut(replica: DesiredReplica): void {
+    const holder = ailingHolder(replica.release.service!.template!, {
+      view: this.#situation,
+      instances: this.#situation.instances.values(),
+      templates: this.#templates.values(),
+    });
+    this.start(replica, holder && this.#predecessor(replica) === undefined ? holder : undefined);
+  }
+
   /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
   start(replica: DesiredReplica, lostNodeId?: string): void {
     const { nowMs, memory, rollout, isCordoned } = this.#situation;
@@ -327,6 +337,31 @@ export class StartPlan {
     const isFirstTry = rollout.phase === "rolling" && memory.failureOf(`start ${id}`) === undefined;
     return isFirstTry ? target.plannedNodes[id] : undefined;
   }
+}
+
+/**
+ * Returns the id of a live node that holds the mirrored volumes of a new replica, but can start nothing. Undefined if a replica still
+ * uses them, or if they may not fail over. `instances` and `templates` are those of the application.
+ */
+export function ailingHolder(
+  template: VmSpawnRequest,
+  { view, instances, templates }: {
+    view: Pick<Situation, "absentHolder" | "isLive">;
+    instances: Iterable<ListedInstance>;
+    templates: Iterable<VmSpawnRequest>;
+  },
+): string | undefined {
+  const volumes = requestedVolumes(template),
+    holder = volumes.length > 0 ? view.absentHolder(volumes) : undefined;
+  if (!holder?.hasMirrors || holder.lacksMajority || !view.isLive(holder.nodeId)) return undefined;
+  const { members: group } = groupWith(volumes, new Set(templates), requestedVolumes);
+  const isUsed = [...instances].some(({ workload: { status, sourceRequest } }) =>
+    !["stopping", "completed", "failed"].includes(status) &&
+    group.some((each) => shareData(each, sourceRequest!))
+  );
+  return !isUsed && decideFailover(template, { isMirrored: true, group }).failsOver
+    ? holder.nodeId
+    : undefined;
 }
 
 /** Reports whether pinned folders keep a replica on the node of its predecessor, which has the template `earlier`. */
