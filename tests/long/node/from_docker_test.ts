@@ -4,9 +4,9 @@ import { TestDocker } from "../../support/docker.ts";
 import { commandsOf } from "../../support/documents.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
-import { DockerProject } from "../support/docker_project.ts";
-import { describeFiles, writeOddFiles } from "../support/odd_files.ts";
-import { sharedAgent } from "../support/shared_agent.ts";
+import { DockerProject } from "../../e2e/support/docker_project.ts";
+import { describeFiles, writeOddFiles } from "../../e2e/support/odd_files.ts";
+import { sharedAgent } from "../../e2e/support/shared_agent.ts";
 
 /** Like RabbitMQ, `db` keeps its data under its host name. It writes a last time when it gets its stop signal. */
 const COMPOSE = `

@@ -3,8 +3,8 @@ import { debianLayer } from "../../support/debian_layer.ts";
 import { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
-import { LiveAgent } from "../support/live_agent.ts";
-import { findOn } from "../support/live_cluster.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { findOn } from "../../e2e/support/live_cluster.ts";
 
 const IMAGE = "test/web:1";
 /** Address of the name server in the default subnet. */

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import { Receiver } from "../../agent/operations/alerts/testing.ts";
-import { runCli } from "../../cli/testing/run_cli.ts";
-import { AlertService } from "../../proto/gen/hypercore/v1/alert_pb.ts";
-import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { until } from "../support/until.ts";
-import { clientOf, isolate, startNodes, type TestNode } from "./nodes.ts";
+import { Receiver } from "../../../agent/operations/alerts/testing.ts";
+import { runCli } from "../../../cli/testing/run_cli.ts";
+import { AlertService } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { until } from "../../support/until.ts";
+import { clientOf, isolate, startNodes, type TestNode } from "../../cluster/nodes.ts";
 
 Deno.test("a webhook reports once per cluster, also when its sender fails", async (t) => {
   await using receiver = new Receiver();

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { startNodes, type TestNode } from "./nodes.ts";
-import { until } from "../support/until.ts";
+import { startNodes, type TestNode } from "../../cluster/nodes.ts";
+import { until } from "../../support/until.ts";
 
 const [KEY, OTHER_KEY] = [1, 2].map((fill) => new Uint8Array(32).fill(fill));
 

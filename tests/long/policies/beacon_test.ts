@@ -3,21 +3,21 @@ import { clone, create, toBinary } from "@bufbuild/protobuf";
 import {
   NodeStateResponseSchema,
   VmSpawnRequestSchema,
-} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { NodeIdentity, SigningContext } from "../../agent/trust/beacon/identity.ts";
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { NodeIdentity, SigningContext } from "../../../agent/trust/beacon/identity.ts";
 import {
   headerDigest,
   rootHash,
   signedBytes,
   stateRoot,
-} from "../../agent/cluster/state/core/state_digest.ts";
-import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
-import { verifyBeacon } from "../../agent/trust/beacon/testing.ts";
-import { DEEDS } from "../../agent/trust/beacon/reputation.ts";
-import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
-import { startNodes, type TestNode } from "./nodes.ts";
-import { until } from "../support/until.ts";
+} from "../../../agent/cluster/state/core/state_digest.ts";
+import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
+import { verifyBeacon } from "../../../agent/trust/beacon/testing.ts";
+import { DEEDS } from "../../../agent/trust/beacon/reputation.ts";
+import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
+import { startNodes, type TestNode } from "../../cluster/nodes.ts";
+import { until } from "../../support/until.ts";
 
 const ATTEST = "hypercore.v1.BeaconService/Attest";
 

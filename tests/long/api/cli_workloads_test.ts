@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
-import { LiveAgent } from "../support/live_agent.ts";
-import { assertRefused } from "./refusal.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { assertRefused } from "../../e2e/cli/refusal.ts";
 import { until } from "../../support/until.ts";
-import { IMAGE, sharedAgent } from "../support/shared_agent.ts";
+import { IMAGE, sharedAgent } from "../../e2e/support/shared_agent.ts";
 
 Deno.test("a workload is configured by flags, file and environment", async (t) => {
   const agent = await sharedAgent();
