@@ -150,14 +150,18 @@ export class Http2Link {
   }
 
   /** While calls are in flight, pings the peer whenever nothing was received for `pingIntervalMs`. */
-  #watch(): void {
+  #watch(sinceMs = this.#aliveMs): void {
     const { pingIntervalMs = Infinity } = this.#options;
     if (pingIntervalMs === Infinity) return;
-    const silentMs = performance.now() - this.#aliveMs;
+    clearTimeout(this.#pingTimer);
     this.#pingTimer = setTimeout(async () => {
-      if (performance.now() - this.#aliveMs >= pingIntervalMs) await this.#verify().catch(() => {});
-      if (this.#streams > 0 && !this.#session.destroyed) this.#watch();
-    }, Math.max(0, pingIntervalMs - silentMs));
+      const isDue = performance.now() - this.#aliveMs >= pingIntervalMs;
+      if (isDue) await (this.#verifying ??= this.#verify()).catch(() => {});
+      // A connection that is closing refuses each ping at once.
+      if (this.#streams > 0 && !this.#session.destroyed) {
+        this.#watch(isDue ? performance.now() : this.#aliveMs);
+      }
+    }, Math.max(0, sinceMs + pingIntervalMs - performance.now()));
   }
 
   async #verify(): Promise<void> {

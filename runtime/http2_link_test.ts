@@ -126,3 +126,22 @@ Deno.test("a connection with a pending ping does not count as idle", async () =>
   await time.tick(20);
   assert.equal(link.isOpen, false);
 });
+
+Deno.test("a closing connection, which refuses pings, gets only one per interval", async () => {
+  using time = new FakeTime();
+  await using there = await server((socket, http) => void http.emit("connection", socket));
+  there.http.on("stream", (stream: http2.ServerHttp2Stream) => {
+    stream.on("error", () => {}).session!.goaway(http2.constants.NGHTTP2_NO_ERROR, stream.id);
+  });
+  const link = await Http2Link.connect("http://localhost", () => net.connect(there.path), {
+    pingIntervalMs: 100,
+  });
+  const stream = (await link.request("GET", "/", {})).on("error", () => {});
+  await new Promise((resolve) => stream.session!.once("goaway", resolve));
+  const session = stream.session!, ping = session.ping.bind(session);
+  let pings = 0;
+  Object.assign(session, { ping: (done: () => void) => (pings++, ping(done)) });
+  for (let count = 0; count < 35; count++) await time.tick(10);
+  link.destroy();
+  assert.equal(pings, 3);
+});
