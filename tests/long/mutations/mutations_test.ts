@@ -6,7 +6,7 @@ import type { simulate } from "../../sim/nodes/simulate.ts";
 import { type Mutation, MUTATIONS } from "./mutations.ts";
 
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
-const SOURCES = ["agent", "cli", "gossip", "proto", "runtime", "tests", "deno.json", "deno.lock"];
+const SOURCES = ["agent", "cli", "docs", "gossip", "proto", "runtime", "tests", "deno.json", "deno.lock"];
 
 Deno.test("each mutation applies to the agent's sources", async (t) => {
   for (const [name, mutation] of Object.entries(MUTATIONS)) await t.step(name, () => void mutate(mutation));
