@@ -7,6 +7,8 @@ import type { Candidate } from "./core/copy_plan.ts";
 
 /** Time after which a node is asked again, and for which it must be unfit before its copy is replaced; milliseconds. */
 export const [FIT_MS, UNFIT_MS] = [60_000, 120_000];
+/** Replaces {@linkcode FIT_MS} for a mirror that has begun to refuse, so that two short troubles do not count as a long one. */
+const RECHECK_MS = 10_000;
 /** Replaces {@linkcode UNFIT_MS} if a node lacks room that it had before, as during a job or the drain of another node. */
 export const CROWDED_MS = 3_600_000;
 /** Time after which a group is forgotten that none of its volumes has described, milliseconds. */
@@ -84,8 +86,10 @@ export class FitNodes {
   }
 
   /** Reports whether a node has not been asked about a group within {@linkcode FIT_MS}. */
-  isDue({ members, answers }: MirroredGroup, nodeId: string): boolean {
-    return members.length > 0 && performance.now() - (answers.get(nodeId)?.askedMs ?? -Infinity) >= FIT_MS;
+  isDue({ members, answers, nodeIds }: MirroredGroup, nodeId: string): boolean {
+    const { askedMs = -Infinity, unfitMs } = answers.get(nodeId) ?? {};
+    const isInDoubt = unfitMs !== undefined && askedMs - unfitMs < UNFIT_MS && nodeIds.includes(nodeId);
+    return members.length > 0 && performance.now() - askedMs >= (isInDoubt ? RECHECK_MS : FIT_MS);
   }
 
   /** Asks those of these nodes that are {@linkcode isDue}. Never throws. */

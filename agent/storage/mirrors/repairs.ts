@@ -249,7 +249,7 @@ export class Repairs {
         throw new Error(`a mirror is on a node that cannot run its workloads: ${reasonOf(cause)}`, { cause });
       });
     } else if (change?.kind === "remove") {
-      await this.#mount.change(removeCopy(this.#mount.primary, change.id));
+      await this.#mount.remove(change.id);
       this.#missing.delete(change.id);
     }
   }

@@ -30,7 +30,7 @@ import {
   shrinkInSync,
   unmount,
 } from "./core/protocol.ts";
-import { amend, isPrimary, type Primary } from "./core/steps.ts";
+import { amend, isPrimary, type Primary, removeCopy } from "./core/steps.ts";
 import { Suspicion, witnessesOf } from "./core/verdict.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
@@ -224,6 +224,17 @@ export class VolumeMount {
     await this.#turn.runExclusive(() =>
       this.#run(shrinkInSync(this.primary, mirrorsInSync(this.value).map(({ id }) => id)))
     );
+  }
+
+  /** Removes a copy from the register, and at once from the data path, where writes would wait for its closed export. */
+  async remove(id: string): Promise<void> {
+    const update = removeCopy(this.primary, id), inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
+    // A mount under way calls this with the lock.
+    if (!this.isOpen || !inSync().includes(id)) return void await this.change(update);
+    await this.#turn.runExclusive(async () => {
+      await this.change(update);
+      if (this.isOpen && !inSync().includes(id)) await this.#run(shrinkInSync(this.primary, inSync()));
+    });
   }
 
   /** Adds a mirror that has caught up to the in-sync set. `signal` must be that of the {@linkcode whileOpen} scope of its catch-up. */
