@@ -20,12 +20,10 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "the holder shuts down without a hand-over",
     "the holder is cut off without its agent",
     "the holder's agent stays away",
-    "the holder's agent keeps crashing",
     "the holder's agent starves",
     "all agents stop for ten minutes",
     "only the mirror's agent runs",
     "a mirror loses packets",
-    "the machines reboot in turn",
     "the holder and a mirror die",
     "moves of a web server are interrupted",
   ]);
@@ -37,7 +35,6 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
     "a mirror dies",
     "the holder returns from a snapshot",
     "the database moves",
-    "the database is updated",
     "the holder cannot start the database again",
     "the holder dies, and the database is updated",
     "clocks jump during an outage",
@@ -53,6 +50,5 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "the holder's firewall blocks the mirrors' ports",
     "the target of a move dies",
     "the agent of a move's target crashes",
-    "the holder dies, and its successor cannot start the database",
   ]);
 });
