@@ -199,7 +199,16 @@ export async function startNode(
     addresses,
     later,
   });
-  stack.add(new NodeConditions(node, { ...machine, cluster, manager, storage, apps: desired.apps }));
+  stack.add(
+    new NodeConditions(node, {
+      processes: machine.processes,
+      runtimeCheck: machine.runtimeCheck,
+      cluster,
+      manager,
+      storage,
+      apps: desired.apps,
+    }),
+  );
   const tokens = openAccess(node, { cluster, audit });
   later.opened.wings = { cluster, network, storage, scheduling };
 
