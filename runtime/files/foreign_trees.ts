@@ -110,8 +110,8 @@ class ForeignFile implements Disposable {
     return `/proc/${Deno.pid}/fd/${this.fd}`;
   }
 
-  /** Opens a relative path beneath this directory that has no symbolic link. */
-  open(path: string): ForeignFile {
+  /** Opens a relative path beneath this directory that has no symbolic link. As bytes, it need not be UTF-8. */
+  open(path: string | Uint8Array): ForeignFile {
     return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH);
   }
 
@@ -192,7 +192,7 @@ class ForeignFile implements Disposable {
     this.#library.symbols.close(this.fd);
   }
 
-  #open(path: string, resolve: bigint, flags = 0n): ForeignFile {
+  #open(path: string | Uint8Array, resolve: bigint, flags = 0n): ForeignFile {
     return openAt(this.#library, { directory: BigInt(this.fd), path, resolve, flags });
   }
 
@@ -209,17 +209,18 @@ function openAt(
   library: Library,
   { directory, path, resolve, flags = 0n }: {
     directory: bigint;
-    path: string;
+    path: string | Uint8Array;
     resolve: bigint;
     flags?: bigint;
   },
 ): ForeignFile {
-  const name = cString(path);
+  const name = typeof path === "string" ? cString(path) : Uint8Array.of(...path, 0);
   const how = new Uint8Array(BigUint64Array.of(O_PATH | O_CLOEXEC | flags, 0n, resolve).buffer);
   for (let attempt = 1;; attempt++) {
     const fd = Number(library.symbols.syscall(SYS_OPENAT2, directory, name, how, BigInt(how.length)));
     if (fd >= 0) return new ForeignFile(library, fd);
     const errno = errnoOf(library);
-    if (errno !== EAGAIN || attempt === MAX_ATTEMPTS) throw new PathError(path, errno);
+    if (errno === EAGAIN && attempt < MAX_ATTEMPTS) continue;
+    throw new PathError(typeof path === "string" ? path : new TextDecoder().decode(path), errno);
   }
 }

@@ -7,7 +7,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
-import { digHoles } from "../../../runtime/volumes/file_tools.ts";
+import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
@@ -196,7 +196,7 @@ export class TargetRepository implements AsyncDisposable {
           });
         },
       );
-    await digHoles(dir, this.signal);
+    await digHoles(writable, this.signal);
   }
 
   async forget(snapshots: readonly string[]): Promise<void> {

@@ -2,7 +2,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
-import { digHoles } from "../../../runtime/volumes/file_tools.ts";
+import { digHoles } from "../../../runtime/volumes/holes.ts";
 import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "./limits.ts";
 import {
@@ -84,13 +84,13 @@ export class Restic {
 
   /** Restores the directory `data` of a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
   async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
-    const access = { writable: [await makeDataDirectory(target)] };
+    const data = await makeDataDirectory(target), access = { writable: [data] };
     // Without a lock, because a stale lock of a failed node would block the restore.
     await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], {
       ...options,
       access,
     });
-    await digHoles(target, options.signal);
+    await digHoles(data, options.signal);
   }
 
   /** Runs a restic command on a repository. Throws `failed` with the error message of restic. */

@@ -1,0 +1,127 @@
+/**
+ * Makes restored files sparse again. restic 0.14 writes all zeros, and fallocate(1) takes one file per process, so the agent makes the
+ * system calls itself, outside its main thread.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { cString, openCLibrary } from "../deno/c_library.ts";
+import { type ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { FileHelper } from "./file_helper.ts";
+
+/** Size of the smallest file that {@linkcode digHoles} reads, bytes. */
+export const MIN_SPARSE_BYTES = 1 << 20;
+const BLOCK_BYTES = 4_096;
+const READ_BYTES = 4 << 20;
+const ZEROS = Buffer.alloc(BLOCK_BYTES);
+
+const SYMBOLS = {
+  open: { parameters: ["buffer", "i32"], result: "i32", nonblocking: true },
+  close: { parameters: ["i32"], result: "i32", nonblocking: true },
+  read: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
+  fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
+  statx: { parameters: ["i32", "buffer", "i32", "u32", "buffer"], result: "i32", nonblocking: true },
+  futimens: { parameters: ["i32", "buffer"], result: "i32", nonblocking: true },
+  fgetxattr: { parameters: ["i32", "buffer", "buffer", "usize"], result: "isize", nonblocking: true },
+  fsetxattr: { parameters: ["i32", "buffer", "buffer", "usize", "i32"], result: "i32", nonblocking: true },
+} as const;
+
+type Calls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
+
+const [O_RDWR, O_NOATIME, O_CLOEXEC] = [0o2, 0o1000000, 0o2000000];
+const [KEEP_SIZE, PUNCH_HOLE] = [0x1, 0x2];
+const [AT_EMPTY_PATH, STATX_MTIME, UTIME_OMIT] = [0x1000, 0x40, (1n << 30n) - 2n];
+/** Length of `struct statx`, and position of the seconds and nanoseconds of `stx_mtime` in it, in words of 64 bits. */
+const [STATX_WORDS, MTIME_WORD] = [32, 14];
+const [NO_PATH, CAPABILITIES] = [cString(""), cString("security.capability")];
+const MAX_CAPABILITIES_BYTES = 64;
+
+/**
+ * Turns the blocks of zeros in a directory's large files into holes, and keeps their attributes. No other program may use the
+ * directory. A file system without holes is no error. Throws `failed` if a file cannot be read, or does not get its attributes back.
+ */
+export async function digHoles(path: string, signal = new AbortController().signal): Promise<void> {
+  const args = [path, "-type", "f", "-size", `+${MIN_SPARSE_BYTES - 1}c`, "-printf", "%P\\0"];
+  await using find = new FileHelper("find", args, { readable: [path], signal });
+  using stack = new DisposableStack();
+  const root = stack.use(stack.use(new ForeignTrees()).openRoot(path));
+  const calls = stack.adopt(openCLibrary(SYMBOLS), (library) => library.close()).symbols;
+  const buffer = Buffer.alloc(READ_BYTES);
+  for await (const name of namesIn(find.output)) {
+    using file = root.open(name);
+    await digFile(file, { calls, buffer, signal }).catch((cause) => {
+      signal.throwIfAborted();
+      throw new RuntimeError("failed", `Cannot make "${name}" sparse: ${reasonOf(cause)}`, { cause });
+    });
+  }
+  await find.end();
+}
+
+async function digFile(
+  file: ForeignFile,
+  { calls, buffer, signal }: { calls: Calls; buffer: Buffer<ArrayBuffer>; signal: AbortSignal },
+): Promise<void> {
+  const path = cString(file.path);
+  const fd = checked("open", await calls.open(path, O_RDWR | O_NOATIME | O_CLOEXEC));
+  try {
+    const { size } = await Deno.stat(file.path);
+    let restoreAttributes: (() => Promise<void>) | undefined;
+    for (let offset = 0; offset < size; offset += READ_BYTES) {
+      signal.throwIfAborted();
+      const length = checked("read", await calls.read(fd, buffer, BigInt(READ_BYTES)));
+      if (length !== Math.min(READ_BYTES, size - offset)) throw new Error("a part of it cannot be read");
+      for (const [from, to] of zeroRanges(buffer.subarray(0, length))) {
+        restoreAttributes ??= await saveAttributes(fd, calls);
+        // If this fails, the zeros stay.
+        await calls.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, BigInt(offset + from), BigInt(to - from));
+      }
+    }
+    await restoreAttributes?.();
+  } finally {
+    await calls.close(fd);
+  }
+}
+
+/** Reads what a new hole changes, the time of a file and its capabilities. Returns the function that sets them again. */
+async function saveAttributes(fd: number, calls: Calls): Promise<() => Promise<void>> {
+  const status = new BigInt64Array(STATX_WORDS), capabilities = new Uint8Array(MAX_CAPABILITIES_BYTES);
+  checked("statx", await calls.statx(fd, NO_PATH, AT_EMPTY_PATH, STATX_MTIME, status));
+  const times = BigInt64Array.of(0n, UTIME_OMIT, status[MTIME_WORD], status[MTIME_WORD + 1]);
+  const size = await calls.fgetxattr(fd, CAPABILITIES, capabilities, BigInt(capabilities.length));
+  return async () => {
+    if (size > 0) checked("fsetxattr", await calls.fsetxattr(fd, CAPABILITIES, capabilities, size, 0));
+    checked("futimens", await calls.futimens(fd, times));
+  };
+}
+
+/** Returns the start and end of each series of blocks that contain only zeros, bytes. */
+function zeroRanges(data: Buffer): [number, number][] {
+  const ranges: [number, number][] = [];
+  for (let at = 0; at < data.length; at += BLOCK_BYTES) {
+    if (data[at] !== 0) continue;
+    const block = data.subarray(at, at + BLOCK_BYTES), last = ranges.at(-1);
+    if (!block.equals(ZEROS.subarray(0, block.length))) continue;
+    if (last?.[1] === at) last[1] += BLOCK_BYTES;
+    else ranges.push([at, at + BLOCK_BYTES]);
+  }
+  return ranges;
+}
+
+/** Yields the names in the output of `find`. They stay bytes, because they need not be UTF-8. */
+async function* namesIn(output: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
+  let rest = Buffer.alloc(0);
+  for await (const chunk of output) {
+    rest = Buffer.concat([rest, chunk]);
+    for (let end = rest.indexOf(0); end >= 0; end = rest.indexOf(0)) {
+      yield rest.subarray(0, end);
+      rest = rest.subarray(end + 1);
+    }
+  }
+}
+
+/** Returns the result of a system call, or throws if it has failed. Its error number stays in the thread that made it. */
+function checked(call: string, result: number | bigint): number {
+  if (result < 0) throw new Error(`the system call ${call} has failed`);
+  return Number(result);
+}
