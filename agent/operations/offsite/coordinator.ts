@@ -448,11 +448,12 @@ function copiedVolumes(
 function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecords"]): SavedVolume {
   const settings = records.get(volume.id)?.mirroring;
   if (settings === undefined) return volume;
-  const { wanted, requested, minCopies, requestedMin, sizeBytes, limitBytes = 0 } = settings;
+  const { wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes = 0 } = settings;
   return {
     ...volume,
     mirroring: create(SavedMirroringSchema, {
       wanted,
+      snapshots,
       requested,
       minCopies,
       requestedMin,

@@ -166,6 +166,7 @@ export class Recovery {
       const mirroring = settings &&
         {
           wanted: settings.wanted,
+          snapshots: settings.snapshots,
           requested: settings.requested,
           minCopies: settings.minCopies,
           requestedMin: settings.requestedMin,

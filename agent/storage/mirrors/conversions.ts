@@ -3,7 +3,7 @@ import { exists, makeDirectory } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
-import { isMirrored } from "../volumes/core/mirroring.ts";
+import { hasImage } from "../volumes/core/mirroring.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { beginMirroring, endMirroring } from "./core/steps.ts";
 import type { Sizing } from "./sizing.ts";
@@ -37,7 +37,7 @@ export class Conversions {
   async isDue(): Promise<boolean> {
     const mount = this.#mount, { value } = mount;
     const { wanted = 1, sizeBytes = 0 } = value.mirroring ?? {};
-    if (isMirrored(value) !== wanted > 1) return true;
+    if (hasImage(value) !== wanted > 1) return true;
     if (!mount.isOpen) return false;
     // The image grows before its file system, so its size does not show that a resize is complete.
     const state = await mount.copy.holder.fileSystem();
@@ -94,7 +94,7 @@ export class Conversions {
     this.#failedGrowth = this.problem = undefined;
     await mount.open();
     if (!await this.isDue()) return;
-    if (!isMirrored(mount.value)) {
+    if (!hasImage(mount.value)) {
       await this.#toCopy(pause, { isReserved }).catch((error) => {
         this.problem = reasonOf(error);
         throw error;

@@ -4,7 +4,7 @@ import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
-import { capacityOf, copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { capacityOf, copiesOf, hasImage, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -81,7 +81,7 @@ export class HeldVolume {
 
   get status(): MirrorStatus {
     const { mount, repairs } = this;
-    const unmounted = isMirrored(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
+    const unmounted = hasImage(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
     const { filling } = mount;
     const waiting = filling &&
       `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`;
@@ -137,7 +137,7 @@ export class HeldVolume {
     const { mount } = this;
     await this.conversions.settled();
     // A restore has left a plain directory, which no process may use.
-    const needsMirrors = () => minCopiesOf(mount.value) > 1 && !isMirrored(mount.value);
+    const needsMirrors = () => minCopiesOf(mount.value) > 1 && !hasImage(mount.value);
     if (needsMirrors()) await this.conversions.convertUnused();
     if (needsMirrors()) {
       throw refusal(mount.name, {
@@ -167,10 +167,10 @@ export class HeldVolume {
       return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the rest when that is possible: ${reason}`;
     };
     // The next round of the upkeep would do that. A failure is in `conversions.problem`.
-    if (!isMirrored(mount.value) && conversions.problem === undefined && !this.#isBusy) {
+    if (!hasImage(mount.value) && conversions.problem === undefined && !this.#isBusy) {
       await conversions.convertIfDue().catch(() => {});
     }
-    if (!isMirrored(mount.value)) return problem(conversions.problem ?? "it is not converted yet");
+    if (!hasImage(mount.value)) return problem(conversions.problem ?? "it is not converted yet");
     try {
       await repairs.complete({ signal });
     } catch (error) {
@@ -355,7 +355,7 @@ export class HeldVolume {
   async #makeDirectory(): Promise<void> {
     const { store, directories } = this.#context;
     const { mount, mount: { name } } = this;
-    if (mount.isOpen || !isMirrored(mount.value)) return;
+    if (mount.isOpen || !hasImage(mount.value)) return;
     await directories.lock.run(name, async () => {
       const present = await store.get(name);
       if (!this.isHeld || present?.copy?.id === mount.primary.copyId) return;

@@ -1,7 +1,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
-import { isMirrored } from "../volumes/core/mirroring.ts";
+import { hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -44,7 +44,7 @@ export class HeldVolumes implements AsyncDisposable {
   /** Like {@linkcode find}, but throws `precondition` unless this node holds the volume and it is mirrored. */
   require(name: string): HeldVolume {
     const volume = this.find(name);
-    if (volume !== undefined && isMirrored(volume.mount.value)) return volume;
+    if (volume !== undefined && hasImage(volume.mount.value)) return volume;
     throw refusal(name, {
       action: "use the copies of",
       reason: 'it is not mirrored, or has just moved to another node; see "hypercore volume list"',

@@ -17,7 +17,7 @@ import { mirrorHost } from "../../spec/agent_ports.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { hasImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import { compareValues } from "../volumes/core/register.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -200,12 +200,12 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
 
 /** Emits the events of all mirrored volumes of the cluster, until the agent stops. */
 function reportChanges({ registers: { records }, note, signal }: MirrorContext): void {
-  const reported = new Map(records.registers().filter(isMirrored).map((value) => [value.id, value]));
+  const reported = new Map(records.registers().filter(hasImage).map((value) => [value.id, value]));
   const stop = records.listen((value) => {
     const before = reported.get(value.id) ?? value;
     if (compareValues(value, before) < 0) return;
     for (const text of eventsBetween(before, value)) note(text);
-    if (isMirrored(value)) reported.set(value.id, value);
+    if (hasImage(value)) reported.set(value.id, value);
     else reported.delete(value.id);
   });
   signal.addEventListener("abort", stop);

@@ -10,7 +10,7 @@ import {
   copiesOf,
   DAMAGE_WARNING,
   growsByItself,
-  isMirrored,
+  hasImage,
   loweredWarning,
   minCopiesOf,
   mirrorsInSync,
@@ -97,7 +97,7 @@ export class SettingsManager {
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
           // Another workload of the group may have changed the settings of a volume that was just filled.
-          const isFilled = !isMirrored(volume.mount.value) && volume.conversions.problem === undefined &&
+          const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
             (await store.get(name))?.workload === "";
           if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
             await volume.conversions.convertUnused().catch((error) => {
@@ -139,12 +139,12 @@ export class SettingsManager {
       throw refusal(name, { action: "resize", reason: "only a mirrored volume has a size; add --copies 2" });
     }
     const givenBytes = givenSize(register.mirroring ?? PLAIN);
-    if (sizeBytes > 0 && isMirrored(register) && wholeSize(sizeBytes) < givenBytes) {
+    if (sizeBytes > 0 && hasImage(register) && wholeSize(sizeBytes) < givenBytes) {
       const reason = `it has ${formatSize(givenBytes)} and can only grow; to shrink it, set --copies 1 first`;
       throw refusal(name, { action: "resize", reason });
     }
     if (
-      sizeBytes > 0 && isMirrored(register) &&
+      sizeBytes > 0 && hasImage(register) &&
       (await files.get(register.copyId).holder.fileSystem())?.isDamaged
     ) {
       throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
@@ -224,7 +224,7 @@ export class SettingsManager {
     if (volume === undefined && minCopies === 1) return;
     const failure = (reason: string) => refusal(name, { action: "set min_copies of", reason });
     if (
-      volume === undefined || (minCopies > minCopiesOf(volume.mount.value) && !isMirrored(volume.mount.value))
+      volume === undefined || (minCopies > minCopiesOf(volume.mount.value) && !hasImage(volume.mount.value))
     ) {
       throw failure(`it is not mirrored yet; run "hypercore volume set ${name} --copies ${minCopies}" first`);
     }
@@ -253,7 +253,7 @@ export class SettingsManager {
       await convert();
     } catch (error) {
       for (const { name, wanted, requested, sizeBytes, limitBytes = 0 } of before) {
-        if (isMirrored(groups.own(name)) === changes.get(name)!.wanted > 1) continue;
+        if (hasImage(groups.own(name)) === changes.get(name)!.wanted > 1) continue;
         await store(name, (known) => amend(known, { wanted, requested, sizeBytes, limitBytes })).catch((
           cause,
         ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
@@ -269,7 +269,7 @@ export class SettingsManager {
 
   async #isNew(name: string): Promise<boolean> {
     const { groups, store } = this.#context;
-    return !isMirrored(groups.own(name)) && !await exists(store.dataPath(name));
+    return !hasImage(groups.own(name)) && !await exists(store.dataPath(name));
   }
 
   /** Returns what a request changes, by volume name. Throws `precondition` if that is not possible. */
@@ -324,7 +324,7 @@ export class SettingsManager {
   ): Promise<number> {
     const { groups, files } = this.#context, value = groups.own(name);
     if (wanted === 1 || sizeBytes === 0) return 0;
-    if (!isMirrored(value) || !growsByItself(value!)) return sizeBytes;
+    if (!hasImage(value) || !growsByItself(value!)) return sizeBytes;
     const { level, allocatedBytes } = await files.get(value!.copyId).usage();
     const dataBytes = level === undefined ? allocatedBytes : level.total.bytes - level.free.bytes;
     if (isStart) return recoveredSize(sizeBytes, dataBytes);
@@ -338,7 +338,7 @@ export class SettingsManager {
     const { groups, files, store, signal } = this.#context;
     const value = groups.own(name);
     const countsFiles = isForDirectory && this.#held.find(name)?.mount.isOpen;
-    if (isMirrored(value) && !countsFiles) return (await files.get(value!.copyId).usage()).allocatedBytes;
+    if (hasImage(value) && !countsFiles) return (await files.get(value!.copyId).usage()).allocatedBytes;
     return await this.#isNew(name) ? 0 : await volumeSize(store.dataPath(name), signal);
   }
 

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { StallSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Workload } from "../../workloads/workload.ts";
-import { isMirrored } from "../volumes/core/mirroring.ts";
+import { hasImage } from "../volumes/core/mirroring.ts";
 import type { MirrorContext } from "./context.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
@@ -28,7 +28,7 @@ export class StallWatch implements Disposable {
     const isMarked = this.#marked.size > 0;
     if (!isMarked && performance.now() - (this.#wellMs ?? -Infinity) < STALLED_MS) return;
     // After a forced unmount, the stall lasts until the next mount.
-    if (isMarked && !this.#mount.isOpen && isMirrored(this.#mount.value)) return;
+    if (isMarked && !this.#mount.isOpen && hasImage(this.#mount.value)) return;
     const waitedMs = await this.#measure();
     if (waitedMs < STALLED_MS) this.#clear();
     else this.#mark(cause, waitedMs);

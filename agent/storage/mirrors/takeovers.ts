@@ -5,7 +5,7 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { MirrorReport } from "../../cluster/state/core/contract.ts";
 import { EVACUATION_MS } from "../../cluster/state/core/reschedule.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
+import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { noMajority } from "../volumes/registers.ts";
@@ -158,7 +158,7 @@ export class Takeovers {
 
   /** Reports whether the volumes of a move are mirrored. Either all of them that have a name are, or none. */
   areMirrored(names: readonly string[]): boolean {
-    return this.#context.groups.ofWorkload(names).some(isMirrored);
+    return this.#context.groups.ofWorkload(names).some(hasImage);
   }
 
   /** Brings {@linkcode heldElsewhere} up to date. Throws `unavailable` without a majority. */

@@ -1,7 +1,7 @@
 import type { Replica, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
-import { isMirrored } from "../volumes/core/mirroring.ts";
+import { hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { groupKey, isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -56,7 +56,7 @@ export class VolumeGroups {
   /** Returns those of {@linkcode ofWorkload} that are mirrored, and whose primary is on another node. */
   heldElsewhere(mounted: readonly string[], replica?: Replica): Register[] {
     return this.ofWorkload(mounted, replica).filter((value) =>
-      isMirrored(value) && value.copyId !== "" && this.own(value.name) === undefined
+      hasImage(value) && value.copyId !== "" && this.own(value.name) === undefined
     );
   }
 

@@ -9,13 +9,7 @@ import {
   PeerError,
 } from "../../../runtime/mirror/contract.ts";
 import { callPeer } from "../../../runtime/mirror/peer_link.ts";
-import {
-  copiesOf,
-  growsByItself,
-  isMirrored,
-  minCopiesOf,
-  mirrorsInSync,
-} from "../volumes/core/mirroring.ts";
+import { copiesOf, growsByItself, hasImage, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -135,7 +129,7 @@ export class VolumeMount {
       if (this.isOpen || !isWanted()) return;
       // A snapshot from before the conversion has brought the plain files back.
       if (
-        isMirrored(this.value) && isPrimary(primary, this.value) && await directory.isPlain(primary.copyId)
+        hasImage(this.value) && isPrimary(primary, this.value) && await directory.isPlain(primary.copyId)
       ) {
         await directory.mark();
       }
@@ -145,7 +139,7 @@ export class VolumeMount {
       if (found === "unmounted") {
         await directory.dropMountPoint();
         // With an empty change, a majority confirms that this copy is still the primary.
-        if (!isMirrored(isPromoted ? this.value : await this.change(amend(primary, {})))) {
+        if (!hasImage(isPromoted ? this.value : await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);
         }

@@ -38,7 +38,7 @@ export interface RecoveredVolume extends Epoch {
   /** Its mirror settings, which apply even if this cluster has too few nodes for them. */
   mirroring?: Pick<
     Mirroring,
-    "wanted" | "requested" | "minCopies" | "requestedMin" | "sizeBytes" | "limitBytes"
+    "wanted" | "snapshots" | "requested" | "minCopies" | "requestedMin" | "sizeBytes" | "limitBytes"
   >;
 }
 

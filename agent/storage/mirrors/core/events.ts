@@ -1,9 +1,9 @@
-import { copiesOf, isMirrored, mirrorWarnings } from "../../volumes/core/mirroring.ts";
+import { copiesOf, hasImage, mirrorWarnings } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
 /** Returns the events for operators between two values of a volume's register. Each node derives them, so that all show them. */
 export function eventsBetween(before: Register, after: Register): string[] {
-  if (!isMirrored(before) || !isMirrored(after)) return [];
+  if (!hasImage(before) || !hasImage(after)) return [];
   const volume = `volume "${after.name}"`, events: string[] = [];
   if (before.holder !== after.holder) {
     events.push(

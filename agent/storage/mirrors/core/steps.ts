@@ -9,8 +9,8 @@ import { type Epoch, rewind, takeOver } from "../../volumes/core/epochs.ts";
 import {
   copiesOf,
   growsByItself,
+  hasImage,
   hasMinCopies,
-  isMirrored,
   minCopiesOf,
   mirrorsInSync,
   NO_LIMIT,
@@ -42,7 +42,7 @@ export function setCopies(
   { wanted, requested, sizeBytes: given }: MirrorSettings,
 ): Update {
   return (current) => {
-    const present = isMirrored(current) ? current.mirroring!.sizeBytes : 0;
+    const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
     // The conversion replaces the assumed size.
     const sizes = wanted === 1

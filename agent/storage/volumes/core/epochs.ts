@@ -6,7 +6,7 @@
  * @module
  */
 import type { VolumeCopy } from "../../../../runtime/volumes/mod.ts";
-import { isMirrored } from "./mirroring.ts";
+import { hasImage, isMirrored } from "./mirroring.ts";
 import type { Register, Span, Update, Voter } from "./register.ts";
 
 /** The fields of a register that name a node and its copy. */
@@ -160,7 +160,7 @@ export function abandon(current: Register): Register | undefined {
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
     // Mounts and repairs of a mirrored volume begin epochs too, but only a takeover has another lease to wait for.
-    const isContinued = isMirrored(current) && current.holder === holder &&
+    const isContinued = hasImage(current) && current.holder === holder &&
       current.mirroring!.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&
         current.priorLeaseMs > 0

@@ -32,9 +32,26 @@ export function copiesOf(register: Register | undefined): MirrorCopy[] {
   return register?.mirroring?.copies ?? [];
 }
 
+/** Reports whether a volume's data is in a disk image, with or without mirrors, and not in a plain directory. */
+export function hasImage(register: Register | undefined): boolean {
+  return copiesOf(register).length > 0;
+}
+
+/** Reports whether these settings ask for a disk image. */
+export function wantsImage(
+  { wanted, snapshots = false }: Pick<Mirroring, "wanted" | "snapshots"> = PLAIN,
+): boolean {
+  return wanted > 1 || snapshots;
+}
+
+/** Reports whether a volume is a disk image only for its snapshots. It has a second copy only while it moves, and never fails over to that. */
+export function isSingleImage(register: Register | undefined): boolean {
+  return hasImage(register) && register!.mirroring!.wanted === 1 && wantsImage(register!.mirroring);
+}
+
 /** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
 export function isMirrored(register: Register | undefined): boolean {
-  return copiesOf(register).length > 0;
+  return hasImage(register) && !isSingleImage(register);
 }
 
 /** Reports whether a volume was given no size, and grows while the disks of its copies have room. */
@@ -160,7 +177,7 @@ export const DAMAGE_WARNING =
 
 /** Returns a warning for each problem of a mirrored volume that needs an operator. */
 export function mirrorWarnings(register: Register): string[] {
-  if (!isMirrored(register)) return [];
+  if (!hasImage(register)) return [];
   const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
   const remedy = growsByItself(register)
     ? "it grows when all its copies are in sync and their disks have more room"

@@ -74,8 +74,10 @@ export interface Register {
 
 /** The settings and copies of a volume that is mirrored, or was, or is about to be. */
 export interface Mirroring {
-  /** Number of copies that it should have; 1 for a plain directory. */
+  /** Number of copies that it should have; 1 without mirrors. */
   wanted: number;
+  /** Whether it should be a disk image even without mirrors, so that it has snapshots. */
+  snapshots?: boolean;
   /** Number of copies that a workload last requested; zero for none. A deploy overrides `volume set` only if it requests a different number. */
   requested: number;
   /** Number of copies that must have a write before it is confirmed; zero or absent if it was never set. Read it with `minCopiesOf`. */
@@ -84,7 +86,7 @@ export interface Mirroring {
   requestedMin?: number;
   /** Size that its file system should have. */
   sizeBytes: number;
-  /** Size that it was given, or `NO_LIMIT`. Less than `sizeBytes` if it had grown before. Zero or absent with a single copy. */
+  /** Size that it was given, or `NO_LIMIT`. Less than `sizeBytes` if it had grown before. Zero or absent for a plain directory. */
   limitBytes?: number;
   /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
   copies: MirrorCopy[];
