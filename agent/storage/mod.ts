@@ -140,6 +140,8 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   volumeFailover: VolumeFailover;
   /** See `Mirrors.failedVolumes`. */
   failedVolumes(): string[];
+  /** See `Mirrors.outdatedVolumes`. */
+  outdatedVolumes(): string[];
   /** Loads the restores that the last agent left unfinished. After the join, call the result: it lets workloads mount volumes. */
   prepareJoin(): Promise<() => Promise<void>>;
   /** Deletes the copies of failed moves and unused images periodically, until the agent stops. */
@@ -230,6 +232,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     backups,
     takeovers: mirrors.takeovers,
     failedVolumes: mirrors.failedVolumes,
+    outdatedVolumes: mirrors.outdatedVolumes,
     groups: mirrors.groups,
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     volumeFailover: new VolumeFailover(mirrors.takeovers, backups.lostVolumes),

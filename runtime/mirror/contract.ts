@@ -131,6 +131,11 @@ export interface Holder {
    * differs only in unconfirmed writes stays usable throughout. Throws {@linkcode PeerError}.
    */
   fetch(peer: Peer, options: { isOutdated: boolean; signal: AbortSignal }): Promise<void>;
+  /**
+   * Keeps the {@linkcode RecentWrites} of two or more served peers known and few. They must be in sync. Call it every few seconds; it
+   * calls them only after a new back end or many writes. Throws {@linkcode PeerError}, which only makes a later comparison longer.
+   */
+  trackWrites(peers: readonly Peer[], signal: AbortSignal): Promise<void>;
   /** Returns the numbers of the blocks in which a served peer differs, while the workload runs. Changes nothing. */
   compare(peer: Peer, options: PassOptions): Promise<number[]>;
   /**
@@ -190,6 +195,8 @@ export interface PassOptions {
   bytesPerSecond: number;
   /** Asked after each batch of data. The pass waits for as long as it returns true. */
   isPaused?(): boolean;
+  /** Timeout of a catch-up without a mount that must compare all data, because {@linkcode RecentWrites} are unknown; milliseconds. */
+  fullPassMs?: number;
   /** Amount of data in the holder's copy without its holes, for the progress; by default, its size. */
   dataBytes?: number;
   /** Called by a catch-up after each batch. It pauses until the result resolves. */
@@ -229,6 +236,10 @@ export interface Mirror {
   write(request: BlockWrite): Promise<void>;
   /** Turns blocks into holes, durably. Throws like {@linkcode write}. */
   punch(request: BlockPunch): Promise<void>;
+  /** Starts or settles a dirty bitmap. Throws `precondition` unless the export is open, and has started the one to settle. */
+  track(request: TrackRequest): Promise<void>;
+  /** Those of the last export, from its end until the copy is changed; undefined if they are unknown. */
+  recent: RecentWrites | undefined;
   /** Ends the export and syncs the file. Afterwards no write of the holder is confirmed. Idempotent. */
   close(): Promise<void>;
   /** Returns the time since the primary's last write arrived, milliseconds; infinity if that is unknown, or the export is not open. */
@@ -245,6 +256,7 @@ export interface Peer {
   listData(range: BlockRange, signal: AbortSignal): Promise<number[]>;
   checksums(blocks: number[], signal: AbortSignal): Promise<Uint8Array>;
   inspect(signal: AbortSignal): Promise<CopyReport>;
+  track(request: TrackRequest, signal: AbortSignal): Promise<void>;
   read(request: BlockRead, signal: AbortSignal): Promise<Uint8Array>;
   write(request: BlockWrite, signal: AbortSignal): Promise<void>;
   punch(request: BlockPunch, signal: AbortSignal): Promise<void>;
@@ -253,6 +265,21 @@ export interface Peer {
 export interface CopyReport extends CopyAge {
   /** Size of the whole image. */
   sizeBytes: number;
+}
+
+/** The blocks of a mirror with writes that other copies may lack. Two mirrors of the same back end are equal in all others. */
+export interface RecentWrites {
+  /** Unique name of the back end that has sent them, `[\w-]{1,64}`. */
+  backEnd: string;
+  ranges: BlockRange[];
+}
+
+/** A step of {@linkcode Holder.trackWrites}. */
+export interface TrackRequest extends Pick<RecentWrites, "backEnd"> {
+  /** Unique name, `[\w-]{1,64}`. */
+  bitmap: string;
+  /** False starts the bitmap. True tells that all copies have the writes from before its start, so that it replaces the former one. */
+  isSettled: boolean;
 }
 
 /** Request for an export. */
@@ -267,6 +294,8 @@ export interface ExportRequest {
   isContinued: boolean;
   /** Asks for {@linkcode OpenExport.isFast}. */
   wantsFastPath?: boolean;
+  /** Whether the export refuses writes, so that {@linkcode Mirror.recent} stays valid. */
+  isReadOnly?: boolean;
 }
 
 /** Answer to an {@linkcode ExportRequest}. */
@@ -275,6 +304,8 @@ export interface OpenExport {
   port: number;
   /** Whether each write is durable when this export answers it, and it can punch holes. */
   isFast?: boolean;
+  /** {@linkcode Mirror.recent} before this export began, unless it `isContinued`. */
+  recent?: RecentWrites;
 }
 
 /** IP addresses of an export. */

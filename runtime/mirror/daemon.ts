@@ -13,6 +13,9 @@ import type { CopyContext } from "./context.ts";
 export const DAEMON_PROGRAM = "qemu-storage-daemon";
 /** Number that the first of {@linkcode StartOptions.inherited} has in the daemon. */
 export const FIRST_INHERITED_FD = 3;
+const SOCKET_DIR = "new";
+/** Path at which a daemon without privileges creates a socket; see {@linkcode Daemon.receiveSocket}. */
+export const NEW_SOCKET = `${SOCKET_DIR}/socket`;
 /** Time that a daemon has to start or to end, milliseconds. */
 const TIMEOUT_MS = 30_000;
 /** Bounds of the pause between two looks at a daemon, milliseconds, and its share of the wait so far. */
@@ -153,6 +156,24 @@ export class Daemon {
     return await Deno.connect({ transport: "unix", path: `/proc/${running.pid}/cwd/${socket}` });
   }
 
+  /**
+   * Lets a daemon without privileges create {@linkcode NEW_SOCKET} during `create`, which may start it. Then moves that out of its reach,
+   * to `name`, so that it cannot lead the agent to another socket. Throws `failed` if it is no socket.
+   */
+  async receiveSocket(name: string, create: () => Promise<unknown>): Promise<void> {
+    const dir = `${this.dir}/${SOCKET_DIR}`, path = `${this.dir}/${name}`;
+    await Deno.mkdir(dir);
+    // Only the daemon's group can enter the directory above.
+    await Deno.chmod(dir, 0o703);
+    await create();
+    await Deno.chmod(dir, 0o700);
+    if (!(await Deno.lstat(`${this.dir}/${NEW_SOCKET}`)).isSocket) {
+      throw new RuntimeError("failed", `Cannot use "${path}": it is no socket`);
+    }
+    await Deno.rename(`${this.dir}/${NEW_SOCKET}`, path);
+    await Deno.remove(dir);
+  }
+
   /** Sends a signal, if the daemon runs. */
   async signal(signal: Deno.Signal): Promise<void> {
     const running = await this.process();
@@ -192,6 +213,7 @@ export class Daemon {
   /** Lets a group read the daemon's files, and write `errors` and `ready`. All stay root's, so the agent can go on trusting their names. */
   async #shareFiles(group: number): Promise<void> {
     for (const name of [".", ...await readdir(this.dir, { recursive: true })]) {
+      if (name === SOCKET_DIR) continue;
       const path = `${this.dir}/${name}`, { isDirectory } = await Deno.stat(path);
       await Deno.chown(path, null, group);
       await Deno.chmod(path, isDirectory ? 0o710 : ["errors", "ready"].includes(name) ? 0o620 : 0o640);

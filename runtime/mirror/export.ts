@@ -20,9 +20,12 @@ import {
   MAX_WRITE_BLOCKS,
   type Mirror,
   type OpenExport,
+  type RecentWrites,
+  type TrackRequest,
 } from "./contract.ts";
-import { Daemon, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
+import { Daemon, type DaemonOption, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
+import { EXPORT_MONITOR, ExportBitmaps } from "./recent/export_bitmaps.ts";
 import { EXPORT_PORTS, MIRROR_PORTS } from "./requirements.ts";
 import { SpaceGuard } from "./space_guard.ts";
 import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
@@ -33,10 +36,12 @@ import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
  * user of its own, and inherits its socket and its image from the agent.
  */
 export class MirrorExport implements Mirror {
+  recent: RecentWrites | undefined;
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #daemon: Daemon;
   readonly #guard: SpaceGuard;
+  readonly #bitmaps: ExportBitmaps;
   readonly #isHeld: () => boolean;
   /** File with the stamp that the copy had when its export was last closed, or had failed. */
   readonly #firstStamp: string;
@@ -51,11 +56,12 @@ export class MirrorExport implements Mirror {
     this.#isHeld = isHeld;
     this.#firstStamp = `${context.dir}/first-stamp`;
     this.#daemon = new Daemon(context, "export");
+    this.#bitmaps = new ExportBitmaps(context, this.#daemon);
     this.#guard = new SpaceGuard(context, image);
   }
 
   open(
-    { key, sizeBytes, hasTrailer, isContinued, wantsFastPath = false }: ExportRequest,
+    { key, sizeBytes, hasTrailer, isContinued, isReadOnly, wantsFastPath = false }: ExportRequest,
     addresses: ExportAddresses,
   ): Promise<OpenExport> {
     return this.#turn.runExclusive(async () => {
@@ -70,13 +76,13 @@ export class MirrorExport implements Mirror {
       await this.#recordFirstStamp();
       this.#isOpening = true;
       try {
-        await this.#guard.remove();
-        await this.#daemon.remove();
+        const recent = await this.#end({ wantsRecent: !isContinued });
         const isFast = await this.#image.setFast(wantsFastPath);
         // QEMU ignores a flush until it has written something itself.
         await file.sync();
         if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes, { hasTrailer });
-        return { port: await this.#listen(key, addresses), isFast };
+        if (isReadOnly) this.recent = recent;
+        return { port: await this.#listen({ key, isReadOnly }, addresses), isFast, recent };
       } finally {
         this.#isOpening = false;
       }
@@ -117,6 +123,7 @@ export class MirrorExport implements Mirror {
       }
       await this.#requireAccess({ key, blocks });
       if (!await this.#guard.admits(blocks)) throw refusal("exhausted", faultReason("ENOSPC"));
+      await this.#forgetRecent();
       await this.#image.write(blocks, data);
     });
   }
@@ -126,20 +133,33 @@ export class MirrorExport implements Mirror {
       if (ranges.length > MAX_PUNCH_RANGES) throw refusal("invalid", "the number of ranges is invalid");
       await this.#requireRanges(ranges);
       await this.#requireAccess({ key, blocks: [] });
+      await this.#forgetRecent();
       await this.#image.punch(ranges);
     });
   }
 
+  track(request: TrackRequest): Promise<void> {
+    return this.#turn.runExclusive(async () => {
+      await this.#requireOpen();
+      await this.#bitmaps.track(request);
+    });
+  }
+
   async close(): Promise<void> {
-    await this.abort();
-    await syncFile(this.#image.path).catch(ignoreMissing);
+    await this.#turn.runExclusive(async () => {
+      this.recent = await this.#end({ wantsRecent: true });
+      await removeAll(this.#firstStamp);
+    });
+    await syncFile(this.#image.path).catch((error) => {
+      this.recent = undefined;
+      ignoreMissing(error);
+    });
   }
 
   /** Ends the export without a sync. */
   abort(): Promise<void> {
     return this.#turn.runExclusive(async () => {
-      await this.#guard.remove();
-      await this.#daemon.remove();
+      await this.#end({ wantsRecent: false });
       await removeAll(this.#firstStamp);
     });
   }
@@ -160,7 +180,25 @@ export class MirrorExport implements Mirror {
     return isRunning ? { kind: "open" } : { kind: "failed", reason: "its daemon has ended" };
   }
 
-  async #listen(key: string, addresses: ExportAddresses): Promise<number> {
+  /** Ends the daemon, and clears {@linkcode recent}. Returns the recent writes if they are wanted and known. */
+  async #end({ wantsRecent }: { wantsRecent: boolean }): Promise<RecentWrites | undefined> {
+    const recent = wantsRecent ? this.recent ?? await this.#bitmaps.finish(this.#image) : undefined;
+    this.recent = undefined;
+    await this.#guard.remove();
+    await this.#daemon.remove();
+    return recent;
+  }
+
+  /** The agent's own writes are in no bitmap. */
+  async #forgetRecent(): Promise<void> {
+    this.recent = undefined;
+    await this.#bitmaps.forget();
+  }
+
+  async #listen(
+    { key, isReadOnly }: Pick<ExportRequest, "key" | "isReadOnly">,
+    addresses: ExportAddresses,
+  ): Promise<number> {
     const { inNetwork, sockets } = this.#context;
     using socket = inNetwork(() => sockets.listen(addresses, EXPORT_PORTS));
     if (socket === undefined) {
@@ -174,7 +212,8 @@ export class MirrorExport implements Mirror {
       // QEMU reopens the inherited descriptor by its path, so it needs permission on the file until it has started.
       await Deno.chown(this.#image.path, null, user);
       await Deno.chmod(this.#image.path, 0o660);
-      await this.#daemon.start([
+      const options: DaemonOption[] = [
+        ...EXPORT_MONITOR,
         ["object", await this.#daemon.credentials("tls", { key, endpoint: "server" })],
         ["blockdev", { ...this.#image.blockdev, filename: `/proc/self/fd/${imageFd}` }],
         // One connection at a time, so that the writes of a broken one cannot follow those of its successor.
@@ -183,8 +222,10 @@ export class MirrorExport implements Mirror {
           "tls-creds": "tls",
           "max-connections": 1,
         }],
-        ["export", { type: "nbd", id: "disk", "node-name": "disk", writable: true }],
-      ], { stopsOnError: true, user, inherited: [socket.fd, image.fd] });
+        ["export", { type: "nbd", id: "disk", "node-name": "disk", writable: !isReadOnly }],
+      ];
+      const how = { stopsOnError: true, user, inherited: [socket.fd, image.fd] };
+      await this.#daemon.receiveSocket("qmp", () => this.#daemon.start(options, how));
       await this.#guard.watch(this.#daemon);
       return socket.port;
     } finally {

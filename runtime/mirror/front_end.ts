@@ -161,9 +161,14 @@ export class FrontEnd {
 
   /** Resolves when all writes that have begun are on the disks of the back end's copies. */
   async flush(signal: AbortSignal): Promise<void> {
-    // A flush does not wait for direct writes that are under way. An empty transaction does.
-    await this.#session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
+    // A flush does not wait for direct writes that are under way.
+    await this.drain(signal);
     await run(["sync", "--", this.side], { signal });
+  }
+
+  /** Resolves when the back end has answered all writes that have begun. QEMU waits for that before a transaction, even an empty one. */
+  async drain(signal: AbortSignal): Promise<void> {
+    await this.#session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
   }
 
   /** Writes ASCII text to the end of a device of `sizeBytes`, durably. */

@@ -31,6 +31,7 @@ import { SATURATED_BYTES } from "./path/saturation.ts";
 import { Trimmer } from "./path/trimmer.ts";
 import { WriteRate } from "./path/write_rate.ts";
 import { openLink } from "./peer_link.ts";
+import { withRecentWrites, WriteTracking } from "./recent/tracking.ts";
 import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";
 import { switchBackEnd } from "./switch.ts";
@@ -53,6 +54,7 @@ export class HolderStack implements Holder {
   readonly #flusher: Flusher;
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
+  readonly #tracking = new WriteTracking();
   /** Belongs to one mount. */
   #trimmer: Trimmer | undefined;
   readonly #turn = new Mutex();
@@ -106,6 +108,7 @@ export class HolderStack implements Holder {
     return this.#change(async (signal) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
       await this.#mirror.close();
+      this.#mirror.recent = undefined;
       await this.#remove();
       try {
         if (identity !== undefined) await this.#image.addTrailer(identity);
@@ -173,7 +176,7 @@ export class HolderStack implements Holder {
       if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
       const link = await openLink(peer, { ...await this.#image.layout(), isContinued: false }, { signal });
       if (isMounted) await catchUp(link, { ...pass, front: this.#front, stamper: this.#stamper });
-      else await equalize(link, pass);
+      else await withRecentWrites(equalize, { link, own: this.#mirror.recent, options: pass });
     }, { signal });
   }
 
@@ -182,6 +185,7 @@ export class HolderStack implements Holder {
       if (this.#fileSystem.isMounted) throw this.#refusal("overwrite", "it is mounted");
       using scope = new AbortScope([signal, calls]);
       await this.#mirror.close();
+      this.#mirror.recent = undefined;
       await this.#image.setFast(false);
       await fetchDifferences(peer, { isOutdated, image: this.#image, signal: scope.signal });
     });
@@ -194,6 +198,20 @@ export class HolderStack implements Holder {
     const blocks = await compare(peer, this.#front, { ...options, image: this.#image, signal: scope.signal });
     if (blocks.length === 0 || await this.#serving(peer) === before) return blocks;
     throw this.#refusal("compare", "its mirrors have changed meanwhile");
+  }
+
+  async trackWrites(peers: readonly Peer[], cancel: AbortSignal): Promise<void> {
+    const { ended } = this.#changes, isSteady = () => this.#changes.begun === ended;
+    using scope = new AbortScope([cancel, this.#calls.signal]);
+    const { signal } = scope, back = await this.#backs.current();
+    if (back === undefined || !isSteady() || !peers.every(({ id }) => back.peers.includes(id))) return;
+    await this.#tracking.renewIfDue(peers, {
+      backEnd: back.name,
+      writtenBytes: this.#fileSystem.writtenBytes(),
+      drain: async () => isSteady() && await this.#front.drain(signal).then(isSteady),
+      signal,
+      timeoutMs: this.#context.stepMs,
+    });
   }
 
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {

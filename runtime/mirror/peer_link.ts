@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { checkedId } from "./context.ts";
-import { BLOCK_BYTES, type ExportRequest, type Peer, PeerError } from "./contract.ts";
+import { BLOCK_BYTES, type ExportRequest, type Peer, PeerError, type RecentWrites } from "./contract.ts";
 import type { BlockImage } from "./image.ts";
 import { encodeStamp, type Stamp } from "./stamp.ts";
 
@@ -18,6 +18,8 @@ export interface PeerLink {
   port: number;
   /** See `OpenExport.isFast`. */
   isFast: boolean;
+  /** See `OpenExport.recent`. */
+  recent?: RecentWrites;
 }
 
 /** Limits of a call to a peer. */
@@ -51,9 +53,9 @@ export function openLink(
   const key = randomBytes(32).toString("hex");
   return callPeer(peer, async (signal) => {
     checkedId(peer.id);
-    const { host, port, isFast = false } = await peer.open({ ...request, key }, signal);
+    const { host, port, isFast = false, recent } = await peer.open({ ...request, key }, signal);
     if (isIP(host) === 0 || !Number.isInteger(port)) throw new Error("its address is invalid");
-    return { peer, key, host, port, isFast };
+    return { peer, key, host, port, isFast, recent };
   }, limits);
 }
 

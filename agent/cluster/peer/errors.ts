@@ -75,6 +75,7 @@ const ACTIONS: Readonly<Record<string, string>> = {
   "CopyService.Checksums": "compare the copy",
   "CopyService.Create": "create a copy",
   "CopyService.Inspect": "inspect the copy",
+  "CopyService.Track": "track the writes to the copy",
   "CopyService.ListData": "list the data of the copy",
   "CopyService.Open": "open the copy",
   "CopyService.Prepare": "synchronize the volumes",

@@ -24,7 +24,7 @@ import { UnservedWorkloads, type UnservedWorkloadsOptions } from "./unserved_wor
 
 export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
   cluster: Pick<ClusterWing, "network" | "core" | "driver" | "events">;
-  storage: Pick<StorageWing, "failedVolumes">;
+  storage: Pick<StorageWing, "failedVolumes" | "outdatedVolumes">;
   processes: RuntimeProcesses;
   runtimeCheck: { readonly failure: string | undefined };
 }
@@ -67,8 +67,12 @@ export class NodeConditions implements Feature {
         for (const prober of this.#probers.values()) await prober.tick();
         this.#publish();
         await markUnseenExits(this.#options, { isRuntimeInDoubt: this.#results.inDoubt.includes("runtime") });
-        const failedVolumes = this.#options.storage.failedVolumes();
-        await this.#unserved.review({ conditions: this.#results.failed, failedVolumes });
+        const { storage } = this.#options;
+        await this.#unserved.review({
+          conditions: this.#results.failed,
+          failedVolumes: storage.failedVolumes(),
+          outdatedVolumes: storage.outdatedVolumes(),
+        });
       } catch (error) {
         this.#node.log.warn("cannot review this node's conditions", { reason: reasonOf(error) });
       }

@@ -8,6 +8,7 @@ import type { Workload } from "../../workloads/workload.ts";
 
 /** Time for which a replaced workload can finish its requests, before it is killed without the runtime; milliseconds. */
 const KILL_AFTER_MS = 10_000;
+const OUTDATED = "its node's copy of a volume may lack the latest writes, and is being compared";
 
 export interface UnservedWorkloadsOptions {
   manager: Pick<WorkloadManager, "list" | "isMirrored">;
@@ -20,6 +21,8 @@ export interface Faults {
   conditions: readonly Condition[];
   /** Names of its mirrored volumes that it fails to serve. */
   failedVolumes: readonly string[];
+  /** Names of those that it could serve only after a comparison with a mirror. */
+  outdatedVolumes: readonly string[];
 }
 
 /**
@@ -41,7 +44,8 @@ export class UnservedWorkloads {
     const { manager, apps } = this.#options;
     // Other nodes take a node with a bad link for failed.
     const conditions = faults.conditions.filter((each) => each !== "network");
-    if (conditions.length + faults.failedVolumes.length === 0 && !this.#hasGivenUp) return;
+    const count = conditions.length + faults.failedVolumes.length + faults.outdatedVolumes.length;
+    if (count === 0 && !this.#hasGivenUp) return;
     const workloads = manager.list(), staying = workloads.filter(({ phase }) => phase !== "stopping");
     const keyOf = ({ id, record }: Workload) => groupKey(id, record.request.replica, apps);
     for (const group of Map.groupBy(staying, keyOf).values()) {
@@ -59,8 +63,9 @@ export class UnservedWorkloads {
       if (each.phase === "running" && await processes.hasEnded(each.id)) ended.add(each);
     }
     const movable = group.filter((each) => this.#canLeave(each));
-    const leaves = movable.some((each) => ended.has(each) || isAffected(each, faults));
-    const reason = reasonFor(conditions.length > 0 ? conditions : ["disk"]);
+    const isOutdated = movable.some((each) => usesAny(each, faults.outdatedVolumes));
+    const leaves = isOutdated || movable.some((each) => ended.has(each) || isAffected(each, faults));
+    const reason = isOutdated ? OUTDATED : reasonFor(conditions.length > 0 ? conditions : ["disk"]);
     for (const each of group.filter(({ phase }) => phase !== "stopping")) {
       const hasEnded = ended.has(each);
       each.setGivenUp(hasEnded || (leaves && movable.includes(each)) ? { reason, hasEnded } : undefined);
@@ -97,6 +102,10 @@ function isAffected(
   const needsStart = phase !== "running" || (health?.status === "unhealthy" && spec.health.restarts);
   // Until a move has ended, its source decides where the workload runs.
   return conditions.length > 0 && needsStart && record.takenFrom === undefined;
+}
+
+function usesAny({ spec }: Workload, volumes: readonly string[]): boolean {
+  return volumeNames(spec.mounts).some((name) => volumes.includes(name));
 }
 
 function reasonFor(conditions: readonly Condition[]): string {

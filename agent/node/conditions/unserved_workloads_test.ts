@@ -20,7 +20,7 @@ async function isGivenUp({ isReadOnly, status }: { isReadOnly: boolean; status?:
     manager: { list: () => [workload], isMirrored: () => false },
     processes: { hasEnded: () => Promise.resolve(false), kill: () => assert.fail("it is killed") },
     apps: {} as ServiceGroups,
-  }).review({ conditions: ["disk"], failedVolumes: [] });
+  }).review({ conditions: ["disk"], failedVolumes: [], outdatedVolumes: [] });
   return givenUp !== undefined;
 }
 

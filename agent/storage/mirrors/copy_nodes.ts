@@ -161,9 +161,9 @@ export class CopyNodes {
     return {
       id,
       open: async (request, signal) => {
-        const { port, isFast } = await client().open({ copy, ...request }, { signal });
+        const { port, isFast, recent } = await client().open({ copy, ...request }, { signal });
         const host = this.#options.membership.locate(nodeId)?.host;
-        if (host !== undefined) return { host, port, isFast };
+        if (host !== undefined) return { host, port, isFast, recent };
         throw new RuntimeError(
           "unavailable",
           `Cannot reach node "${nodeName}": it is not a member of the cluster`,
@@ -179,6 +179,7 @@ export class CopyNodes {
         const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
         return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
       },
+      track: async (request, signal) => void await client().track({ copy, ...request }, { signal }),
       read: async (request, signal) => (await client().read({ copy, ...request }, { signal })).data,
       write: async ({ data, ...request }, signal) => {
         await client().write({ copy, ...request, data: data as Uint8Array<ArrayBuffer> }, { signal });

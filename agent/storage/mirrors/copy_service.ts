@@ -106,6 +106,10 @@ export function copyService(
       const { stamp, ...report } = await withMirror(copy, call, (mirror) => mirror.inspect());
       return { ...report, stamp: stamp && encodeStamp(stamp) };
     },
+    async track({ copy, ...request }, call) {
+      await withMirror(copy, call, (mirror) => mirror.track(request));
+      return {};
+    },
     read: async ({ copy, ...request }, call) => ({
       data: await withMirror(copy, call, (mirror) => mirror.read(request)) as Uint8Array<ArrayBuffer>,
     }),

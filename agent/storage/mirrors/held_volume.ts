@@ -21,6 +21,8 @@ import { BEING_SENT } from "../volumes/volume_copies.ts";
 const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
 /** Interval of the checks of a healthy data path without requests, milliseconds. A request is noticed within {@linkcode WATCH_MS}. */
 const IDLE_WATCH_MS = 2_000;
+/** Shortest interval at which mirrors forget the writes that all copies have, milliseconds. A failover compares the rest. */
+const TRACK_MS = 2_000;
 /** Delay after a conversion, comparison or move that has failed, milliseconds. */
 const RETRY_MS = 60_000;
 /** Delay after a failed mount while the disk fails, milliseconds. Each attempt changes the register. */
@@ -82,9 +84,10 @@ export class HeldVolume {
   get status(): MirrorStatus {
     const { mount, repairs } = this;
     const unmounted = hasImage(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
-    const { filling } = mount;
-    const waiting = filling &&
-      `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`;
+    const { filling, fetching } = mount;
+    const waiting = filling
+      ? `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`
+      : fetching && `it waits for the latest data from its copy on node "${fetching.mirror.nodeName}"`;
     const warnings = [repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
     return {
       problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
@@ -103,6 +106,7 @@ export class HeldVolume {
       this.#repeat("stalls", { everyMs: WATCH_MS, work: () => stalls.look(this.#failures.get("watch")) }),
       this.#repeat("watch", { everyMs: WATCH_MS, work: () => this.#watch() }),
       this.#repeat("repair", { everyMs: REPAIR_MS, work: () => this.#mayRepair ? repairs.run() : undefined }),
+      this.#repeat("track", { everyMs: TRACK_MS, work: () => this.mount.trackWrites() }),
       this.#repeat("upkeep", { ...slow, work: () => this.#keepUp() }),
       this.#repeat("compare", { ...slow, work: () => this.#compareIfDue() }),
     ]);

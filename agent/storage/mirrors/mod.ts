@@ -70,6 +70,8 @@ export interface Mirrors extends Feature {
   takeovers: Takeovers;
   /** Returns the names of the volumes that this node holds, and that take no writes while their disk or the runtime fails. */
   failedVolumes(): string[];
+  /** Returns the names of those that it cannot mount before a comparison, and that a mirror could serve at once. */
+  outdatedVolumes(): string[];
   groups: VolumeGroups;
   /** Ends all mounts and exports after the workloads have stopped, because the machine shuts down. Never throws. */
   shutDown(): Promise<void>;
@@ -96,6 +98,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       )
         .map(({ mount }) => mount.name);
     },
+    outdatedVolumes: () => held.list().flatMap(({ mount }) => mount.shouldFailOver ? mount.name : []),
     groups: context.groups,
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),

@@ -14,7 +14,7 @@ import {
   type PlacementView,
   verdictOf,
 } from "./core/copy_plan.ts";
-import { addCopy, amend, beginMirroring, removeCopy } from "./core/steps.ts";
+import { addCopy, amend, beginMirroring } from "./core/steps.ts";
 import type { MirroredGroup } from "./fit_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
@@ -175,7 +175,7 @@ export class Repairs {
     const { outvoted, undecided } = verdictOf(differences);
     let differingBlocks = undecided;
     for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
-      if (outvoted.includes(id)) await mount.change(removeCopy(primary, id));
+      if (outvoted.includes(id)) await mount.remove(id);
       const isKept = copiesOf(mount.value).some((copy) => copy.id === id);
       if (isKept && outvoted.includes(id)) differingBlocks += differences.get(id)!.length;
       const outcome = outvoted.includes(id)

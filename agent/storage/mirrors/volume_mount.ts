@@ -32,10 +32,10 @@ import { askWitnesses } from "./witness.ts";
 
 /** Time without an answer after which a mirror counts as failed, milliseconds. */
 const STALL_MS = 2_500;
-/** Timeout of a mirror's resync before a mount that follows a crash, milliseconds. A slower mirror catches up after the mount. */
-const EQUALIZE_MS = 5_000;
-/** Amount of data above which that resync is skipped because it would time out, bytes. */
-const EQUALIZE_BYTES = 4 * 2 ** 30;
+/** Time for which workloads wait for a comparison of all data, if one copy could serve them; milliseconds. Enough for a small volume. */
+const FULL_PASS_MS = 1_000;
+/** Time after which a mount goes on without a slow or silent mirror that it does not need, milliseconds. */
+const SLOW_MIRROR_MS = 5_000;
 /** Delay after a mount for which there were too few copies, milliseconds. */
 const REMOUNT_MS = 3_000;
 /** Time after a search for the faulty one among several mirrors in which a further stall counts against all, milliseconds. */
@@ -51,6 +51,8 @@ export class VolumeMount {
   readonly directory: VolumeDirectory;
   /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
   filling: { mirror: MirrorCopy; ratio: number; totalBytes: number; canceled: AbortController } | undefined;
+  /** The mirror whose data this copy gets before the mount. `sinceMs` is monotonic. */
+  fetching: { mirror: MirrorCopy; sinceMs: number; canceled: AbortController } | undefined;
   /** Set while the volume is mounted. Its reason names the node of the mirror that it is about. */
   dataPath: DataPath | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
@@ -63,8 +65,7 @@ export class VolumeMount {
   #isUnfinished = false;
   /** Whether this process has seen the copy receive current data, so that it cannot have been rolled back by a snapshot. */
   #isUninterrupted = false;
-  /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
-  #fetching: AbortController | undefined;
+  #hasAnnouncedFetch = false;
   /** The latest mount, if there were too few copies for it. */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /** Set while mirrors in sync do not answer. */
@@ -97,6 +98,13 @@ export class VolumeMount {
 
   get isOpen(): boolean {
     return this.#mounted !== undefined;
+  }
+
+  /** Whether the mount waits for a mirror's data, while the mirrors could serve the volume without this copy. */
+  get shouldFailOver(): boolean {
+    const { fetching, value } = this;
+    return fetching !== undefined && performance.now() - fetching.sinceMs > FULL_PASS_MS &&
+      mirrorsInSync(value).length >= minCopiesOf(value);
   }
 
   /** Returns a scope that aborts when the present mount ends, or the agent stops. Throws `unavailable` without a mount. */
@@ -211,6 +219,14 @@ export class VolumeMount {
       });
     }
     return state;
+  }
+
+  /** Prepares several mirrors for a failover in which they need not compare all their data. */
+  async trackWrites(): Promise<void> {
+    const mirrors = mirrorsInSync(this.value);
+    if (!this.isOpen || mirrors.length < 2) return;
+    using scope = this.whileOpen();
+    await this.copy.holder.trackWrites(mirrors.map((each) => this.peer(each)), scope.signal);
   }
 
   /** Retries the writes that are blocked because this node's disk was full. */
@@ -356,16 +372,37 @@ export class VolumeMount {
 
   async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {
     const { note, signal } = this.#context;
-    if (this.#fetching === undefined) {
+    if (!this.#hasAnnouncedFetch) {
       const why = isOutdated ? "was rolled back to older data" : "may lack the latest writes";
       note(
         `this node's copy of volume "${this.name}" ${why}, and is resynchronized from node "${mirror.nodeName}"`,
       );
     }
-    this.#fetching = new AbortController();
-    using scope = new AbortScope([signal, this.#fetching.signal]);
-    await this.copy.holder.fetch(this.peer(mirror), { isOutdated, signal: scope.signal });
+    this.#hasAnnouncedFetch = true;
+    this.fetching = { mirror, sinceMs: performance.now(), canceled: new AbortController() };
+    using scope = new AbortScope([signal, this.fetching.canceled.signal]);
+    try {
+      await this.copy.holder.fetch(this.peer(mirror), { isOutdated, signal: scope.signal });
+    } finally {
+      this.fetching = undefined;
+    }
     this.#isUninterrupted = true;
+  }
+
+  /** Makes a mirror equal if that is quick. Otherwise it throws {@linkcode PeerError}, and the mirror catches up after the mount. */
+  async #equalizeBriefly(mirror: MirrorCopy): Promise<void> {
+    const { nodes, nodeId, ballast } = this.#context, peer = this.peer(mirror);
+    using scope = new AbortScope([], { timeoutMs: SLOW_MIRROR_MS });
+    const { signal } = scope;
+    try {
+      await this.copy.holder.catchUp(peer, { bytesPerSecond: Infinity, fullPassMs: FULL_PASS_MS, signal });
+    } catch (error) {
+      // A mirror that is left out could no longer take over.
+      if (!nodes.canStore(nodeId) || await ballast.isFull()) {
+        throw this.#unavailable("the disk of its node is full or fails");
+      }
+      throw signal.aborted ? new PeerError(mirror.id, error) : error;
+    }
   }
 
   /** Makes a mirror equal, however long that takes. A change of `min_copies` ends it. */
@@ -399,7 +436,7 @@ export class VolumeMount {
   }
 
   #cancelCopying(): void {
-    for (const each of [this.#fetching, this.filling?.canceled]) {
+    for (const each of [this.fetching?.canceled, this.filling?.canceled]) {
       each?.abort(this.#unavailable("it was unmounted"));
     }
   }
@@ -451,16 +488,8 @@ export class VolumeMount {
       case "replace":
         await this.#replace(effect.ids);
         return { value: this.value };
-      case "equalize": {
-        if (effect.isNeeded) return await this.#fill(effect.mirror);
-        if ((await this.copy.usage()).allocatedBytes > EQUALIZE_BYTES) return { failedId: effect.mirror.id };
-        using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });
-        const { signal } = scope;
-        return await this.copy.holder.catchUp(this.peer(effect.mirror), { bytesPerSecond: Infinity, signal })
-          .catch((error) => {
-            throw signal.aborted ? new PeerError(effect.mirror.id, error) : error;
-          });
-      }
+      case "equalize":
+        return await (effect.isNeeded ? this.#fill(effect.mirror) : this.#equalizeBriefly(effect.mirror));
       case "mount":
         this.#isUnfinished = this.#isUninterrupted = true;
         return await this.copy.holder.mount(effect.mirrors.map((each) => this.peer(each)), effect.identity);

@@ -30,6 +30,17 @@ export function countBlocks(ranges: readonly BlockRange[]): number {
   return ranges.reduce((sum, { count }) => sum + count, 0);
 }
 
+/** Returns the blocks that are in any of the lists, whose ranges may be in any order. */
+export function unite(...lists: readonly BlockRange[][]): BlockRange[] {
+  const united: BlockRange[] = [];
+  for (const { first, count } of lists.flat().sort((a, b) => a.first - b.first)) {
+    const last = united.at(-1);
+    if (last === undefined || endOf(last) < first) united.push({ first, count });
+    else last.count = Math.max(last.count, first + count - last.first);
+  }
+  return united;
+}
+
 /** Returns the parts of `ranges` that are not in `removed`. */
 export function subtract(ranges: readonly BlockRange[], removed: readonly BlockRange[]): BlockRange[] {
   const left: BlockRange[] = [];

@@ -7,9 +7,16 @@
  * @module
  */
 import { allDone } from "../../lib/async.ts";
-import { MAX_CHECKSUM_BLOCKS, MAX_LISTED_BLOCKS, type Peer, PeerError } from "../contract.ts";
+import {
+  type BlockRange,
+  MAX_CHECKSUM_BLOCKS,
+  MAX_LISTED_BLOCKS,
+  type Peer,
+  PeerError,
+} from "../contract.ts";
 import { type BlockImage, differingBlocks } from "../image.ts";
 import { callPeer } from "../peer_link.ts";
+import { batchesOf, endOf, rangesOf, subtract } from "./block_ranges.ts";
 import { pipeline } from "./pipeline.ts";
 
 /** Number of pending calls for checksums. The peer answers one at a time; the others keep its disk busy during the round trip. */
@@ -17,10 +24,12 @@ const PENDING_CALLS = 3;
 
 interface Options {
   image: BlockImage;
+  /** The blocks to compare; by default all. */
+  ranges?: readonly BlockRange[];
   signal: AbortSignal;
 }
 
-/** Blocks that have data in at least one copy, and those of them that are holes in each. */
+/** Blocks that may have data, and those of them that are known to be holes in each copy. */
 interface Part {
   blocks: number[];
   ownHoles: number[];
@@ -33,10 +42,10 @@ interface Outcome {
   readCount: number;
 }
 
-/** Compares all blocks but the one with the stamp, and yields the outcome part by part. Throws {@linkcode PeerError}. */
-export function compareParts(peer: Peer, { image, signal }: Options): AsyncGenerator<Part & Outcome> {
+/** Compares the blocks, except the one with the stamp, and yields the outcome part by part. Throws {@linkcode PeerError}. */
+export function compareParts(peer: Peer, { image, ranges, signal }: Options): AsyncGenerator<Part & Outcome> {
   return pipeline(
-    listParts(peer, { image, signal }),
+    listParts(peer, { image, ranges, signal }),
     async (part, signal) => ({ ...part, ...await compareBlocks(peer, part.blocks, { image, signal }) }),
     { hasRoom: ({ length }) => length < PENDING_CALLS, signal },
   );
@@ -56,9 +65,34 @@ export async function compareBlocks(
   return { differing: differingBlocks(blocks, sums), readCount: isHole ? 0 : blocks.length };
 }
 
-async function* listParts(peer: Peer, { image, signal }: Options): AsyncGenerator<Part> {
-  const end = await image.dataBlocks();
-  let first = 0;
+async function* listParts(peer: Peer, { ranges, ...options }: Options): AsyncGenerator<Part> {
+  const { image } = options, count = await image.dataBlocks(), short: BlockRange[] = [];
+  if (ranges === undefined) return yield* partsWithData(peer, { first: 0, count }, options);
+  for (const range of subtract(ranges, [{ first: count, count: Infinity }])) {
+    // Only a long range is worth a call for its holes. A trim leaves such ranges.
+    if (range.count < MAX_CHECKSUM_BLOCKS) short.push(range);
+    else {
+      yield* wholeParts(image, short.splice(0));
+      yield* partsWithData(peer, range, options);
+    }
+  }
+  yield* wholeParts(image, short);
+}
+
+async function* wholeParts(image: BlockImage, ranges: readonly BlockRange[]): AsyncGenerator<Part> {
+  for (const blocks of batchesOf(ranges, MAX_CHECKSUM_BLOCKS)) {
+    const own = new Set(await image.listData(rangesOf(blocks)));
+    yield { blocks, ownHoles: blocks.filter((block) => !own.has(block)), peerHoles: [] };
+  }
+}
+
+async function* partsWithData(
+  peer: Peer,
+  range: BlockRange,
+  { image, signal }: Options,
+): AsyncGenerator<Part> {
+  const end = endOf(range);
+  let { first } = range;
   while (first < end) {
     const rest = { first, count: end - first };
     const [own, theirs] = await allDone([

@@ -45,7 +45,11 @@ export async function fetchDifferences(
   const inspect = () => callPeer(peer, (signal) => peer.inspect(signal), options);
   const { sizeBytes } = await inspect();
   // With a new key, no former holder changes that copy any more.
-  const { key } = await openLink(peer, { sizeBytes, hasTrailer: true, isContinued: false }, options);
+  const { key } = await openLink(
+    peer,
+    { sizeBytes, hasTrailer: true, isContinued: false, isReadOnly: true },
+    options,
+  );
   const { stamp } = await inspect();
   if (stamp === undefined || stamp.isIncomplete) {
     throw new PeerError(peer.id, "its data is incomplete, or has no version stamp");

@@ -147,6 +147,7 @@ async function imagePair(contents: Contents[], sizeBytes = MAX_COPY_BYTES) {
     id: "other",
     open: () => Promise.resolve(address),
     inspect: () => Promise.resolve({ stamp, sizeBytes, isUninterrupted: true }),
+    track: () => Promise.resolve(),
     listData: (range) => noted("list", other.listData([range])),
     checksums: (blocks) => noted("checksums", other.checksums(blocks)),
     read: ({ blocks }) => other.read(blocks),

@@ -16,6 +16,7 @@ import {
 import { compareParts } from "../resync/comparison.ts";
 import { equalize, fetchDifferences, sendDifferences } from "../resync/passes.ts";
 import { type CallLimits, callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
+import { withRecentWrites, WriteTracking } from "../recent/tracking.ts";
 import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
 import { packDirectory, unpackImage } from "./memory_files.ts";
 import type { MemoryImage } from "./memory_image.ts";
@@ -58,6 +59,8 @@ export class MemoryHolder implements Holder {
   readonly #connect: Exports["connect"];
   readonly #stepMs: number | undefined;
   readonly #writes = new Semaphore(1);
+  readonly #tracking = new WriteTracking();
+  #writtenBytes = 0;
   #mount: Mount | undefined;
 
   constructor(copy: Copy, { connect, stepMs }: Exports) {
@@ -90,6 +93,7 @@ export class MemoryHolder implements Holder {
     };
     try {
       await mirror.close();
+      mirror.recent = undefined;
       if (identity !== undefined && !image.layout.hasTrailer) {
         await image.setStamp({ ...identity, counter: 0, atMs: Date.now() }, filledBytes + TRAILER_BYTES);
       }
@@ -184,7 +188,9 @@ export class MemoryHolder implements Holder {
     const { image, mirror } = this.#copy, mount = this.#mount, pass = { ...options, image };
     await mirror.close();
     const [link] = await this.#open([peer], { isContinued: false, signal: options.signal });
-    if (mount === undefined) return await equalize(link, pass);
+    if (mount === undefined) {
+      return await withRecentWrites(equalize, { link, own: mirror.recent, options: pass });
+    }
     await untilAborted(this.#advanceStamp(), options.signal);
     if (image.layout.hasTrailer) await sendStamp(link, incompleteStamp(crypto.randomUUID()), pass);
     await sendDifferences(link, pass);
@@ -194,6 +200,7 @@ export class MemoryHolder implements Holder {
   async fetch(...[peer, options]: Parameters<Holder["fetch"]>): Promise<void> {
     if (this.isActive) throw refusal("it is mounted");
     await this.#copy.mirror.close();
+    this.#copy.mirror.recent = undefined;
     await fetchDifferences(peer, { ...options, image: this.#copy.image });
   }
 
@@ -204,6 +211,19 @@ export class MemoryHolder implements Holder {
       for await (const { differing } of compareParts(peer, pass)) found.push(...differing);
     }, options.signal);
     return found;
+  }
+
+  async trackWrites(peers: readonly Peer[], signal: AbortSignal): Promise<void> {
+    const links = this.#mount?.links ?? [];
+    const isSteady = () => this.#mount?.links === links && !this.#mount.isChanging;
+    if (!isSteady() || !peers.every((peer) => this.#serves(peer))) return;
+    await this.#tracking.renewIfDue(peers, {
+      backEnd: links[0].key,
+      writtenBytes: this.#writtenBytes,
+      drain: () => this.#writes.run(() => Promise.resolve(isSteady()), signal),
+      signal,
+      timeoutMs: this.#stepMs,
+    });
   }
 
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
@@ -254,6 +274,7 @@ export class MemoryHolder implements Holder {
     const { filledBytes, limitBytes = Infinity } = this.#requireMount();
     if (data.length > Math.min(filledBytes, limitBytes)) throw refusal("it is full", "exhausted");
     await this.#write((image) => image.write(blocks, data));
+    this.#writtenBytes += data.length;
   }
 
   async #advanceStamp(identity?: MountIdentity): Promise<void> {

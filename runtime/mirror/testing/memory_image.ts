@@ -37,6 +37,12 @@ export class MemoryImage implements BlockImage {
     return clone;
   }
 
+  /** Returns the blocks that were written since `earlier` was cloned, in order. */
+  writtenSince(earlier: MemoryImage): number[] {
+    return [...new Set([...this.#blocks.keys(), ...earlier.#blocks.keys()])].sort((a, b) => a - b)
+      .filter((block) => this.#blocks.get(block) !== earlier.#blocks.get(block));
+  }
+
   sizeBytes = () => Promise.resolve(this.#sizeBytes);
 
   dataBlocks = () => Promise.resolve(this.#lastBlock + Number(this.#stamp === undefined));

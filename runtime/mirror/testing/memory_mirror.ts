@@ -12,8 +12,11 @@ import {
   MAX_WRITE_BLOCKS,
   type Mirror,
   type OpenExport,
+  type RecentWrites,
+  type TrackRequest,
 } from "../contract.ts";
 import { MIRROR_PORTS } from "../requirements.ts";
+import { rangesOf } from "../resync/block_ranges.ts";
 import { isSameStamp, type Stamp } from "../stamp.ts";
 import type { MemoryImage } from "./memory_image.ts";
 
@@ -22,10 +25,17 @@ interface Copy {
   readonly holder: { isActive: boolean };
 }
 
+/** A dirty bitmap, as the image at its start. */
+interface Bitmap extends TrackRequest {
+  start: MemoryImage;
+}
+
 /** The export of a copy in memory. Nothing listens: a holder finds it by its key. */
 export class MemoryMirror implements Mirror {
   /** Absent while the export is closed. */
   key: string | undefined;
+  recent: RecentWrites | undefined;
+  #bitmaps: { started?: Bitmap; settled?: Bitmap } = {};
   readonly #copy: Copy;
   readonly #hasHeartbeat: (key: string) => boolean;
   /** The stamp that the copy had when its export was last closed. */
@@ -37,16 +47,18 @@ export class MemoryMirror implements Mirror {
     this.#copy = copy;
   }
 
-  async open({ key, sizeBytes, hasTrailer, isContinued }: ExportRequest): Promise<OpenExport> {
+  async open({ key, sizeBytes, hasTrailer, isContinued, isReadOnly }: ExportRequest): Promise<OpenExport> {
     const { image, holder } = this.#copy, stamp = await image.stamp();
     if (!/^[0-9a-f]{64}$/.test(key)) throw refusal("invalid", "the key is invalid");
     if (holder.isActive) throw refusal("precondition", "it is mounted");
     if (image.isFrozen) throw refusal("timeout", "its disk hangs");
     if (isContinued) this.#requireOpen();
+    const recent = this.#takeRecent();
+    if (isReadOnly) this.recent = recent;
     image.resize(sizeBytes, { hasTrailer });
     if (this.key === undefined) this.#firstStamp = stamp;
     this.key = key;
-    return { port: MIRROR_PORTS.first };
+    return { port: MIRROR_PORTS.first, recent: isContinued ? undefined : recent };
   }
 
   listData(range: BlockRange): Promise<number[]> {
@@ -71,16 +83,29 @@ export class MemoryMirror implements Mirror {
 
   async write(request: BlockWrite): Promise<void> {
     this.#requireAccess(request);
+    this.#takeRecent();
     await this.#copy.image.write(request.blocks, request.data);
   }
 
   async punch({ key, ranges }: BlockPunch): Promise<void> {
     this.#requireBlocks(ranges.map(({ first, count }) => first + count - 1), MAX_PUNCH_RANGES);
     this.#requireAccess({ key, blocks: [] });
+    this.#takeRecent();
     await this.#copy.image.punch(ranges);
   }
 
+  track(request: TrackRequest): Promise<void> {
+    return Promise.try(() => {
+      this.#requireOpen();
+      const { started } = this.#bitmaps;
+      if (!request.isSettled) this.#bitmaps.started = { ...request, start: this.#copy.image.clone() };
+      else if (started?.bitmap === request.bitmap) this.#bitmaps = { settled: started };
+      else throw refusal("precondition", "this export lacks the bitmap");
+    });
+  }
+
   close(): Promise<void> {
+    this.recent = this.#takeRecent();
     this.key = undefined;
     return Promise.resolve();
   }
@@ -91,6 +116,14 @@ export class MemoryMirror implements Mirror {
 
   state(): ReturnType<Mirror["state"]> {
     return Promise.resolve({ kind: this.key === undefined ? "closed" : "open" });
+  }
+
+  /** Returns the recent writes, and forgets them. */
+  #takeRecent(): RecentWrites | undefined {
+    const { recent } = this, { settled } = this.#bitmaps;
+    [this.recent, this.#bitmaps] = [undefined, {}];
+    if (settled === undefined) return recent;
+    return { backEnd: settled.backEnd, ranges: rangesOf(this.#copy.image.writtenSince(settled.start)) };
   }
 
   #requireAccess({ key, blocks }: BlockRead): void {

@@ -50,8 +50,11 @@ export class MemoryBlockStore implements BlockStore {
   }
 
   async abort(id: string): Promise<void> {
-    await this.#copies.get(id)?.holder.abort();
-    await this.#copies.get(id)?.mirror.close();
+    const copy = this.#copies.get(id);
+    if (copy === undefined) return;
+    await copy.holder.abort();
+    await copy.mirror.close();
+    copy.mirror.recent = undefined;
   }
 
   /** Flushes all mounted copies, like `sync`. */

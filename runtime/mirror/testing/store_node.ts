@@ -56,6 +56,8 @@ export abstract class StoreNode implements Peer {
 
   inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
 
+  track: Peer["track"] = (request) => this.copy.mirror.track(request);
+
   read: Peer["read"] = (request) => this.copy.mirror.read(request);
 
   write: Peer["write"] = (request) => {

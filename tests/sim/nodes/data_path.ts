@@ -110,7 +110,17 @@ export class DataPath extends MemoryBlockStore {
     const slowly = <T>(work: () => Promise<T>) => sleep(between(...DAEMON_MS)).then(() => outside(work));
     const inAgent = (work: () => unknown) =>
       untilAborted(new Promise((resolve) => agent.after(0, () => resolve(Promise.try(work)))), died);
-    const via = (peer: Peer) => adapt(peer, { around: inAgent });
+    const via = (peer: Peer) =>
+      adapt(peer, {
+        around: inAgent,
+        own: {
+          // Only a comparison of all data asks for this list.
+          listData: async (range, signal) => {
+            while (this.#host.disk.hasMuchData) await sleep(SAMPLE_MS, signal);
+            return await inAgent(() => peer.listData(range, signal)) as number[];
+          },
+        },
+      });
     return {
       usage: () => copy.usage(),
       create: async (options) => {
@@ -133,6 +143,7 @@ export class DataPath extends MemoryBlockStore {
           serve: (peers) => slowly(() => holder.serve(peers.map(via))),
           grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
           fetch: (peer, options) => outside(() => holder.fetch(via(peer), options)),
+          trackWrites: (peers, signal) => outside(() => holder.trackWrites(peers.map(via), signal)),
           compare: (peer, options) => outside(() => holder.compare(via(peer), options)),
           catchUp: (peer, options) =>
             outside(() =>

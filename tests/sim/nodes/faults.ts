@@ -116,6 +116,42 @@ const OF_MACHINES = {
   },
 } satisfies Record<string, Fault>;
 
+/** While these last, no comparison of whole copies ends. */
+const WITH_MUCH_DATA = {
+  "the holder of much data dies": {
+    ...FAILOVER,
+    keeps: ["mirror", "third"],
+    appliesTo: ({ copies }) => copies === 3,
+    async story(world, { holder, mirror }) {
+      addMuchData(world);
+      holder.severed.add(mirror);
+      // Long enough for a write that only one mirror gets, and too short for a drop.
+      await world.pass(1_000, 2_000);
+      holder.powerOff();
+    },
+  },
+  "the holder of much data reboots at once": {
+    ...FAILOVER,
+    keeps: ["mirror", "third"],
+    appliesTo: ({ copies, minCopies }) => minCopies < copies,
+    story(world, { holder }) {
+      addMuchData(world);
+      holder.powerOff();
+      holder.start();
+    },
+  },
+  "all machines with much data reboot at once": {
+    ...FAILOVER,
+    maxWaitMs: AILING_MS,
+    appliesTo: ({ minCopies }) => minCopies === 1,
+    story(world) {
+      addMuchData(world);
+      for (const machine of world.machines) machine.powerOff();
+      for (const machine of world.machines) machine.start();
+    },
+  },
+} satisfies Record<string, Fault>;
+
 const OF_AGENTS = {
   "a mirror suspects the healthy holder": {
     ...FAILOVER,
@@ -346,6 +382,7 @@ const STORM: Fault = {
 
 export const FAULTS = {
   ...OF_MACHINES,
+  ...WITH_MUCH_DATA,
   ...OF_AGENTS,
   ...OF_LINKS,
   ...OF_DISKS,
@@ -356,6 +393,10 @@ export const FAULTS = {
 };
 
 export type FaultName = keyof typeof FAULTS;
+
+function addMuchData({ machines }: World): void {
+  for (const { disk } of machines) disk.hasMuchData = true;
+}
 
 /** Takes a snapshot of a machine, and later boots it from that. */
 async function rollBack(world: World, machine: Machine, { maxOffMs }: { maxOffMs: number }): Promise<void> {

@@ -123,7 +123,7 @@ export class World {
       machine.maxFrameBytes = MTU;
       machine.disk.failure = machine.containerd.hangs = undefined;
       machine.severed.clear();
-      Object.assign(machine.disk, { hangs: false, freeBytes: DISK_BYTES / 2 });
+      Object.assign(machine.disk, { hangs: false, hasMuchData: false, freeBytes: DISK_BYTES / 2 });
       machine.start();
       machine.dataPath.isCutOff = false;
       Object.assign(machine.containers, { failsStarts: false, failedStarts: 0 });

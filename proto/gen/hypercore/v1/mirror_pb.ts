@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiWAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0iNgoRU2V0Vm9sdW1lUmVzcG9uc2USDQoFbmFtZXMYASADKAkSEgoKbWluX2NvcGllcxgCIAEoDSIkChRDb21wYXJlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIqMBChVDb21wYXJlVm9sdW1lUmVzcG9uc2USUgoQZGlmZmVyaW5nX2Jsb2NrcxgBIAMoCzI4Lmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2UuRGlmZmVyaW5nQmxvY2tzRW50cnkaNgoURGlmZmVyaW5nQmxvY2tzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASIZChdHZXREZWZhdWx0Q29waWVzUmVxdWVzdCIfCg1EZWZhdWx0Q29waWVzEg4KBmNvcGllcxgBIAEoDSJKCg1Db3B5UmVmZXJlbmNlEi0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSCgoCaWQYAiABKAkiCgoIQ29weURvbmUiPQoMSnVkZ2VSZXF1ZXN0Ei0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiIAoNSnVkZ2VSZXNwb25zZRIPCgd2ZXJkaWN0GAEgASgJIh8KEElkbGVUaW1lc1JlcXVlc3QSCwoDaWRzGAEgAygJIiQKEUlkbGVUaW1lc1Jlc3BvbnNlEg8KB2lkbGVfbXMYASADKAEiIAoOUmVsaWV2ZVJlcXVlc3QSDgoGaG9sZGVyGAEgASgJIjkKEFByb2JlQ29weVJlcXVlc3QSFAoMbmVlZGVkX2J5dGVzGAEgASgBEg8KB2NvcHlfaWQYAiABKAkiYwoRUHJvYmVDb3B5UmVzcG9uc2USDwoHcmVmdXNhbBgBIAEoCRIXCgpyb29tX2J5dGVzGAIgASgBSACIAQESFQoNcmVzZXJ2ZV9ieXRlcxgDIAEoAUINCgtfcm9vbV9ieXRlcyKhAQoPT3BlbkNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSEgoKc2l6ZV9ieXRlcxgDIAEoARIUCgxpc19jb250aW51ZWQYBCABKAgSEwoLaGFzX3RyYWlsZXIYBSABKAgSFwoPd2FudHNfZmFzdF9wYXRoGAogASgIIjEKEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDRIPCgdpc19mYXN0GAogASgIIm8KFENvcHlDaGVja3N1bXNSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRINCgVmaXJzdBgCIAEoDRINCgVjb3VudBgDIAEoDRIOCgZibG9ja3MYBCADKA0iKgoVQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEhEKCWNoZWNrc3VtcxgBIAEoDCJSChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoASJZCg9SZWFkQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0iIAoQUmVhZENvcHlSZXNwb25zZRIMCgRkYXRhGAEgASgMImgKEFdyaXRlQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0SDAoEZGF0YRgEIAEoDCJeChNMaXN0Q29weURhdGFSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRINCgVmaXJzdBgCIAEoDRINCgVjb3VudBgDIAEoDSImChRMaXN0Q29weURhdGFSZXNwb25zZRIOCgZibG9ja3MYASADKA0ipwEKEFB1bmNoQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRI0CgZyYW5nZXMYAyADKAsyJC5oeXBlcmNvcmUudjEuUHVuY2hDb3B5UmVxdWVzdC5SYW5nZRolCgVSYW5nZRINCgVmaXJzdBgBIAEoDRINCgVjb3VudBgCIAEoDSIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJIiMKEEF3YWl0U3luY1JlcXVlc3QSDwoHdm9sdW1lcxgBIAMoCSIlChFBd2FpdFN5bmNSZXNwb25zZRIQCghwcm9ibGVtcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMyvAgKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USTAoJQXdhaXRTeW5jEh4uaHlwZXJjb3JlLnYxLkF3YWl0U3luY1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuQXdhaXRTeW5jUmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEkUKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRDb3B5UmVzcG9uc2USPwoFV3JpdGUSHi5oeXBlcmNvcmUudjEuV3JpdGVDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJRCghMaXN0RGF0YRIhLmh5cGVyY29yZS52MS5MaXN0Q29weURhdGFSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlc3BvbnNlEj8KBVB1bmNoEh4uaHlwZXJjb3JlLnYxLlB1bmNoQ29weVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUHJlcGFyZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1JlbGVhc2USGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJACgVKdWRnZRIaLmh5cGVyY29yZS52MS5KdWRnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuSnVkZ2VSZXNwb25zZRI/CgdSZWxpZXZlEhwuaHlwZXJjb3JlLnYxLlJlbGlldmVSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEk8KDEdldElkbGVUaW1lcxIeLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLklkbGVUaW1lc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiWAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0iNgoRU2V0Vm9sdW1lUmVzcG9uc2USDQoFbmFtZXMYASADKAkSEgoKbWluX2NvcGllcxgCIAEoDSIkChRDb21wYXJlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIqMBChVDb21wYXJlVm9sdW1lUmVzcG9uc2USUgoQZGlmZmVyaW5nX2Jsb2NrcxgBIAMoCzI4Lmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2UuRGlmZmVyaW5nQmxvY2tzRW50cnkaNgoURGlmZmVyaW5nQmxvY2tzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASIZChdHZXREZWZhdWx0Q29waWVzUmVxdWVzdCIfCg1EZWZhdWx0Q29waWVzEg4KBmNvcGllcxgBIAEoDSJKCg1Db3B5UmVmZXJlbmNlEi0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSCgoCaWQYAiABKAkiCgoIQ29weURvbmUiPQoMSnVkZ2VSZXF1ZXN0Ei0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiIAoNSnVkZ2VSZXNwb25zZRIPCgd2ZXJkaWN0GAEgASgJIh8KEElkbGVUaW1lc1JlcXVlc3QSCwoDaWRzGAEgAygJIiQKEUlkbGVUaW1lc1Jlc3BvbnNlEg8KB2lkbGVfbXMYASADKAEiIAoOUmVsaWV2ZVJlcXVlc3QSDgoGaG9sZGVyGAEgASgJIjkKEFByb2JlQ29weVJlcXVlc3QSFAoMbmVlZGVkX2J5dGVzGAEgASgBEg8KB2NvcHlfaWQYAiABKAkiYwoRUHJvYmVDb3B5UmVzcG9uc2USDwoHcmVmdXNhbBgBIAEoCRIXCgpyb29tX2J5dGVzGAIgASgBSACIAQESFQoNcmVzZXJ2ZV9ieXRlcxgDIAEoAUINCgtfcm9vbV9ieXRlcyK3AQoPT3BlbkNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSEgoKc2l6ZV9ieXRlcxgDIAEoARIUCgxpc19jb250aW51ZWQYBCABKAgSEwoLaGFzX3RyYWlsZXIYBSABKAgSFwoPd2FudHNfZmFzdF9wYXRoGAogASgIEhQKDGlzX3JlYWRfb25seRgPIAEoCCJdChBPcGVuQ29weVJlc3BvbnNlEgwKBHBvcnQYASABKA0SDwoHaXNfZmFzdBgKIAEoCBIqCgZyZWNlbnQYDyABKAsyGi5oeXBlcmNvcmUudjEuUmVjZW50V3JpdGVzInkKDFJlY2VudFdyaXRlcxIQCghiYWNrX2VuZBgBIAEoCRIwCgZyYW5nZXMYAiADKAsyIC5oeXBlcmNvcmUudjEuUmVjZW50V3JpdGVzLlJhbmdlGiUKBVJhbmdlEg0KBWZpcnN0GAEgASgNEg0KBWNvdW50GAIgASgNInMKEFRyYWNrQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEhAKCGJhY2tfZW5kGAIgASgJEg4KBmJpdG1hcBgDIAEoCRISCgppc19zZXR0bGVkGAQgASgIIm8KFENvcHlDaGVja3N1bXNSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRINCgVmaXJzdBgCIAEoDRINCgVjb3VudBgDIAEoDRIOCgZibG9ja3MYBCADKA0iKgoVQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEhEKCWNoZWNrc3VtcxgBIAEoDCJSChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoASJZCg9SZWFkQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0iIAoQUmVhZENvcHlSZXNwb25zZRIMCgRkYXRhGAEgASgMImgKEFdyaXRlQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0SDAoEZGF0YRgEIAEoDCJeChNMaXN0Q29weURhdGFSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRINCgVmaXJzdBgCIAEoDRINCgVjb3VudBgDIAEoDSImChRMaXN0Q29weURhdGFSZXNwb25zZRIOCgZibG9ja3MYASADKA0ipwEKEFB1bmNoQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRI0CgZyYW5nZXMYAyADKAsyJC5oeXBlcmNvcmUudjEuUHVuY2hDb3B5UmVxdWVzdC5SYW5nZRolCgVSYW5nZRINCgVmaXJzdBgBIAEoDRINCgVjb3VudBgCIAEoDSIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJIiMKEEF3YWl0U3luY1JlcXVlc3QSDwoHdm9sdW1lcxgBIAMoCSIlChFBd2FpdFN5bmNSZXNwb25zZRIQCghwcm9ibGVtcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMy/QgKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USTAoJQXdhaXRTeW5jEh4uaHlwZXJjb3JlLnYxLkF3YWl0U3luY1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuQXdhaXRTeW5jUmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEj8KBVRyYWNrEh4uaHlwZXJjb3JlLnYxLlRyYWNrQ29weVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoEUmVhZBIdLmh5cGVyY29yZS52MS5SZWFkQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXNwb25zZRI/CgVXcml0ZRIeLmh5cGVyY29yZS52MS5Xcml0ZUNvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lElEKCExpc3REYXRhEiEuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuTGlzdENvcHlEYXRhUmVzcG9uc2USPwoFUHVuY2gSHi5oeXBlcmNvcmUudjEuUHVuY2hDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdQcmVwYXJlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUmVsZWFzZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEkAKBUp1ZGdlEhouaHlwZXJjb3JlLnYxLkp1ZGdlUmVxdWVzdBobLmh5cGVyY29yZS52MS5KdWRnZVJlc3BvbnNlEj8KB1JlbGlldmUSHC5oeXBlcmNvcmUudjEuUmVsaWV2ZVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSTwoMR2V0SWRsZVRpbWVzEh4uaHlwZXJjb3JlLnYxLklkbGVUaW1lc1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuSWRsZVRpbWVzUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -366,6 +366,11 @@ export type OpenCopyRequest = Message<"hypercore.v1.OpenCopyRequest"> & {
    * @generated from field: bool wants_fast_path = 10;
    */
   wantsFastPath: boolean;
+
+  /**
+   * @generated from field: bool is_read_only = 15;
+   */
+  isReadOnly: boolean;
 };
 
 /**
@@ -388,6 +393,11 @@ export type OpenCopyResponse = Message<"hypercore.v1.OpenCopyResponse"> & {
    * @generated from field: bool is_fast = 10;
    */
   isFast: boolean;
+
+  /**
+   * @generated from field: hypercore.v1.RecentWrites recent = 15;
+   */
+  recent?: RecentWrites | undefined;
 };
 
 /**
@@ -396,6 +406,82 @@ export type OpenCopyResponse = Message<"hypercore.v1.OpenCopyResponse"> & {
  */
 export const OpenCopyResponseSchema: GenMessage<OpenCopyResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 16);
+
+/**
+ * @generated from message hypercore.v1.RecentWrites
+ */
+export type RecentWrites = Message<"hypercore.v1.RecentWrites"> & {
+  /**
+   * @generated from field: string back_end = 1;
+   */
+  backEnd: string;
+
+  /**
+   * @generated from field: repeated hypercore.v1.RecentWrites.Range ranges = 2;
+   */
+  ranges: RecentWrites_Range[];
+};
+
+/**
+ * Describes the message hypercore.v1.RecentWrites.
+ * Use `create(RecentWritesSchema)` to create a new message.
+ */
+export const RecentWritesSchema: GenMessage<RecentWrites> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 17);
+
+/**
+ * @generated from message hypercore.v1.RecentWrites.Range
+ */
+export type RecentWrites_Range = Message<"hypercore.v1.RecentWrites.Range"> & {
+  /**
+   * @generated from field: uint32 first = 1;
+   */
+  first: number;
+
+  /**
+   * @generated from field: uint32 count = 2;
+   */
+  count: number;
+};
+
+/**
+ * Describes the message hypercore.v1.RecentWrites.Range.
+ * Use `create(RecentWrites_RangeSchema)` to create a new message.
+ */
+export const RecentWrites_RangeSchema: GenMessage<RecentWrites_Range> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 17, 0);
+
+/**
+ * @generated from message hypercore.v1.TrackCopyRequest
+ */
+export type TrackCopyRequest = Message<"hypercore.v1.TrackCopyRequest"> & {
+  /**
+   * @generated from field: hypercore.v1.CopyReference copy = 1;
+   */
+  copy?: CopyReference | undefined;
+
+  /**
+   * @generated from field: string back_end = 2;
+   */
+  backEnd: string;
+
+  /**
+   * @generated from field: string bitmap = 3;
+   */
+  bitmap: string;
+
+  /**
+   * @generated from field: bool is_settled = 4;
+   */
+  isSettled: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.TrackCopyRequest.
+ * Use `create(TrackCopyRequestSchema)` to create a new message.
+ */
+export const TrackCopyRequestSchema: GenMessage<TrackCopyRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 18);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsRequest
@@ -429,7 +515,7 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
  * Use `create(CopyChecksumsRequestSchema)` to create a new message.
  */
 export const CopyChecksumsRequestSchema: GenMessage<CopyChecksumsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 17);
+  messageDesc(file_hypercore_v1_mirror, 19);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsResponse
@@ -446,7 +532,7 @@ export type CopyChecksumsResponse = Message<"hypercore.v1.CopyChecksumsResponse"
  * Use `create(CopyChecksumsResponseSchema)` to create a new message.
  */
 export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 18);
+  messageDesc(file_hypercore_v1_mirror, 20);
 
 /**
  * @generated from message hypercore.v1.InspectCopyResponse
@@ -475,7 +561,7 @@ export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & 
  * Use `create(InspectCopyResponseSchema)` to create a new message.
  */
 export const InspectCopyResponseSchema: GenMessage<InspectCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 19);
+  messageDesc(file_hypercore_v1_mirror, 21);
 
 /**
  * @generated from message hypercore.v1.ReadCopyRequest
@@ -502,7 +588,7 @@ export type ReadCopyRequest = Message<"hypercore.v1.ReadCopyRequest"> & {
  * Use `create(ReadCopyRequestSchema)` to create a new message.
  */
 export const ReadCopyRequestSchema: GenMessage<ReadCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 20);
+  messageDesc(file_hypercore_v1_mirror, 22);
 
 /**
  * @generated from message hypercore.v1.ReadCopyResponse
@@ -519,7 +605,7 @@ export type ReadCopyResponse = Message<"hypercore.v1.ReadCopyResponse"> & {
  * Use `create(ReadCopyResponseSchema)` to create a new message.
  */
 export const ReadCopyResponseSchema: GenMessage<ReadCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 21);
+  messageDesc(file_hypercore_v1_mirror, 23);
 
 /**
  * @generated from message hypercore.v1.WriteCopyRequest
@@ -551,7 +637,7 @@ export type WriteCopyRequest = Message<"hypercore.v1.WriteCopyRequest"> & {
  * Use `create(WriteCopyRequestSchema)` to create a new message.
  */
 export const WriteCopyRequestSchema: GenMessage<WriteCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 22);
+  messageDesc(file_hypercore_v1_mirror, 24);
 
 /**
  * @generated from message hypercore.v1.ListCopyDataRequest
@@ -578,7 +664,7 @@ export type ListCopyDataRequest = Message<"hypercore.v1.ListCopyDataRequest"> & 
  * Use `create(ListCopyDataRequestSchema)` to create a new message.
  */
 export const ListCopyDataRequestSchema: GenMessage<ListCopyDataRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 23);
+  messageDesc(file_hypercore_v1_mirror, 25);
 
 /**
  * @generated from message hypercore.v1.ListCopyDataResponse
@@ -595,7 +681,7 @@ export type ListCopyDataResponse = Message<"hypercore.v1.ListCopyDataResponse"> 
  * Use `create(ListCopyDataResponseSchema)` to create a new message.
  */
 export const ListCopyDataResponseSchema: GenMessage<ListCopyDataResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 24);
+  messageDesc(file_hypercore_v1_mirror, 26);
 
 /**
  * @generated from message hypercore.v1.PunchCopyRequest
@@ -622,7 +708,7 @@ export type PunchCopyRequest = Message<"hypercore.v1.PunchCopyRequest"> & {
  * Use `create(PunchCopyRequestSchema)` to create a new message.
  */
 export const PunchCopyRequestSchema: GenMessage<PunchCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 25);
+  messageDesc(file_hypercore_v1_mirror, 27);
 
 /**
  * @generated from message hypercore.v1.PunchCopyRequest.Range
@@ -644,7 +730,7 @@ export type PunchCopyRequest_Range = Message<"hypercore.v1.PunchCopyRequest.Rang
  * Use `create(PunchCopyRequest_RangeSchema)` to create a new message.
  */
 export const PunchCopyRequest_RangeSchema: GenMessage<PunchCopyRequest_Range> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 25, 0);
+  messageDesc(file_hypercore_v1_mirror, 27, 0);
 
 /**
  * @generated from message hypercore.v1.SwitchRequest
@@ -661,7 +747,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 26);
+  messageDesc(file_hypercore_v1_mirror, 28);
 
 /**
  * @generated from message hypercore.v1.AwaitSyncRequest
@@ -678,7 +764,7 @@ export type AwaitSyncRequest = Message<"hypercore.v1.AwaitSyncRequest"> & {
  * Use `create(AwaitSyncRequestSchema)` to create a new message.
  */
 export const AwaitSyncRequestSchema: GenMessage<AwaitSyncRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 27);
+  messageDesc(file_hypercore_v1_mirror, 29);
 
 /**
  * @generated from message hypercore.v1.AwaitSyncResponse
@@ -697,7 +783,7 @@ export type AwaitSyncResponse = Message<"hypercore.v1.AwaitSyncResponse"> & {
  * Use `create(AwaitSyncResponseSchema)` to create a new message.
  */
 export const AwaitSyncResponseSchema: GenMessage<AwaitSyncResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 28);
+  messageDesc(file_hypercore_v1_mirror, 30);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
@@ -802,6 +888,14 @@ export const CopyService: GenService<{
     methodKind: "unary";
     input: typeof CopyReferenceSchema;
     output: typeof InspectCopyResponseSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.CopyService.Track
+   */
+  track: {
+    methodKind: "unary";
+    input: typeof TrackCopyRequestSchema;
+    output: typeof CopyDoneSchema;
   },
   /**
    * @generated from rpc hypercore.v1.CopyService.Read

@@ -37,6 +37,8 @@ export class Disk {
   freeBytes = DISK_BYTES / 2;
   /** Whether changes and syncs wait. Reads come from the cache. */
   hangs = false;
+  /** Whether a comparison of a whole copy does not end. */
+  hasMuchData = false;
   /** Time that each change or sync takes in addition, milliseconds. */
   delayMs = 0;
   /** The error of all changes below /var. With `EIO`, reads fail too. */

@@ -1,0 +1,103 @@
+import { AbortScope, untilAborted } from "../../lib/async.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { readIfExists, removeAll, writeAtomically } from "../../lib/files.ts";
+import { checkedId, type CopyContext } from "../context.ts";
+import { BLOCK_BYTES, type RecentWrites, type TrackRequest } from "../contract.ts";
+import { type Daemon, type DaemonOption, NEW_SOCKET } from "../daemon.ts";
+import { NbdClient } from "../nbd.ts";
+import { Monitor } from "../qmp.ts";
+
+/** Options of an export's daemon, whose socket must get the name `qmp`. */
+export const EXPORT_MONITOR: readonly DaemonOption[] = [
+  ["chardev", `socket,id=qmp,path=${NEW_SOCKET},server=on,wait=off`],
+  ["monitor", "chardev=qmp"],
+];
+/** Maximum number of ranges in {@linkcode RecentWrites}, which must fit into one message. */
+const MAX_RANGES = 1 << 18;
+/** QEMU's block node of the image. */
+const node = "disk";
+
+/** The dirty bitmaps of an export. They are in its daemon's memory, so they need no agent, and end with the daemon. Calls must not overlap. */
+export class ExportBitmaps {
+  readonly #context: CopyContext;
+  readonly #daemon: Daemon;
+  /** File with the latest request that was settled. */
+  readonly #record: string;
+
+  constructor(context: CopyContext, daemon: Daemon) {
+    this.#context = context;
+    this.#daemon = daemon;
+    this.#record = `${daemon.dir}/settled.json`;
+  }
+
+  /** See `Mirror.track`. */
+  async track({ backEnd, bitmap, isSettled }: TrackRequest): Promise<void> {
+    const request = { backEnd: checkedId(backEnd), bitmap: checkedId(bitmap) };
+    using scope = this.#deadline();
+    using monitor = await Monitor.open(this.#daemon, scope.signal);
+    const names = await bitmapNames(monitor);
+    if (!isSettled) {
+      await monitor.execute("block-dirty-bitmap-add", { node, name: bitmap, granularity: BLOCK_BYTES });
+    } else if (names.includes(bitmap)) {
+      await writeAtomically(this.#record, JSON.stringify(request), { isVolatile: true });
+    } else throw new RuntimeError("precondition", `Cannot settle bitmap "${bitmap}": this export lacks it`);
+    const kept = (await this.#settled())?.bitmap;
+    for (const name of names.filter((name) => name !== kept)) {
+      await monitor.execute("block-dirty-bitmap-remove", { node, name });
+    }
+  }
+
+  /** Disconnects the holder, and returns the recent writes to the image; undefined in any doubt. End the daemon afterwards. Never throws. */
+  async finish(image: { sizeBytes(): Promise<number> }): Promise<RecentWrites | undefined> {
+    try {
+      const settled = await this.#settled();
+      if (settled === undefined || (await this.#daemon.process())?.isStopped !== false) return undefined;
+      const { backEnd, bitmap: name } = settled;
+      using scope = this.#deadline();
+      using client = await this.#exportOnly(name, scope.signal);
+      const ranges = await untilAborted(client.dirtyRanges(await image.sizeBytes()), scope.signal);
+      return ranges.length <= MAX_RANGES ? { backEnd, ranges } : undefined;
+    } catch (error) {
+      const { log, dir } = this.#context;
+      log.warn("cannot read the recent writes of a mirror", { dir, reason: reasonOf(error) });
+    }
+  }
+
+  /** Records that the image is changed without the daemon. */
+  forget(): Promise<void> {
+    return removeAll(this.#record);
+  }
+
+  /** Replaces the server on the network by a local one with a bitmap. */
+  async #exportOnly(name: string, signal: AbortSignal): Promise<NbdClient> {
+    using monitor = await Monitor.open(this.#daemon, signal);
+    // Waits for the writes under way.
+    await monitor.execute("nbd-server-stop");
+    await monitor.execute("block-dirty-bitmap-disable", { node, name });
+    const addr = { type: "unix", data: { path: NEW_SOCKET } };
+    await this.#daemon.receiveSocket("nbd", () => monitor.execute("nbd-server-start", { addr }));
+    await monitor.execute("block-export-add", {
+      type: "nbd",
+      id: "recent",
+      name,
+      "node-name": node,
+      bitmaps: [name],
+    });
+    return await NbdClient.open(this.#daemon, { name, hasBitmap: true, signal });
+  }
+
+  async #settled(): Promise<Omit<TrackRequest, "isSettled"> | undefined> {
+    const text = await readIfExists(this.#record);
+    return text === undefined ? undefined : JSON.parse(text);
+  }
+
+  /** A replacement of the export may be waiting, which must end within one step. */
+  #deadline(): AbortScope {
+    return new AbortScope([], { timeoutMs: this.#context.stepMs / 2, ignoresStalls: true });
+  }
+}
+
+async function bitmapNames(monitor: Monitor): Promise<string[]> {
+  const nodes = await monitor.execute<{ "dirty-bitmaps"?: { name: string }[] }[]>("query-named-block-nodes");
+  return nodes.flatMap((each) => each["dirty-bitmaps"] ?? []).map(({ name }) => name);
+}
