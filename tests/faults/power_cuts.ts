@@ -7,6 +7,7 @@ import type { PathName } from "../support/storage_daemon.ts";
 import { until } from "../support/until.ts";
 import { expectVersion, identityFiles, loadBaseImage, WRITES } from "./confirmed_writes.ts";
 import { cutPower, plainPlan, randomPlan } from "./mirrors/power_cut.ts";
+import { cutHolder } from "./mirrors/survivors.ts";
 import { stopSignal } from "./stop_signal.ts";
 
 /** A number of cuts. `signal` ends them after the current one. */
@@ -45,6 +46,7 @@ async function main(): Promise<void> {
   const series = { cuts, seed, signal: stopSignal() };
   if (values.path === undefined) await cutAgent(series);
   for (const path of paths) await cutMirrors(path, series);
+  for (const path of paths) await cutHolders(path, series);
   series.signal.throwIfAborted();
 }
 
@@ -71,6 +73,21 @@ async function cutMirrors(path: PathName, { cuts, seed, signal }: Series): Promi
   const others = totals.all > cuts ? ` and ${totals.all - cuts} with a mirror that needs flushes` : "";
   console.log(
     `ok: ${cuts} power cuts on the ${path} path${others}, none of ${totals.confirmed} records lost, seed ${seed}`,
+  );
+}
+
+/** Cuts the power of only the holder of three copies, each time with the next seed. */
+async function cutHolders(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
+  let differed = 0;
+  for (let cut = 0; cut < cuts; cut++) {
+    signal.throwIfAborted();
+    console.log(`cut of a holder, seed ${seed + cut}`);
+    const result = await cutHolder(path, seed + cut);
+    console.log(`  ${JSON.stringify(result)}`);
+    if (result.differed) differed++;
+  }
+  console.log(
+    `ok: ${cuts} power cuts of a holder on the ${path} path; its mirrors differed after ${differed}`,
   );
 }
 

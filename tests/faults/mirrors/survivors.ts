@@ -17,7 +17,7 @@ const OLD_BYTES = 16 << 20;
 const MAX_STALL_MS = 300;
 const { signal } = FULL_SPEED;
 
-/** What happens to one survivor before the comparison. */
+/** What happens to one survivor before the comparison, by the seed modulo their number. */
 const EVENTS = {
   "nothing": () => {},
   "its agent restarts": (node) => node.restartAgent(),
@@ -52,7 +52,7 @@ export async function cutHolder(path: PathName, seed: number): Promise<Survivors
   await Deno.writeTextFile(`${former.data}/old`, "o".repeat(OLD_BYTES));
   await former.copy.holder.flush();
   const records = await writeUntilCut(nodes, random);
-  const event = oneOf(random, Object.keys(EVENTS)) as keyof typeof EVENTS;
+  const events = Object.keys(EVENTS) as (keyof typeof EVENTS)[], event = events[seed % events.length];
   await EVENTS[event](oneOf(random, mirrors));
 
   const [successor, other] = random.float() < 0.5 ? mirrors : mirrors.toReversed();

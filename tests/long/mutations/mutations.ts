@@ -110,6 +110,18 @@ const OF_AVAILABILITY: Record<string, Mutation> = {
     round: [1, "the holder loses packets until a mirror takes over"],
     message: /not within .*: a mirror takes over|the client waits/,
   },
+  "mirrors do not track their recent writes": {
+    file: MOUNT,
+    edits: [["mirrors.length < 2", "true"]],
+    round: [3, "the holder of much data dies"],
+    message: /the client waits/,
+  },
+  "a holder keeps its workloads while it compares its copy": {
+    file: MOUNT,
+    edits: [["return fetching !== undefined &&", "return false &&"]],
+    round: [0, "the holder of much data reboots at once"],
+    message: /the client waits/,
+  },
   "an absent agent gets no grace": {
     file: FAILOVER,
     edits: [["? AGENT_GRACE_MS :", "? 0 :"]],

@@ -11,7 +11,7 @@ async function survive(seed: number, faults: FaultName[]): Promise<string> {
 }
 
 Deno.test("a seed of real nodes repeats its timeline to the millisecond", async () => {
-  const run = () => survive(2, ["the holder dies", "a storm"]);
+  const run = () => survive(2, ["the holder of much data dies", "a storm"]);
   assert.equal(await run(), await run());
 });
 
