@@ -12,6 +12,8 @@ export interface Io {
   /** Writes to standard output. If the reading process has closed the pipe (EPIPE), the program exits silently. */
   out(text: string | Uint8Array): Promise<void>;
   err(text: string | Uint8Array): Promise<void>;
+  /** Shows lines on standard error until the next output or status replaces them. Absent unless that is a terminal. */
+  status?(text: string): Promise<void>;
   stdin(): ReadableStream<Uint8Array>;
   readonly stdinIsTerminal: boolean;
   readonly stdoutIsTerminal: boolean;
@@ -45,9 +47,12 @@ export interface Io {
 
 /** Returns the {@linkcode Io} of the real process. */
 export function denoIo(): Io {
-  return {
+  const streams: Pick<Io, "out" | "err"> = {
     out: (text) => print(Deno.stdout, text),
     err: (text) => print(Deno.stderr, text),
+  };
+  return {
+    ...Deno.stderr.isTerminal() ? withStatus(streams) : streams,
     stdin: () => Deno.stdin.readable,
     stdinIsTerminal: Deno.stdin.isTerminal(),
     stdoutIsTerminal: Deno.stdout.isTerminal(),
@@ -85,6 +90,26 @@ export function denoIo(): Io {
       await writeAtomically(path, text);
     },
   };
+}
+
+/** Adds {@linkcode Io.status} to the streams of a terminal. Binary output, such as an archive, leaves the status in place. */
+export function withStatus(
+  { out, err }: Pick<Io, "out" | "err">,
+): Required<Pick<Io, "out" | "err" | "status">> {
+  const [ERASE_BELOW, NO_WRAP, WRAP] = ["\r\x1b[J", "\x1b[?7l", "\x1b[?7h"];
+  let isShown = false, drawn = Promise.resolve();
+  const status = (text: string) => {
+    if (text === "" && !isShown) return drawn;
+    isShown = text !== "";
+    // The cursor returns to the first line, so that nothing that another program prints meanwhile is erased.
+    const lines = isShown ? `${NO_WRAP}${text}${WRAP}\x1b[${text.split("\n").length - 1}A` : "";
+    return drawn = drawn.then(() => err(ERASE_BELOW + lines));
+  };
+  const erasing = (write: Io["out"]): Io["out"] => async (text) => {
+    await (typeof text === "string" ? status("") : drawn);
+    await write(text);
+  };
+  return { out: erasing(out), err: erasing(err), status };
 }
 
 async function print(stream: typeof Deno.stdout, text: string | Uint8Array): Promise<void> {

@@ -185,7 +185,6 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     takeovers,
     apps,
     signedCalls,
-    log,
   }));
   const paths: PathGuard = new PathGuard({
     store: apps,

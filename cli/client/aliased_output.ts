@@ -15,18 +15,23 @@ export function aliasedOutput(io: Io): { io: Io; begin(command: CommandUnknownOp
   let load: (() => Promise<VolumeAliases>) | undefined;
   let aliases: Promise<VolumeAliases> | undefined;
   let previous: Promise<unknown> | undefined;
-  const writer = (stream: "out" | "err") => (text: string | Uint8Array) => {
+  const writer = <Text>(write: (text: Text | string) => Promise<void>) => (text: Text) => {
     if (typeof text === "string" && text.includes("slot-")) aliases ??= load?.();
-    if (aliases === undefined) return io[stream](text);
+    if (aliases === undefined) return write(text);
     // A later text must not overtake one that waits for a lookup.
     const written = Promise.all([aliases, previous]).then(async ([known]) =>
-      io[stream](typeof text === "string" ? await known.replaceIn(text) : text)
+      write(typeof text === "string" ? await known.replaceIn(text) : text)
     );
     previous = Promise.allSettled([written]);
     return written;
   };
   return {
-    io: { ...io, out: writer("out"), err: writer("err") },
+    io: {
+      ...io,
+      out: writer((text) => io.out(text)),
+      err: writer((text) => io.err(text)),
+      status: io.status && writer(io.status),
+    },
     async begin(command) {
       const options = command.opts() as unknown as ClientOptions & { json?: true; volumes?: true };
       const name = command.parent?.parent ? `${command.parent.name()} ${command.name()}` : command.name();

@@ -6,6 +6,8 @@
 
 import type { Io } from "../io.ts";
 
+export { formatBytes } from "../../runtime/lib/progress_text.ts";
+
 const GAP = "  ";
 /** Maximum length of a line of {@linkcode formatLines}. */
 const MAX_LINE_LENGTH = 2_000;
@@ -86,16 +88,4 @@ export function formatAge(ms: number): string {
   if (seconds < 3600) return `${Math.floor(seconds / 60)}m`;
   if (seconds < 86_400) return `${Math.floor(seconds / 3600)}h`;
   return `${Math.floor(seconds / 86_400)}d`;
-}
-
-/** Formats a size: `512 B`, `1.4 MiB`. */
-export function formatBytes(bytes: number): string {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
-  let value = bytes;
-  let unit = 0;
-  while (value >= 1024 && unit < units.length - 1) {
-    value /= 1024;
-    unit += 1;
-  }
-  return unit === 0 ? `${value} B` : `${value.toFixed(1)} ${units[unit]}`;
 }

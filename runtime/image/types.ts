@@ -1,8 +1,7 @@
 /** Download progress of one blob. */
 export interface PullProgress {
-  /** Digest of the blob. With the status `copying`, this is instead the name of a volume that moves with its workload. */
   digest: string;
-  status: "copying" | "waiting" | "downloading" | "downloaded" | "unpacking" | "done" | "exists";
+  status: "waiting" | "downloading" | "downloaded" | "unpacking" | "done" | "exists";
   bytes: number;
   totalBytes: number;
   bytesPerSecond: number;

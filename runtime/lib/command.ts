@@ -1,4 +1,4 @@
-import { AbortScope, allDone } from "./async.ts";
+import { AbortScope, allDone, sleep } from "./async.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
 import { whileProgressing } from "./progress.ts";
 
@@ -6,6 +6,8 @@ import { whileProgressing } from "./progress.ts";
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
 /** Input and output that counts as progress, bytes. A program that only renews a lock or retries a request has less. */
 const PROGRESS_BYTES = 64 << 20;
+/** Interval of {@linkcode CommandRequest.onWritten}, milliseconds. */
+const REPORT_MS = 1_000;
 
 /** A call of a helper program. */
 export interface CommandRequest {
@@ -23,8 +25,12 @@ export interface CommandRequest {
   idleMs?: number;
   /** Maximum size of each output stream, bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
   maxOutputBytes?: number;
+  /** Receives the standard output, which then has no size limit and is not in the result. The program waits for the promise. */
+  onStdout?: (chunk: Uint8Array) => void | Promise<void>;
   /** Receives the error output while the program runs. */
   onStderr?: (text: string) => void;
+  /** Receives, once a second, the number of bytes that it has written to files and sockets. Its child processes do not count. */
+  onWritten?: (bytes: number) => void;
   signal?: AbortSignal;
 }
 
@@ -69,9 +75,12 @@ export const runCommand: RunCommand = async (request) => {
   try {
     const [status, stdout, stderr] = await allDone([
       idleMs === undefined ? child.status : awaitUnlessIdle(child, { program, idleMs }),
-      readBounded(child.stdout, { maxBytes: maxOutputBytes, kill }),
+      request.onStdout === undefined
+        ? readBounded(child.stdout, { maxBytes: maxOutputBytes, kill })
+        : passOn(child.stdout, { onChunk: request.onStdout, kill }),
       readBounded(child.stderr, { maxBytes: maxOutputBytes, kill, onText: request.onStderr }),
       request.stdin === undefined ? undefined : writeAll(child.stdin, request.stdin),
+      request.onWritten && reportWritten(child, request.onWritten),
     ]);
     if (request.signal?.aborted) throw canceled(program, request.signal);
     if (scope.signal.aborted) {
@@ -89,10 +98,9 @@ async function awaitUnlessIdle(
   { program, idleMs }: { program: string; idleMs: number },
 ): Promise<Deno.CommandStatus> {
   const counter = async () => {
-    // Unreadable after the program's end, and if the kernel does not count; `idleMs` is then a plain timeout.
-    const text = await Deno.readTextFile(`/proc/${child.pid}/io`).catch(() => "");
-    const [, read = 0, written = 0] = /^rchar: (\d+)\nwchar: (\d+)/.exec(text) ?? [];
-    return Math.floor((Number(read) + Number(written)) / PROGRESS_BYTES);
+    // If the kernel does not count, `idleMs` is a plain timeout.
+    const { read, written } = await transferredBytes(child);
+    return Math.floor((read + written) / PROGRESS_BYTES);
   };
   try {
     return await whileProgressing(() => child.status, { counter, idleMs });
@@ -101,6 +109,24 @@ async function awaitUnlessIdle(
     await child.status;
     throw new RuntimeError("timeout", `Cannot run "${program}": ${reasonOf(cause)}`, { cause });
   }
+}
+
+async function reportWritten(child: Deno.ChildProcess, onWritten: (bytes: number) => void): Promise<void> {
+  const ended = new AbortController();
+  const report = async () => {
+    while (await sleep(REPORT_MS, ended.signal).then(() => true, () => false)) {
+      const { written } = await transferredBytes(child);
+      if (written > 0) onWritten(written);
+    }
+  };
+  await allDone([report(), child.status.finally(() => ended.abort())]);
+}
+
+/** Returns how much a program has read and written; zeros after its end, and if the kernel does not count. */
+async function transferredBytes({ pid }: Deno.ChildProcess): Promise<{ read: number; written: number }> {
+  const text = await Deno.readTextFile(`/proc/${pid}/io`).catch(() => "");
+  const [, read = 0, written = 0] = /^rchar: (\d+)\nwchar: (\d+)/.exec(text) ?? [];
+  return { read: Number(read), written: Number(written) };
 }
 
 /** Sends SIGKILL to a child process. Does nothing if it has ended, so that an abort listener can call this. */
@@ -139,6 +165,19 @@ async function readBounded(
     onText?.(new TextDecoder().decode(chunk));
   }
   return await new Blob(chunks as BlobPart[]).text();
+}
+
+async function passOn(
+  stream: ReadableStream<Uint8Array>,
+  { onChunk, kill }: { onChunk: (chunk: Uint8Array) => void | Promise<void>; kill: () => void },
+): Promise<""> {
+  try {
+    for await (const chunk of stream) await onChunk(chunk);
+    return "";
+  } catch (error) {
+    kill();
+    throw error;
+  }
 }
 
 async function writeAll(stream: WritableStream<Uint8Array>, text: string): Promise<void> {

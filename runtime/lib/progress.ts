@@ -4,6 +4,27 @@ import { RuntimeError } from "./errors.ts";
 /** Number of readings of the counter within one timeout. Counting them, and not the time, ignores stalls of this process. */
 const READINGS = 30;
 
+/** How far some work has come. */
+export interface Progress {
+  doneBytes: number;
+  /** Absent if the reporter does not know it. */
+  totalBytes?: number;
+}
+
+export type OnProgress = (progress: Progress) => void;
+
+/** Yields the chunks of `data`, and reports the sum of their sizes. */
+export async function* counted<Chunk extends Uint8Array>(
+  data: AsyncIterable<Chunk>,
+  onProgress: OnProgress,
+): AsyncGenerator<Chunk> {
+  let doneBytes = 0;
+  for await (const chunk of data) {
+    onProgress({ doneBytes: doneBytes += chunk.length });
+    yield chunk;
+  }
+}
+
 export interface ProgressOptions {
   /** Returns a value that changes whenever the work advances. */
   counter: () => Promise<string | number>;

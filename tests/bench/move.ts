@@ -5,6 +5,7 @@ import { postgresImage } from "../support/postgres.ts";
 import { until } from "../support/until.ts";
 import { machineFacts } from "./support/agent.ts";
 import { median } from "./support/stats.ts";
+import { sleep } from "../../runtime/lib/async.ts";
 
 const RSYNC_PORT = 8730;
 const MIB = 1 << 20;
@@ -45,13 +46,13 @@ export async function moveBench({ mebibytes = 1_024, rounds = 3 } = {}): Promise
     const beat = agents[0].cli(["exec", id, "sh", "-c", BEAT]);
     await until("rows are written", async () => Number(await query("select count(*) from beat")) > 0);
     const startMs = performance.now();
-    const steps = await agents[0].ok("move", "db", "--to", agents[to].name, "--json", "--min-uptime", "0s");
-    moves.push((performance.now() - startMs) / 1_000);
-    rates.push(
-      ...steps.trim().split("\n").map((step) => JSON.parse(step).bytesPerSecond ?? 0).filter((rate) =>
-        rate > MIB
-      ),
-    );
+    const moved = agents[0].ok("move", "db", "--to", agents[to].name, "--min-uptime", "0s")
+      .then(() => moves.push((performance.now() - startMs) / 1_000));
+    while (await Promise.race([moved, sleep(1_000)]) === undefined) {
+      const { text } = await agents[to].call("hypercore.v1.VolumeService/ListOperations");
+      const rate = JSON.parse(text).operations?.[0].bytesPerSecond;
+      if (rate > MIB) rates.push(rate);
+    }
     await beat;
     await until("the database answers", async () => {
       return (await agents[0].cli(["exec", id, "psql", "-qAtc", "select 1"])).code === 0;

@@ -49,7 +49,7 @@ const READ = words(`
   ProofService/Export ProofService/Show ProofService/Verify
   SecretService/List
   StatsService/Read
-  VolumeService/CheckRoom VolumeService/List
+  VolumeService/CheckRoom VolumeService/List VolumeService/ListOperations
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
@@ -81,7 +81,7 @@ const OPERATE = words(`
 /** Calls with which a token with a scope sends the folders and builds of its applications. */
 const OF_DEPLOYS = words(`
   FolderService/GetSummary FolderService/ListFiles FolderService/Update
-  ImageService/FindBlobs ImageService/Load VolumeService/Import VolumeService/List
+  ImageService/FindBlobs ImageService/Load VolumeService/Import VolumeService/List VolumeService/ListOperations
 `);
 
 /** Fields of a spawn request that weaken the containment of a workload, with the error for a token with a scope. */

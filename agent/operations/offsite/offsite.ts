@@ -20,7 +20,7 @@ export interface OffsiteOptions {
   /** This node's directory for offsite backups. */
   dir: string;
   offsiteRecords: OffsiteRecords;
-  volumes: Pick<NodeVolumes, "create">;
+  volumes: Pick<NodeVolumes, "create" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders">;
   /** Clock by which backups become due, milliseconds since the epoch. */
   scheduleClock: () => number;
@@ -181,14 +181,18 @@ export class Offsite {
       throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
     }
     const { snapshot, workload, target } = saved;
+    const sizeBytes = await repository.sizeOf(snapshot);
     const fill = async (dir: string) => {
       await using again = await TargetRepository.open(repository.target, {
         dir: this.#options.dir,
         signal: repository.signal,
       });
-      await again.restore(snapshot, dir);
+      using operation = this.#options.volumes.operations.begin(name, {
+        kind: "restore",
+        totalBytes: sizeBytes,
+      });
+      await again.restore(snapshot, dir, { onProgress: operation.report });
     };
-    const sizeBytes = await repository.sizeOf(snapshot);
     return { atMs: Number(saved.atMs), content: { workload, target, sizeBytes, fill } };
   }
 

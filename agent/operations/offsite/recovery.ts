@@ -41,7 +41,7 @@ export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOpt
   network: AwaitImagesOptions["network"];
   records: Pick<Records, "list" | "put">;
   offsiteRecords: OffsiteRecords;
-  volumes: Pick<NodeVolumes, "restores" | "copies">;
+  volumes: Pick<NodeVolumes, "restores" | "copies" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers">;
   placer: Pick<Placer, "place">;
   /** Clock by which backups become due, milliseconds since the epoch. */
@@ -155,13 +155,16 @@ export class Recovery {
           `volume "${name}" was never backed up; "volume remove --lost" gives up its data, and allows an empty one`,
         );}
       if (present.has(id)) continue;
-      const fill = (dir: string) => {
+      const sizeBytes = snapshot === "" ? 0 : await repository.sizeOf(snapshot);
+      const fill = async (dir: string) => {
         onStep(`downloading volume ${name}`);
-        return repository.restore(snapshot, dir);
+        using operation = this.#options.volumes.operations.begin(name, {
+          kind: "restore",
+          totalBytes: sizeBytes,
+        });
+        await repository.restore(snapshot, dir, { onProgress: operation.report });
       };
-      const content = snapshot === ""
-        ? undefined
-        : { workload, target, sizeBytes: await repository.sizeOf(snapshot), fill };
+      const content = snapshot === "" ? undefined : { workload, target, sizeBytes, fill };
       const settings = content && volume.mirroring;
       const mirroring = settings &&
         {

@@ -31,6 +31,8 @@ import {
   tagOf,
 } from "./snapshots.ts";
 import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
+import { type ResticWatch, STATUS_ENV, watchRestore } from "../../storage/backups/restic_progress.ts";
+import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 const CLUSTER_FILE = "cluster.json";
 /** File for the errors of ssh. restic can exit before it has passed them on. */
@@ -70,6 +72,7 @@ type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">> & {
   writable?: string;
   /** Path of a local repository that the command uses too. */
   source?: string;
+  watch?: ResticWatch;
 };
 
 /**
@@ -175,8 +178,13 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   /** Restores the directory `data` of a volume's snapshot into an empty directory. */
-  async restore(snapshot: string, dir: string): Promise<void> {
-    await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir) });
+  async restore(
+    snapshot: string,
+    dir: string,
+    { onProgress }: { onProgress?: OnProgress } = {},
+  ): Promise<void> {
+    const watch = onProgress && watchRestore(onProgress);
+    await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir), watch });
   }
 
   /** Restores a snapshot of {@linkcode writeFile} into the directory of the working directory that is named after it. */
@@ -186,8 +194,14 @@ export class TargetRepository implements AsyncDisposable {
     await this.#restore(snapshot, { dir, writable: dir });
   }
 
-  async #restore(snapshot: string, { dir, writable }: { dir: string; writable: string }): Promise<void> {
-    await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], { writable })
+  async #restore(
+    snapshot: string,
+    { dir, writable, watch }: Run & { dir: string; writable: string },
+  ): Promise<void> {
+    await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], {
+      writable,
+      watch,
+    })
       .catch(
         (error) => {
           if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
@@ -248,7 +262,7 @@ export class TargetRepository implements AsyncDisposable {
     throw resticFailure(result.stderr, this.target);
   }
 
-  async #spawn(args: readonly string[], { env, writable, source, ...run }: Run) {
+  async #spawn(args: readonly string[], { env, writable, source, watch, ...run }: Run) {
     const { url, credentials, recoveryKey } = this.target;
     const hopeless = new AbortController();
     using scope = new AbortScope([this.signal, hopeless.signal]);
@@ -268,8 +282,10 @@ export class TargetRepository implements AsyncDisposable {
           RESTIC_CACHE_DIR: this.#cacheDir,
           // Leaves CPU time to the workloads.
           GOMAXPROCS: "2",
+          ...watch && STATUS_ENV,
           ...env,
         },
+        ...watch,
         cwd: this.workDir,
         timeoutMs: Infinity,
         idleMs: RESTIC_IDLE_MS,

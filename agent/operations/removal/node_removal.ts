@@ -1,6 +1,5 @@
 import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { formatSize } from "../../../runtime/disk_level.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { markAsRemoved } from "../../cluster/members/removal_mark.ts";
@@ -103,10 +102,9 @@ export class NodeRemoval {
     const names = new Map(manager.list().map((each) => [each.id, nameOf(each)]));
     const only = new Set(having("active").map(({ id }) => id)), failures = new Map<string, string>();
     for await (const event of mover.moveAll(nodeId, { ...this.#call, only, needsHealthySet: true })) {
-      const { id = "", step, node, detail, bytes, totalBytes } = event;
-      const copied = totalBytes && `${formatSize(Number(bytes))} of ${formatSize(Number(totalBytes))}`;
+      const { id = "", step, node, detail } = event;
       if (step === "failed") failures.set(id, `${names.get(id)} is left: ${detail}`);
-      yield [names.get(id) ?? id, step, node, detail, copied].filter(Boolean).join("  ");
+      yield [names.get(id) ?? id, step, node, detail].filter(Boolean).join("  ");
     }
     const left = having("active", "stopped", "suspended", "job").filter(({ phase }) => phase !== "stopping");
     for (const each of left) if (!failures.has(each.id)) failures.set(each.id, `${nameOf(each)} is left`);

@@ -4,7 +4,6 @@ import type {
   WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import type { CreateOptions } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
@@ -127,7 +126,6 @@ export interface PlaceMoved extends MoveOptions {
   /** Id of the target node; undefined if any node is allowed. */
   to: string | undefined;
   onTry: (nodeName: string) => void;
-  onPull?: CreateOptions["onPull"];
 }
 
 type PutBack = MoveOptions & Pick<PlaceMoved, "workload" | "companions" | "isSetMember">;
@@ -259,7 +257,7 @@ export class ClusterMoves {
    */
   async place(
     request: VmSpawnRequest,
-    { workload, companions, isSetMember, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
+    { workload, companions, isSetMember, to, onTry, minUptimeMs, signal, by }: PlaceMoved,
   ): Promise<Target> {
     const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
@@ -277,7 +275,6 @@ export class ClusterMoves {
       companions: companionsOf(companions),
       companionRequests: companions?.map(({ request }) => request),
       minUptimeMs,
-      onPull,
       onTry(tried) {
         involved.add(tried);
         onTry(view.nodeName(tried));

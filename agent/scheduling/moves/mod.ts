@@ -58,7 +58,6 @@ export function openTransfers(options: TransfersOptions): Transfers {
     takeovers,
     apps,
     signedCalls,
-    log,
   } = options;
   const receiver = new VolumeReceiver({
     network,
@@ -69,7 +68,6 @@ export function openTransfers(options: TransfersOptions): Transfers {
     restic,
     custody,
     takeovers,
-    log,
   });
   return {
     receiver,

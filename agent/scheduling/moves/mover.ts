@@ -4,7 +4,6 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import { type Lock, patiently } from "../../cluster/state/locks.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
-import { streamProgress } from "../../rpc/progress.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -99,10 +98,7 @@ export class Mover {
           changed = move.nodeId;
         }
       }
-      const node = yield* withCopySteps(
-        id,
-        (report) => this.#cluster.place(request, { ...placing, ...report }),
-      );
+      const node = await this.#cluster.place(request, placing);
       changed = node.id;
       if (!node.tookVolumes) return yield* this.#replace(workload, node, options);
       // With volumes, the old instance has stopped first, and does not restart.
@@ -366,12 +362,10 @@ class GroupMove {
     );
     const [first, ...companions] = all;
     const placing = { ...this.#options, workload: first, companions };
-    // The starts are part of this call, so that they do not depend on a caller that reads the steps.
-    const { node, failure } = yield* withCopySteps(id, async (report) => {
-      const node = await this.#cluster.place(first.request, { ...placing, ...report });
-      this.nodeId = node.id;
-      return { node, failure: await this.#follow(companions, node.id) };
-    });
+    const node = await this.#cluster.place(first.request, placing);
+    this.nodeId = node.id;
+    // No step is yielded before the starts, so that they do not depend on a caller that reads the steps.
+    const failure = await this.#follow(companions, node.id);
     // The old node needs its instances to continue, see stranded_workloads.ts.
     if (failure !== undefined && !await this.#cluster.hasAny(node.id, all)) {
       const hint = `"hypercore apps" shows where its group continues`;
@@ -446,26 +440,4 @@ class GroupMove {
       by: this.#options.by,
     });
   }
-}
-
-/** Runs the placement of a workload, and yields the progress of the copies of its volumes. Returns its result. */
-async function* withCopySteps<T>(
-  id: string,
-  place: Parameters<typeof streamProgress<T>>[0],
-): AsyncGenerator<MoveStep, T> {
-  let result!: T;
-  for await (const event of streamProgress(place)) {
-    if (event.case === "result") result = event.value;
-    if (event.case !== "pull" || event.value.status !== "copying") continue;
-    const { digest, bytes, totalBytes, bytesPerSecond } = event.value;
-    yield {
-      id,
-      step: "copying",
-      detail: digest,
-      bytes: BigInt(bytes),
-      totalBytes: BigInt(totalBytes),
-      bytesPerSecond: BigInt(Math.round(bytesPerSecond)),
-    };
-  }
-  return result;
 }

@@ -219,8 +219,7 @@ Deno.test("a drain reports each step of concurrent moves when it happens", async
   const { drainLive } = scene(() => ({ id: "a", name: "name-a" }), {
     on: () => ["web", "db"].map((id) => ({ ...WEB, id, groupKey: id })),
     find: (id) => ({ ...WEB, id, groupKey: id }),
-    async place(_request, { onPull }) {
-      onPull?.({ digest: "data", status: "copying", bytes: 1, totalBytes: 2, bytesPerSecond: 1 });
+    async place() {
       await placed.promise;
       return { id: "b", name: "name-b", tookVolumes: false };
     },
@@ -229,9 +228,9 @@ Deno.test("a drain reports each step of concurrent moves when it happens", async
   for await (const { id, step } of drainLive()) {
     steps.push(`${id} ${step}`);
     // Both volumes are being copied, so no move has ended.
-    if (steps.length === 4) placed.resolve();
+    if (steps.length === 2) placed.resolve();
   }
-  assert.deepEqual(steps.slice(0, 4).sort(), ["db copying", "db placing", "web copying", "web placing"]);
+  assert.deepEqual(steps.slice(0, 2).sort(), ["db placing", "web placing"]);
   assert.equal(steps.filter((step) => step.endsWith("moved")).length, 2);
 });
 

@@ -1,19 +1,16 @@
 import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import type { PullProgress } from "../../../runtime/image/mod.ts";
-import { sleep } from "../../../runtime/lib/async.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { counted, type OnProgress } from "../../../runtime/lib/progress.ts";
 import { FileReceiver, requireRsync } from "../../../runtime/volumes/rsync.ts";
 import type { BackupCustody } from "../../storage/backups/backup_custody.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { Switch, Takeovers } from "../../storage/mirrors/takeovers.ts";
+import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
@@ -37,12 +34,11 @@ export interface VolumeReceiverOptions {
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
   manager: Pick<WorkloadManager, "dryRun" | "requiredSignatures">;
   images: Pick<Images, "ensure">;
-  volumes: Pick<NodeVolumes, "taken" | "requireRoom">;
+  volumes: Pick<NodeVolumes, "taken" | "requireRoom" | "operations">;
   /** Backup program (restic). A node must have it to run workloads with backups. */
   restic: Pick<Restic, "require">;
   custody: Pick<BackupCustody, "share">;
   takeovers: Pick<Takeovers, "prepare" | "switchOver" | "isInUse" | "switchBack">;
-  log: Log;
 }
 
 /**
@@ -150,7 +146,7 @@ export class VolumeReceiver implements IncomingVolumes {
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
       for (const copy of copiers) await copy({ isFinal: false, signal });
-      if (switched) await this.#prepare(switched, options);
+      if (switched) await takeovers.prepare(switched, signal);
       if (performance.now() - startMs < SHORT_PASS_MS) break;
     }
     await check();
@@ -189,62 +185,26 @@ export class VolumeReceiver implements IncomingVolumes {
     }
   }
 
-  /** Waits until this node has copies in sync, and reports how far they have caught up. */
-  async #prepare(switched: Switch, { signal, onPull }: ReceiveOptions): Promise<void> {
-    const prepared = new AbortController();
-    await Promise.all([
-      this.#options.takeovers.prepare(switched, signal).finally(() => prepared.abort()),
-      ...switched.names.map((name) =>
-        this.#reportCatchUp(name, { from: switched.from, onPull, signal: prepared.signal })
-      ),
-    ]);
-  }
-
-  /** Asks the holder for the progress of this node's copy, until `signal` aborts. Never throws. */
-  async #reportCatchUp(
-    name: string,
-    { from, onPull, signal }: Pick<ReceiveOptions, "from" | "onPull" | "signal">,
-  ): Promise<void> {
-    const { network, identity, log } = this.#options;
-    let last = { bytes: Infinity, atMs: 0 };
-    while (await sleep(REPORT_MS, signal).then(() => true, () => false)) {
-      try {
-        const { volumes } = await network.client(VolumeService, from).list({ name }, { signal });
-        const own = volumes.at(0)?.copies.find(({ nodeId }) => nodeId === identity.nodeId);
-        if (!own?.totalBytes) continue;
-        const totalBytes = Math.round(own.totalBytes),
-          bytes = Math.round(own.progress * totalBytes),
-          atMs = performance.now();
-        const bytesPerSecond = Math.max(0, bytes - last.bytes) / (atMs - last.atMs) * 1_000;
-        last = { bytes, atMs };
-        onPull?.({ digest: name, status: "copying", bytes, totalBytes, bytesPerSecond });
-      } catch (error) {
-        log.debug("cannot learn the progress of a copy", { volume: name, reason: reasonOf(error) });
-      }
-    }
-  }
-
   /** Returns a function that runs one copy pass for a volume: it transfers the files that changed since the previous pass. */
   async #copier(
     { name, sizeBytes }: TransferredVolume,
-    { id, companions, from, source, onPull }: ReceiveOptions & { source: Client<typeof TransferService> },
+    { id, companions, from, source }: ReceiveOptions & { source: Client<typeof TransferService> },
   ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
-    const { network, volumes: { taken } } = this.#options;
+    const { network, volumes: { taken, operations } } = this.#options;
+    let onProgress: OnProgress, totalBytes = Number(sizeBytes);
     const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
-      const progress = new CopyProgress({ name, totalBytes: Number(sizeBytes), report: onPull });
       const request = { id, companionIds: idsOf(companions), volume: name, sinceMs: BigInt(sinceMs) };
       for await (const { startedAtMs, ...ticket } of source.read(request, { signal, timeoutMs: 0 })) {
         using stream = await network.streams.open(from, ticket, signal);
-        const data = async function* () {
-          for await (const part of stream.data()) {
-            progress.add(part.length);
-            yield part;
-          }
-        };
+        const data = () => counted(stream.data(), onProgress);
         yield { stream: { data, send: (output) => stream.send(output) }, startedAtMs: Number(startedAtMs) };
       }
     });
     return async ({ isFinal, signal = new AbortController().signal }) => {
+      using operation = operations.begin(name, { kind: "move", totalBytes });
+      onProgress = operation.report;
+      // Later passes send only the changes, whose size is unknown.
+      totalBytes = 0;
       try {
         await receiver.receive({ isFinal, signal });
       } catch (cause) {
@@ -253,31 +213,6 @@ export class VolumeReceiver implements IncomingVolumes {
         throw new RuntimeError(code, `Cannot copy volume "${name}": ${reasonOf(cause)}`, { cause });
       }
     };
-  }
-}
-
-/** Minimum interval between progress reports, milliseconds. */
-const REPORT_MS = 1_000;
-
-/** Reports the progress of a volume transfer, at most once per second. */
-class CopyProgress {
-  readonly #options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void };
-  #bytes = 0;
-  #reported = { bytes: 0, atMs: performance.now() };
-
-  constructor(options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void }) {
-    this.#options = options;
-  }
-
-  add(bytes: number): void {
-    this.#bytes += bytes;
-    const { name: digest, totalBytes, report } = this.#options;
-    const nowMs = performance.now();
-    const elapsedMs = nowMs - this.#reported.atMs;
-    if (elapsedMs < REPORT_MS) return;
-    const bytesPerSecond = (this.#bytes - this.#reported.bytes) / elapsedMs * 1_000;
-    this.#reported = { bytes: this.#bytes, atMs: nowMs };
-    report?.({ digest, status: "copying", bytes: this.#bytes, totalBytes, bytesPerSecond });
   }
 }
 

@@ -29,6 +29,7 @@ import { Backups, type BackupScope } from "./backups.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { type Connect, type Participant, takePart } from "./joint_run.ts";
 import { LostVolumes } from "./lost_volumes.ts";
+import { volumeOf } from "./repository.ts";
 import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";
 import { repositoryService } from "./repository_service.ts";
 import { BACKUPS_DIR, RepositoryStore } from "./repository_store.ts";
@@ -103,7 +104,11 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
   const { restic, repositoryStore } = options.storage;
   const { core, view } = options.cluster;
   const volumeRecords = registers.records, nowMs = Date.now;
-  const repositoryNodes = new RepositoryNodes({ nodeId, repositoryStore, network });
+  const beginCopy = (repository: string) => {
+    const id = volumeOf(repository);
+    return volumes.operations.begin(volumeRecords.get(id)?.name ?? id, { kind: "backup-copy" });
+  };
+  const repositoryNodes = new RepositoryNodes({ nodeId, repositoryStore, network, beginCopy });
   const custody = new BackupCustody({ nodeId, core, backupRecords, volumeRecords, repositoryNodes, log });
   const repositories = new VolumeRepositories({
     nodeId,
@@ -201,7 +206,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
         recorded: { takePart: { fields: [], isSession: true } },
       }),
       peerApi(RepositoryService, {
-        methods: repositoryService(repositoryStore, network),
+        methods: repositoryService(repositoryStore, { network, beginCopy }),
         recorded: { removeRepository: { fields: ["repository"] } },
       }),
     ],

@@ -1,11 +1,10 @@
 import { type BackupCatalog, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { MAX_DATE_MS } from "./catalog.ts";
 import { isSnapshot, type RepositoryFiles } from "./repository.ts";
-import { fetchRepository, remoteFiles } from "./repository_service.ts";
+import { type FetchContext, fetchRepository, remoteFiles } from "./repository_service.ts";
 import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
 
 /** Maximum number of nodes that are asked for their backups at once. Must be lower than the number of connections that a node can have. */
@@ -15,17 +14,16 @@ interface CallOptions {
   signal?: AbortSignal;
 }
 
+interface RepositoryNodesOptions extends FetchContext {
+  nodeId: string;
+  repositoryStore: RepositoryStore;
+}
+
 /** Access to the backup repositories on this and other nodes. */
 export class RepositoryNodes {
-  readonly #options: {
-    nodeId: string;
-    repositoryStore: RepositoryStore;
-    network: Pick<PeerNetwork, "client">;
-  };
+  readonly #options: RepositoryNodesOptions;
 
-  constructor(
-    options: { nodeId: string; repositoryStore: RepositoryStore; network: Pick<PeerNetwork, "client"> },
-  ) {
+  constructor(options: RepositoryNodesOptions) {
     this.#options = options;
   }
 
@@ -59,9 +57,9 @@ export class RepositoryNodes {
     { repository, from }: { repository: string; from: string },
     { signal }: Required<CallOptions>,
   ): Promise<void> {
-    const { repositoryStore, network } = this.#options;
+    const { repositoryStore, network, beginCopy } = this.#options;
     if (this.#isSelf(nodeId)) {
-      return await fetchRepository(repositoryStore, { network, repository, from, signal });
+      return await fetchRepository(repositoryStore, { network, beginCopy, repository, from, signal });
     }
     await this.#client(nodeId).mirror({ repository, fromNodeId: from }, { signal, timeoutMs: 0 });
   }

@@ -11,14 +11,22 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
 import { mirrorRepository, type RepositoryStore } from "./repository_store.ts";
+import type { Operation } from "../volumes/operations.ts";
 
 /** Maximum number of files per response message of `listFiles`. */
 const LISTED_AT_ONCE = 1_000;
 
+/** What a node needs to fetch the repositories of others. */
+export interface FetchContext {
+  network: Pick<PeerNetwork, "client">;
+  /** Begins the operation that shows the progress. */
+  beginCopy: (repository: string) => Operation;
+}
+
 /** Returns the RPC service through which other nodes read and write the backup repositories on this node. */
 export function repositoryService(
   store: RepositoryStore,
-  network: Pick<PeerNetwork, "client">,
+  context: FetchContext,
 ): ServiceImpl<typeof RepositoryService> {
   return {
     listCatalogs: async ({ volume }) => ({ catalogs: await store.catalogs(volume) }),
@@ -60,7 +68,7 @@ export function repositoryService(
       return {};
     },
     async mirror({ repository, fromNodeId }, { signal }) {
-      await fetchRepository(store, { network, repository, from: fromNodeId, signal });
+      await fetchRepository(store, { ...context, repository, from: fromNodeId, signal });
       return {};
     },
     async removeRepository({ repository }) {
@@ -73,8 +81,7 @@ export function repositoryService(
 /** Makes this node's repository equal to that on the node `from`. Throws `not-found` if that node does not have it. */
 export async function fetchRepository(
   store: RepositoryStore,
-  { network, repository, from, signal }: {
-    network: Pick<PeerNetwork, "client">;
+  { network, beginCopy, repository, from, signal }: FetchContext & {
     repository: string;
     from: string;
     signal: AbortSignal;
@@ -88,7 +95,9 @@ export async function fetchRepository(
       `Cannot mirror repository "${repository}": the node does not have it`,
     );
   }
-  await mirrorRepository(store, { catalog, files: remoteFiles(network, from, repository) }, signal);
+  using operation = beginCopy(repository);
+  const files = remoteFiles(network, from, repository);
+  await mirrorRepository(store, { catalog, files, onProgress: operation.report }, signal);
 }
 
 /** Returns access to the files of a repository on another node. */

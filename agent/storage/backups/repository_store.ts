@@ -26,6 +26,7 @@ import {
   type RepositoryFiles,
   volumeOf,
 } from "./repository.ts";
+import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 /** Directory of the repositories in the agent's data directory. */
 export const BACKUPS_DIR = "backups";
@@ -192,12 +193,13 @@ export class RepositoryStore {
  */
 export async function mirrorRepository(
   store: RepositoryStore,
-  { catalog, files }: { catalog: BackupCatalog; files: RepositoryFiles },
+  { catalog, files, onProgress }: { catalog: BackupCatalog; files: RepositoryFiles; onProgress?: OnProgress },
   signal: AbortSignal,
 ): Promise<void> {
   const { repository } = catalog;
   const own = store.files(repository);
   const extra: FileName[] = [];
+  let doneBytes = 0;
   for (const type of FILE_TYPES.filter((each) => each !== "locks")) {
     const wanted = new Map<string, number>();
     for await (const { name, size } of files.list(type, signal)) wanted.set(name, size);
@@ -206,8 +208,10 @@ export async function mirrorRepository(
       if (type !== "config" && wanted.get(name) === size) wanted.delete(name);
       else if (!wanted.has(name)) extra.push({ type, name });
     }
+    const totalBytes = wanted.values().reduce((sum, size) => sum + size, doneBytes);
     for (const [name, size] of wanted) {
       await own.write({ type, name, size }, files.read({ type, name }, { offset: 0 }, signal), signal);
+      onProgress?.({ doneBytes: doneBytes += size, totalBytes });
     }
   }
   await store.replace(catalog);

@@ -14,6 +14,8 @@ import {
   snapshotArgument,
   volumeOf,
 } from "./repository.ts";
+import { STATUS_ENV, watchBackup, watchRestore } from "./restic_progress.ts";
+import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 /** Timeout of `restic version`, milliseconds. */
 const VERSION_TIMEOUT_MS = 10_000;
@@ -34,6 +36,8 @@ export interface ResticRun extends ResticGatewayOptions {
   /** Name of the repository. Each repository has its own cache directory. */
   repository: string;
   password: string;
+  /** Only for `backup` and `restore`, whose output is then not returned. */
+  onProgress?: OnProgress;
   /** Working directory of the process. */
   cwd?: string;
   /** The only files that restic can reach, besides its cache. */
@@ -99,6 +103,8 @@ export class Restic {
     const cache = this.#cacheOf(options.repository);
     const command = { program: "restic", args: ["--quiet", ...args] };
     const confined = await confinedRestic(command, { ...access, cwd, cache });
+    const watch = options.onProgress &&
+      (args[0] === "backup" ? watchBackup : watchRestore)(options.onProgress);
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr } = await this.#run({
@@ -109,7 +115,9 @@ export class Restic {
         RESTIC_CACHE_DIR: cache,
         // Leaves CPU time to the workloads.
         GOMAXPROCS: "2",
+        ...watch && STATUS_ENV,
       },
+      ...watch,
       cwd,
       timeoutMs: Infinity,
       idleMs: RESTIC_IDLE_MS,

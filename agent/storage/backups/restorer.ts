@@ -15,7 +15,7 @@ export interface RestorerOptions {
   repositories: Pick<VolumeRepositories, "catalogs">;
   backupRecords: BackupRecords;
   registers: Pick<Registers, "records" | "read">;
-  volumes: Pick<NodeVolumes, "create" | "restores">;
+  volumes: Pick<NodeVolumes, "create" | "restores" | "operations">;
   repositoryNodes: Pick<RepositoryNodes, "files">;
   restic: Restic;
 }
@@ -111,7 +111,13 @@ export class Restorer {
     }
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const sizeBytes = await restic.sizeOf(snapshot, run);
-    const fill = (dir: string) => restic.restore(snapshot, { ...run, target: dir });
+    const fill = async (dir: string) => {
+      using operation = this.#options.volumes.operations.begin(volume.name, {
+        kind: "restore",
+        totalBytes: sizeBytes,
+      });
+      await restic.restore(snapshot, { ...run, target: dir, onProgress: operation.report });
+    };
     return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
   }
 

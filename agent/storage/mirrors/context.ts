@@ -4,6 +4,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { ServiceDependencies } from "../../spec/service_groups.ts";
+import type { VolumeOperations } from "../volumes/operations.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeCopies } from "../volumes/volume_copies.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -21,6 +22,7 @@ export interface MirrorContext {
   store: VolumeStore;
   /** The directories of the volumes that this node holds. */
   directories: VolumeCopies;
+  operations: VolumeOperations;
   registers: Registers;
   files: CopyFiles;
   ballast: Pick<Ballast, "isFull">;

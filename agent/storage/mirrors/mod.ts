@@ -164,6 +164,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     nodeId,
     store: volumes.store,
     directories: volumes.copies,
+    operations: volumes.operations,
     registers,
     files,
     ballast: options.ballast,

@@ -23,7 +23,7 @@ import { clusterNodeFolders, localNodeFolders, type NodeFoldersOptions } from ".
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
-import { folderFields, ownVolumes, VOLUME_FIELDS } from "./volume_scope.ts";
+import { folderFields, ownOperations, ownVolumes, VOLUME_FIELDS } from "./volume_scope.ts";
 import {
   clusterVolumes,
   type ClusterVolumesOptions,
@@ -119,6 +119,7 @@ export function serveVolumes(
         access: {
           checkRoom: READ,
           list: { ...READ, scope: "any", filter: ownVolumes },
+          listOperations: { ...READ, scope: "any", filter: ownOperations },
           remove: changes("operate", "name", "node"),
           acknowledge: changes("operate", "name"),
           export: transfer,

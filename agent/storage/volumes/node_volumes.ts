@@ -25,6 +25,7 @@ import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./vo
 import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { overriddenCopies } from "./core/mirroring.ts";
+import { VolumeOperations } from "./operations.ts";
 
 /** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
 const REPLACED_KEPT_MS = 7 * 86_400_000;
@@ -47,6 +48,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   readonly replacements: Replacements;
   readonly store: VolumeStore;
   readonly copies: VolumeCopies;
+  readonly operations: VolumeOperations;
   readonly #leases: Leases;
   readonly #options: NodeVolumesOptions;
 
@@ -58,6 +60,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const copies = this.copies = new VolumeCopies({ store, nodeId, nodeName, evict, nowMs, log });
     this.#leases = new Leases({ nodeId, store, fence, leaseMs, users, interrupt, log }, copies);
     this.store = store;
+    this.operations = new VolumeOperations(nodeName);
     this.taken = new TakenVolumes(store);
     this.handover = new Handover({ store, taken: this.taken, copies, nowMs });
     this.replacements = new Replacements({ store, copies, requireFree, nowMs, log });

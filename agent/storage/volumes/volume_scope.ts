@@ -55,7 +55,16 @@ export function ownVolumes(list: volume.ListVolumesResponse, scope: Scope): volu
       ? { ...each, path: "" }
       : { ...each, path: "", usedBy: "", workload: "", target: "" }
   );
-  return { ...list, volumes };
+  return { ...ownOperations(list, scope), volumes };
+}
+
+/** Returns a response with only the operations on the volumes of a scope, without the names of workloads. */
+export function ownOperations<List extends { operations: volume.VolumeOperation[] }>(
+  list: List,
+  scope: Scope,
+): List {
+  const own = list.operations.filter((each) => scope.owns(each.volume));
+  return { ...list, operations: own.map((each) => ({ ...each, workload: "" })) };
 }
 
 function requireOwn(name: string, scope: Scope): void {

@@ -8,13 +8,15 @@ import {
   type Volume,
   type VolumeBackup,
   VolumeBackupSchema,
+  type VolumeOperation,
+  VolumeOperationSchema,
   VolumeSchema,
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { packFiles, unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
-import { isAnonymous, isOfSlot } from "../../../runtime/volumes/names.ts";
+import { isAnonymous, isOfSlot, isVolumeName } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
@@ -34,8 +36,12 @@ import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
+import { counted } from "../../../runtime/lib/progress.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;
+
+/** Time for which a list of operations waits for a node, milliseconds. */
+const OPERATIONS_MS = 2_000;
 
 /** This node's volumes with the workloads that use them; see `WorkloadManager`. */
 export interface UsedVolumes {
@@ -49,15 +55,28 @@ export interface LocalVolumesOptions {
   nodeName: string;
   core: { nodes(): readonly KnownNode[] };
   manager: UsedVolumes;
-  volumes: Pick<NodeVolumes, "create" | "checkRoom" | "requireRoom" | "giveUp" | "restores" | "copies">;
+  volumes: Pick<
+    NodeVolumes,
+    "create" | "checkRoom" | "requireRoom" | "giveUp" | "restores" | "copies" | "operations" | "store"
+  >;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
 }
 
 /** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
 export function localVolumes(options: LocalVolumesOptions): Volumes {
   const { nodeId, nodeName, manager, volumeRecords } = options;
+  const running = () =>
+    Promise.all(
+      options.volumes.operations.list().map(async (operation) => {
+        const stored = isVolumeName(operation.volume)
+          ? await options.volumes.store.get(operation.volume)
+          : undefined;
+        return create(VolumeOperationSchema, { ...operation, workload: stored?.workload });
+      }),
+    );
   return {
     ...localArchives(options),
+    listOperations: async () => ({ operations: await running() }),
     async list({ name, sizes }, { signal }) {
       const wanted = (await manager.volumes()).filter((volume) => name === "" || volume.name === name);
       const volumes: Volume[] = [], nodes = options.core.nodes();
@@ -77,7 +96,8 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
         }));
       }
       const closedMirrors = await options.volumes.copies.mirrors?.closedMirrors();
-      return create(ListVolumesResponseSchema, { volumes, closedMirrors });
+      const operations = (await running()).filter(({ volume }) => name === "" || volume === name);
+      return create(ListVolumesResponseSchema, { volumes, closedMirrors, operations });
     },
     async remove({ name, lost }) {
       const volume = (await manager.volumes()).find((each) => each.name === name);
@@ -146,13 +166,14 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
     response.missing = await askNodes(core, {
       async ask({ id, name, isSelf }) {
-        const { volumes, closedMirrors } = isSelf
+        const { volumes, closedMirrors, operations = [] } = isSelf
           ? await local.list(request, context)
           : await network.client(VolumeService, id).list(request, {
             signal: context.signal,
             timeoutMs: request.sizes ? NO_TIMEOUT : undefined,
           });
         response.volumes.push(...volumes as Volume[]);
+        response.operations.push(...operations as VolumeOperation[]);
         answered.add(id);
         closedOn.set(name, closedMirrors);
       },
@@ -209,6 +230,22 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   return {
     ...clusterArchives(options, { local, find }),
     list,
+    async listOperations(request, context) {
+      const { signal } = context, operations: VolumeOperation[] = [];
+      await askNodes(core, {
+        async ask({ id, isSelf }) {
+          const answer = isSelf
+            ? await local.listOperations(request, context)
+            : await network.client(VolumeService, id).listOperations(request, {
+              signal,
+              timeoutMs: OPERATIONS_MS,
+            });
+          operations.push(...answer.operations as VolumeOperation[]);
+        },
+        signal,
+      });
+      return { operations };
+    },
     acknowledge: local.acknowledge,
     checkRoom(request, context) {
       const node = request.node === "" ? undefined : options.view.node(request.node);
@@ -248,7 +285,6 @@ function mirrorFields(
       node: copy.nodeName,
       state: mirrorState(copy, { register, reach }),
       progress: status?.progress.get(copy.id)?.ratio,
-      totalBytes: status?.progress.get(copy.id)?.totalBytes,
       nodeId: copy.nodeId,
     })),
     warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],
@@ -305,7 +341,8 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
       const fill = async (dir: string) => {
         const path = `${dir}/data`;
         await Deno.mkdir(path, { mode: 0o755 });
-        const data = withRoom(dataOf(rest), () => volumes.requireRoom([]));
+        using operation = volumes.operations.begin(name, { kind: "import" });
+        const data = withRoom(counted(dataOf(rest), operation.report), () => volumes.requireRoom([]));
         await unpackFiles(path, data, signal).catch((cause) => {
           throw refusal("import", name, reasonOf(cause));
         });

@@ -11,6 +11,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
 import { changesJson } from "./rollout.ts";
+import { operationLines, readOperations } from "../../client/operations.ts";
 
 /** Number of incidents that are shown. */
 const INCIDENTS = 10;
@@ -32,11 +33,15 @@ export async function apps(
   }
   const [found] = applications;
   if (found === undefined) throw new CommandError(`${action}: there is no such application`);
-  const history = await readIncidents(api, { name: application, limit: INCIDENTS });
+  const hasVolumes = found.services.some(({ volumes }) => Object.keys(volumes).length > 0);
+  const [history, operations] = await Promise.all([
+    readIncidents(api, { name: application, limit: INCIDENTS }),
+    hasVolumes && !options.json ? readOperations(api, { application }).then(operationLines) : [],
+  ]);
   await io.out(
     options.json
       ? `${JSON.stringify({ ...appJson(found), incidents: history.incidents.map(incidentJson) }, null, 2)}\n`
-      : details(found, Date.now()) +
+      : details(found, { operations, nowMs: Date.now() }) +
         `\n${incidentsText(history, { name: application, nowMs: Date.now() })}`,
   );
   return exitCode.ok;
@@ -96,7 +101,10 @@ function revisionText(revision: bigint): string {
   return revision === 0n ? "" : String(revision);
 }
 
-function details(application: AppState, nowMs: number): string {
+function details(
+  application: AppState,
+  { operations, nowMs }: { operations: string[]; nowMs: number },
+): string {
   const { name, problem, troubles, services, revisions, urls } = application;
   const head = [
     `${name}: ${statusText(application)}`,
@@ -104,6 +112,7 @@ function details(application: AppState, nowMs: number): string {
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
     ...volumeLines(application),
+    ...operations,
     ...imageLines(application),
     ...urls,
   ];

@@ -1,7 +1,7 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { showCopyProgress } from "../../client/copy_progress.ts";
+import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -14,6 +14,7 @@ type Options = ClientOptions & { json?: true };
 /** Runs `hypercore backup APP`. */
 export async function backup(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
+  await using _progress = showProgress(connectApi(options, io), { io, application, kinds: BACKING_UP });
   const { moment, folders } = await call((apps, call) => apps.backup({ application }, call), {
     action: `Cannot back up "${application}"`,
     options,
@@ -62,7 +63,7 @@ export async function restore(
 ): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const request = { application, atMs: BigInt(options.at ?? 0) };
-  await using _progress = showCopyProgress(connectApi(options, io), io);
+  await using _progress = showProgress(connectApi(options, io), { io, application, kinds: RESTORING });
   const { atMs, unchanged, problems, ...response } = await call((apps, call) => apps.restore(request, call), {
     // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
     action: `Cannot follow the restore of "${application}", which is done for all volumes or for none`,

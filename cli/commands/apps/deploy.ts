@@ -26,6 +26,7 @@ import { ask } from "./question.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
 import { sourceOf } from "./folders/local_folder.ts";
+import { showProgress } from "../../client/operations.ts";
 
 /**
  * Runs `hypercore deploy [SERVICE…]`. Asks for consent to what the Compose files reach outside the project or the application, builds the images
@@ -76,6 +77,7 @@ async function carryOut(deployment: Deployment, recreated: string[] | undefined)
     );
     return await rollOut(tasks, { ...deployment, recreated });
   }
+  await using _progress = showProgress(api, { io, application: name });
   let code: number = exitCode.failed;
   try {
     for (const task of tasks) await task.accept?.();

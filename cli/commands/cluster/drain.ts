@@ -3,7 +3,7 @@ import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { formatBytes } from "../../output/mod.ts";
+import { MOVING, showProgress } from "../../client/operations.ts";
 import { WorkloadNames } from "../../client/names.ts";
 import { resolveName } from "../project.ts";
 
@@ -58,14 +58,14 @@ async function follow(
   const { action, api } = context;
   const names = new WorkloadNames(api);
   const failed = new Map<string, string[]>();
+  await using _progress = showProgress(api, { io, kinds: MOVING });
   try {
-    for await (const event of stream) {
-      const { id, step, node, detail } = event;
+    for await (const { id, step, node, detail } of stream) {
       const name = await names.of(id);
       if (step === "failed") failed.set(detail, [...failed.get(detail) ?? [], name]);
       const text = context.json
-        ? JSON.stringify({ id, step, node, detail, ...copied(event) })
-        : [name, step, node, detail, progressText(event)].filter((word) => word !== "").join("  ");
+        ? JSON.stringify({ id, step, node, detail })
+        : [name, step, node, detail].filter((word) => word !== "").join("  ");
       await io.out(`${text}\n`);
     }
   } catch (error) {
@@ -74,16 +74,4 @@ async function follow(
   const reasons = Array.from(failed, ([detail, names]) => `${names.join(", ")}: ${detail}`);
   if (reasons.length > 0) throw new CommandError(`${action}: ${reasons.join("; ")}`);
   return exitCode.ok;
-}
-
-/** Returns the progress of the volume copy from a move event; empty for events of other steps. */
-function copied({ step, bytes, totalBytes, bytesPerSecond }: MoveEvent) {
-  if (step !== "copying") return {};
-  return { bytes: Number(bytes), totalBytes: Number(totalBytes), bytesPerSecond: Number(bytesPerSecond) };
-}
-
-function progressText({ step, bytes, totalBytes, bytesPerSecond }: MoveEvent): string {
-  if (step !== "copying") return "";
-  const [done, total, rate] = [bytes, totalBytes, bytesPerSecond].map((value) => formatBytes(Number(value)));
-  return `${done} of ${total}, ${rate}/s`;
 }

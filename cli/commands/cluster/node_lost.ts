@@ -6,6 +6,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTime, printable } from "../../output/mod.ts";
+import { RESTORING, showProgress } from "../../client/operations.ts";
 
 export interface NodeLostOptions extends ClientOptions {
   yes?: true;
@@ -27,6 +28,7 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   const again = "run the command again to complete it";
   if (!options.dryRun) {
     using interrupt = untilInterrupted(io);
+    await using _progress = showProgress(api, { io, kinds: RESTORING });
     const request = {
       nodes: plan.nodes.map(({ id }) => id),
       goneVolumeIds: plan.volumes.filter(isGone).map(({ id }) => id),

@@ -5,6 +5,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import { confirm, type NodeLostOptions } from "./node_lost.ts";
+import { MOVING, showProgress } from "../../client/operations.ts";
 
 /** Runs `hypercore node remove NODE`. Prints the plan, asks, and carries it out. Exits with 1 if the node stays a member, or would. */
 export async function nodeRemove(node: string, options: NodeLostOptions, io: Io): Promise<number> {
@@ -27,6 +28,7 @@ export async function nodeRemove(node: string, options: NodeLostOptions, io: Io)
   if (asks) await confirm(action, io);
   if (!options.dryRun) {
     using interrupt = untilInterrupted(io);
+    await using _progress = showProgress(api, { io, kinds: MOVING });
     try {
       for await (const { text } of client.removeNode({ node: nodeId }, interrupt.callOptions)) {
         steps.push(text);

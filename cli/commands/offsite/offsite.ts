@@ -8,7 +8,7 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
-import { showCopyProgress } from "../../client/copy_progress.ts";
+import { RESTORING, showProgress } from "../../client/operations.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -77,6 +77,7 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
 export async function offsiteBackup(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, kinds: ["backup", "upload"] });
   const { atMs, volumes, images } = await api.client(OffsiteService).backUp({}, interrupt.callOptions)
     .catch(api.failure("Cannot back up the cluster", interrupt));
   const at = formatTime(atMs);
@@ -92,6 +93,7 @@ export async function offsiteRestore(
 ): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, kinds: ["restore"] });
   const request = { volume, atMs: BigInt(options.at ?? 0), newName: options.as };
   const { volume: name, node, atMs } = await api.client(OffsiteService).restore(
     request,
@@ -148,7 +150,7 @@ export async function recover(
   const request = { target, atMs: BigInt(options.at ?? 0), readOnly: options.readOnly };
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  await using _progress = showCopyProgress(api, io);
+  await using _progress = showProgress(api, { io, kinds: RESTORING });
   let outcome: RecoverOutcome | undefined;
   try {
     for await (const { event } of api.client(OffsiteService).recover(request, interrupt.callOptions)) {

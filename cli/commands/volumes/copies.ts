@@ -1,6 +1,6 @@
 import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { showCopyProgress } from "../../client/copy_progress.ts";
+import { showProgress } from "../../client/operations.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -21,7 +21,8 @@ export async function volumeSet(
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  await using _progress = showCopyProgress(api, io);
+  // Of all volumes, because its group changes with it, and catch-ups take turns.
+  await using _progress = showProgress(api, { io, kinds: ["conversion", "catch-up"] });
   const request = { name, copies, minCopies, sizeBytes };
   const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)
     .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));
@@ -33,6 +34,7 @@ export async function volumeSet(
 export async function volumeCompare(name: string, options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, volume: name });
   const { differingBlocks } = await api.client(MirrorService).compare({ name }, interrupt.callOptions)
     .catch(api.failure(`Cannot compare volume "${printable(name)}"`, interrupt));
   const lines = Object.entries(differingBlocks).map(([node, count]) =>

@@ -1,5 +1,9 @@
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import {
+  type Volume,
+  type VolumeOperation,
+  VolumeService,
+} from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { VolumeAliases } from "../../client/volume_aliases.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -15,15 +19,22 @@ import {
   printable,
   terminalWidth,
 } from "../../output/mod.ts";
+import { BACKING_UP, operationLines, showProgress } from "../../client/operations.ts";
+import { remainingSeconds } from "../../../runtime/lib/progress_text.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 const CHUNK_BYTES = 262_144;
 
 /** Runs `hypercore volume list`. Prints the volumes of all nodes. */
 export async function volumeList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
-  const { volumes, isComplete } = await read(connectApi(options, io), { name: "", sizes: false }, io);
-  if (options.json) await io.out(`${JSON.stringify(volumes.map(volumeJson), null, 2)}\n`);
-  else {
+  const { volumes, operations, isComplete } = await read(
+    connectApi(options, io),
+    { name: "", sizes: false },
+    io,
+  );
+  if (options.json) {
+    await io.out(`${JSON.stringify(volumes.map((volume) => volumeJson(volume, operations)), null, 2)}\n`);
+  } else {
     // Replaced here, because the widths of the columns depend on the names.
     const aliases = new VolumeAliases(volumes.map(({ workload, target }) => `${workload}:${target}`), {
       options,
@@ -45,16 +56,18 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
       ]),
       { width: terminalWidth(io), optional: ["WORKLOAD", "BACKUP", "PATH"] },
     ));
-    await io.out(formatLines(volumes.flatMap(copyLines)));
+    await io.out(formatLines([...volumes.flatMap(copyLines), ...operationLines(operations)]));
   }
   return isComplete ? exitCode.ok : exitCode.failed;
 }
 
 /** Runs `hypercore volume inspect NAME`. Prints all data about a volume, including its size, as JSON. */
 export async function volumeInspect(name: string, options: ClientOptions, io: Io): Promise<number> {
-  const { volumes, isComplete } = await read(connectApi(options, io), { name, sizes: true }, io);
+  const { volumes, operations, isComplete } = await read(connectApi(options, io), { name, sizes: true }, io);
   if (volumes.length === 0) throw new CommandError(`Cannot find volume "${printable(name)}": no node has it`);
-  await io.out(volumes.map((volume) => `${JSON.stringify(volumeJson(volume), null, 2)}\n`).join(""));
+  await io.out(
+    volumes.map((volume) => `${JSON.stringify(volumeJson(volume, operations), null, 2)}\n`).join(""),
+  );
   return isComplete ? exitCode.ok : exitCode.failed;
 }
 
@@ -93,6 +106,7 @@ export async function volumeBackup(
 ): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, kinds: BACKING_UP });
   const { atMs, nodes } = await api.client(BackupService).create(
     { volume, node: options.node },
     interrupt.callOptions,
@@ -113,6 +127,7 @@ export async function volumeRestore(
 ): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, kinds: ["restore"] });
   const request = { volume, atMs: BigInt(options.at ?? 0), newName: options.as, node: options.node };
   const restored = await api.client(BackupService).restore(request, interrupt.callOptions)
     .catch(api.failure(`Cannot restore volume "${printable(volume)}"`, interrupt));
@@ -147,6 +162,7 @@ export async function volumeExport(
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, volume: name, kinds: ["export"] });
   const request = { name, node: options.node };
   try {
     const { signal } = interrupt;
@@ -169,6 +185,7 @@ export async function volumeImport(
   if (io.stdinIsTerminal) throw new UsageError("which archive? Give one on standard input");
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showProgress(api, { io, volume: name });
   const { node: wanted } = options;
   const node = await importVolume({ name, node: wanted, archive: io.stdin() }, { api, interrupt });
   await io.out(options.json ? `${JSON.stringify({ name, node })}\n` : `${name}  ${node}\n`);
@@ -200,14 +217,14 @@ async function* messages(
 }
 
 async function read(api: Api, request: { name: string; sizes: boolean }, io: Io) {
-  // Measuring visits each file.
+  // Measuring a plain volume visits each file.
   const answer = await api.client(VolumeService).list(request, { timeoutMs: request.sizes ? 0 : undefined })
     .catch(api.failure("Cannot list volumes"));
   const missing = Object.entries(answer.missing);
   for (const [node, reason] of missing) {
     await io.err(`hypercore: the volumes of ${printable(node)} are missing: ${printable(reason)}\n`);
   }
-  return { volumes: answer.volumes, isComplete: missing.length === 0 };
+  return { ...answer, isComplete: missing.length === 0 };
 }
 
 function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "restoredAtMs">): string {
@@ -240,7 +257,11 @@ function restoreTime({ restoredAtMs }: Pick<Volume, "restoredAtMs">): string | u
   return restoredAtMs === 0n ? undefined : formatTime(restoredAtMs);
 }
 
-function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest }: Volume) {
+function volumeJson(
+  { id, name, node, anonymous, createdAtMs, sizeBytes, ...rest }: Volume,
+  operations: readonly VolumeOperation[],
+) {
+  const own = operations.filter(({ volume }) => volume === name);
   return {
     id,
     name,
@@ -268,6 +289,19 @@ function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest
       dataPathReason: rest.dataPathReason || undefined,
       warnings: rest.warnings,
     }),
+    operations: own.length > 0 ? own.map(operationJson) : undefined,
     backups: rest.backups.map(({ atMs, nodes }) => ({ at: formatTime(atMs), nodes })),
+  };
+}
+
+function operationJson(operation: VolumeOperation) {
+  const { kind, node, doneBytes, totalBytes, bytesPerSecond } = operation;
+  return {
+    kind,
+    node,
+    doneBytes,
+    totalBytes: totalBytes || undefined,
+    bytesPerSecond,
+    remainingSeconds: remainingSeconds(operation),
   };
 }

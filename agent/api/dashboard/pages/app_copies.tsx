@@ -3,6 +3,7 @@ import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { dataOf } from "./copies.ts";
+import { operationText } from "../../../../runtime/lib/progress_text.ts";
 
 /** Interval at which backups and the progress of copies are fetched from all nodes, milliseconds. */
 const REFRESH_MS = 15_000;
@@ -11,11 +12,11 @@ const REFRESH_MS = 15_000;
 export function AppCopies({ cluster, app }: { cluster: Cluster; app: AppState }) {
   const places = app.services.flatMap(({ volumes, copies }) => [volumes, copies].flatMap(Object.entries));
   const { value, problem } = useFetched(
-    async (signal) => places.length === 0 ? [] : (await api.volumes.list({}, { signal })).volumes,
+    async (signal) => places.length === 0 ? undefined : await api.volumes.list({}, { signal }),
     `${usePeriod(REFRESH_MS)} ${places}`,
   );
   const data = dataOf(app, {
-    volumes: value ?? [],
+    volumes: value?.volumes ?? [],
     live: new Set(cluster.nodes.values().filter(({ status }) => status === "live").map(({ name }) => name)),
     nowMs: cluster.agentTime(Date.now()),
   });
@@ -39,6 +40,9 @@ export function AppCopies({ cluster, app }: { cluster: Cluster; app: AppState })
                 </span>
               ))}
             </div>
+            {value?.operations.filter(({ volume }) => volume === key).map((each, index) => (
+              <small key={index}>{operationText(each)}</small>
+            ))}
             {notes.length > 0 && <small>{notes.join(" ")}</small>}
           </li>
         ))}

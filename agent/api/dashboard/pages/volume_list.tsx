@@ -5,9 +5,10 @@ import { formatDuration } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { type Column, Table } from "../components/table.tsx";
 import { useFetched } from "../components/use_fetched.ts";
+import { operationText } from "../../../../runtime/lib/progress_text.ts";
 
-/** Interval at which the list is refreshed to show new backups, in milliseconds. */
-const REFRESH_MS = 30_000;
+/** Interval at which the list is refreshed to show new backups and the progress of operations, in milliseconds. */
+const REFRESH_MS = 15_000;
 
 /** All volumes, and the age of their backups. */
 export function VolumeList({ cluster }: { cluster: Cluster }) {
@@ -29,6 +30,9 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
               declared by the image{item.workload !== "" && ` for ${item.workload}:${item.target}`}
             </small>
           )}
+          {value?.operations.filter(({ volume }) => volume === item.name).map((each, index) => (
+            <small key={index}>{operationText(each)}</small>
+          ))}
         </div>
       ),
     },

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi5QMKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEAoId2FybmluZ3MYFyADKAkSEgoKbWluX2NvcGllcxgeIAEoDRIRCglkYXRhX3BhdGgYKCABKAkSGAoQZGF0YV9wYXRoX3JlYXNvbhgpIAEoCUINCgtfc2l6ZV9ieXRlcyJhCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESEwoLdG90YWxfYnl0ZXMYCiABKAESDwoHbm9kZV9pZBgLIAEoCSIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgixQEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/ChNSZW1vdmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRsb3N0GAMgASgIIhYKFFJlbW92ZVZvbHVtZVJlc3BvbnNlIigKGEFja25vd2xlZGdlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIhsKGUFja25vd2xlZGdlVm9sdW1lUmVzcG9uc2UiMQoTRXhwb3J0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiTgoQQ2hlY2tSb29tUmVxdWVzdBIMCgRub2RlGAEgASgJEiwKB3ZvbHVtZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuUGxhbm5lZFZvbHVtZSIzCg1QbGFubmVkVm9sdW1lEhIKCnNpemVfYnl0ZXMYASABKAQSDgoGY29waWVzGAIgASgNIhMKEUNoZWNrUm9vbVJlc3BvbnNlIl4KDEZvbGRlclJlY29yZBIRCglub2RlX25hbWUYASABKAkSDQoFb3duZXIYAiABKAkSDwoHc2VydmljZRgDIAEoCRIMCgRzbG90GAQgASgNEg0KBXBhdGhzGAUgAygJMoEECg1Wb2x1bWVTZXJ2aWNlEksKBExpc3QSIC5oeXBlcmNvcmUudjEuTGlzdFZvbHVtZXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVzcG9uc2USTwoGUmVtb3ZlEiEuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuUmVtb3ZlVm9sdW1lUmVzcG9uc2USUQoGRXhwb3J0EiEuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRXhwb3J0Vm9sdW1lUmVzcG9uc2UwARJRCgZJbXBvcnQSIS5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVxdWVzdBoiLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVSZXNwb25zZSgBEkwKCUNoZWNrUm9vbRIeLmh5cGVyY29yZS52MS5DaGVja1Jvb21SZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkNoZWNrUm9vbVJlc3BvbnNlEl4KC0Fja25vd2xlZGdlEiYuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlVm9sdW1lUmVxdWVzdBonLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi5QMKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEAoId2FybmluZ3MYFyADKAkSEgoKbWluX2NvcGllcxgeIAEoDRIRCglkYXRhX3BhdGgYKCABKAkSGAoQZGF0YV9wYXRoX3JlYXNvbhgpIAEoCUINCgtfc2l6ZV9ieXRlcyJSCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESDwoHbm9kZV9pZBgLIAEoCUoECAoQCyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgi+AEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRIxCgpvcGVyYXRpb25zGAQgAygLMh0uaHlwZXJjb3JlLnYxLlZvbHVtZU9wZXJhdGlvbhouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKSAQoPVm9sdW1lT3BlcmF0aW9uEg4KBnZvbHVtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIMCgRraW5kGAMgASgJEgwKBG5vZGUYBCABKAkSEgoKZG9uZV9ieXRlcxgFIAEoARITCgt0b3RhbF9ieXRlcxgGIAEoARIYChBieXRlc19wZXJfc2Vjb25kGAcgASgBIhcKFUxpc3RPcGVyYXRpb25zUmVxdWVzdCJLChZMaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEjEKCm9wZXJhdGlvbnMYASADKAsyHS5oeXBlcmNvcmUudjEuVm9sdW1lT3BlcmF0aW9uIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSIxChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRFeHBvcnRWb2x1bWVSZXNwb25zZRIMCgRkYXRhGAEgASgMInEKE0ltcG9ydFZvbHVtZVJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lU3RhcnRIABIOCgRkYXRhGAIgASgMSAASDQoDZW5kGAMgASgISABCCQoHcmVxdWVzdCIvChFJbXBvcnRWb2x1bWVTdGFydBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoUSW1wb3J0Vm9sdW1lUmVzcG9uc2USDAoEbm9kZRgBIAEoCSJOChBDaGVja1Jvb21SZXF1ZXN0EgwKBG5vZGUYASABKAkSLAoHdm9sdW1lcxgCIAMoCzIbLmh5cGVyY29yZS52MS5QbGFubmVkVm9sdW1lIjMKDVBsYW5uZWRWb2x1bWUSEgoKc2l6ZV9ieXRlcxgBIAEoBBIOCgZjb3BpZXMYAiABKA0iEwoRQ2hlY2tSb29tUmVzcG9uc2UiXgoMRm9sZGVyUmVjb3JkEhEKCW5vZGVfbmFtZRgBIAEoCRINCgVvd25lchgCIAEoCRIPCgdzZXJ2aWNlGAMgASgJEgwKBHNsb3QYBCABKA0SDQoFcGF0aHMYBSADKAky3gQKDVZvbHVtZVNlcnZpY2USSwoETGlzdBIgLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuTGlzdFZvbHVtZXNSZXNwb25zZRJbCg5MaXN0T3BlcmF0aW9ucxIjLmh5cGVyY29yZS52MS5MaXN0T3BlcmF0aW9uc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdE9wZXJhdGlvbnNSZXNwb25zZRJPCgZSZW1vdmUSIS5oeXBlcmNvcmUudjEuUmVtb3ZlVm9sdW1lUmVxdWVzdBoiLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXNwb25zZRJRCgZFeHBvcnQSIS5oeXBlcmNvcmUudjEuRXhwb3J0Vm9sdW1lUmVxdWVzdBoiLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXNwb25zZTABElEKBkltcG9ydBIhLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlc3BvbnNlKAESTAoJQ2hlY2tSb29tEh4uaHlwZXJjb3JlLnYxLkNoZWNrUm9vbVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuQ2hlY2tSb29tUmVzcG9uc2USXgoLQWNrbm93bGVkZ2USJi5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0GicuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlVm9sdW1lUmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -192,13 +192,6 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   progress: number;
 
   /**
-   * While it catches up: amount of data that is compared or sent in all.
-   *
-   * @generated from field: double total_bytes = 10;
-   */
-  totalBytes: number;
-
-  /**
    * @generated from field: string node_id = 11;
    */
   nodeId: string;
@@ -285,6 +278,13 @@ export type ListVolumesResponse = Message<"hypercore.v1.ListVolumesResponse"> & 
    * @generated from field: repeated string closed_mirrors = 3;
    */
   closedMirrors: string[];
+
+  /**
+   * Also those whose volume does not exist yet.
+   *
+   * @generated from field: repeated hypercore.v1.VolumeOperation operations = 4;
+   */
+  operations: VolumeOperation[];
 };
 
 /**
@@ -293,6 +293,95 @@ export type ListVolumesResponse = Message<"hypercore.v1.ListVolumesResponse"> & 
  */
 export const ListVolumesResponseSchema: GenMessage<ListVolumesResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_volume, 4);
+
+/**
+ * Running work on a volume that takes longer with more data.
+ *
+ * @generated from message hypercore.v1.VolumeOperation
+ */
+export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
+  /**
+   * Name of the volume, and of its last workload if the working node knows that.
+   *
+   * @generated from field: string volume = 1;
+   */
+  volume: string;
+
+  /**
+   * @generated from field: string workload = 2;
+   */
+  workload: string;
+
+  /**
+   * "backup", "backup-copy", "upload", "restore", "conversion", "catch-up", "comparison", "move", "export" or "import".
+   *
+   * @generated from field: string kind = 3;
+   */
+  kind: string;
+
+  /**
+   * Name of the working node; for a catch-up or comparison, that of the copy.
+   *
+   * @generated from field: string node = 4;
+   */
+  node: string;
+
+  /**
+   * Of the current pass. The total can be an estimate, and is zero if it is unknown.
+   *
+   * @generated from field: double done_bytes = 5;
+   */
+  doneBytes: number;
+
+  /**
+   * @generated from field: double total_bytes = 6;
+   */
+  totalBytes: number;
+
+  /**
+   * Average of the last 30 seconds.
+   *
+   * @generated from field: double bytes_per_second = 7;
+   */
+  bytesPerSecond: number;
+};
+
+/**
+ * Describes the message hypercore.v1.VolumeOperation.
+ * Use `create(VolumeOperationSchema)` to create a new message.
+ */
+export const VolumeOperationSchema: GenMessage<VolumeOperation> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 5);
+
+/**
+ * @generated from message hypercore.v1.ListOperationsRequest
+ */
+export type ListOperationsRequest = Message<"hypercore.v1.ListOperationsRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.ListOperationsRequest.
+ * Use `create(ListOperationsRequestSchema)` to create a new message.
+ */
+export const ListOperationsRequestSchema: GenMessage<ListOperationsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 6);
+
+/**
+ * @generated from message hypercore.v1.ListOperationsResponse
+ */
+export type ListOperationsResponse = Message<"hypercore.v1.ListOperationsResponse"> & {
+  /**
+   * @generated from field: repeated hypercore.v1.VolumeOperation operations = 1;
+   */
+  operations: VolumeOperation[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListOperationsResponse.
+ * Use `create(ListOperationsResponseSchema)` to create a new message.
+ */
+export const ListOperationsResponseSchema: GenMessage<ListOperationsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 7);
 
 /**
  * @generated from message hypercore.v1.RemoveVolumeRequest
@@ -323,7 +412,7 @@ export type RemoveVolumeRequest = Message<"hypercore.v1.RemoveVolumeRequest"> & 
  * Use `create(RemoveVolumeRequestSchema)` to create a new message.
  */
 export const RemoveVolumeRequestSchema: GenMessage<RemoveVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 5);
+  messageDesc(file_hypercore_v1_volume, 8);
 
 /**
  * @generated from message hypercore.v1.RemoveVolumeResponse
@@ -336,7 +425,7 @@ export type RemoveVolumeResponse = Message<"hypercore.v1.RemoveVolumeResponse"> 
  * Use `create(RemoveVolumeResponseSchema)` to create a new message.
  */
 export const RemoveVolumeResponseSchema: GenMessage<RemoveVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 6);
+  messageDesc(file_hypercore_v1_volume, 9);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeRequest
@@ -353,7 +442,7 @@ export type AcknowledgeVolumeRequest = Message<"hypercore.v1.AcknowledgeVolumeRe
  * Use `create(AcknowledgeVolumeRequestSchema)` to create a new message.
  */
 export const AcknowledgeVolumeRequestSchema: GenMessage<AcknowledgeVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 7);
+  messageDesc(file_hypercore_v1_volume, 10);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeResponse
@@ -366,7 +455,7 @@ export type AcknowledgeVolumeResponse = Message<"hypercore.v1.AcknowledgeVolumeR
  * Use `create(AcknowledgeVolumeResponseSchema)` to create a new message.
  */
 export const AcknowledgeVolumeResponseSchema: GenMessage<AcknowledgeVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 8);
+  messageDesc(file_hypercore_v1_volume, 11);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeRequest
@@ -390,7 +479,7 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
  * Use `create(ExportVolumeRequestSchema)` to create a new message.
  */
 export const ExportVolumeRequestSchema: GenMessage<ExportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 9);
+  messageDesc(file_hypercore_v1_volume, 12);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeResponse
@@ -407,7 +496,7 @@ export type ExportVolumeResponse = Message<"hypercore.v1.ExportVolumeResponse"> 
  * Use `create(ExportVolumeResponseSchema)` to create a new message.
  */
 export const ExportVolumeResponseSchema: GenMessage<ExportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 10);
+  messageDesc(file_hypercore_v1_volume, 13);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeRequest
@@ -444,7 +533,7 @@ export type ImportVolumeRequest = Message<"hypercore.v1.ImportVolumeRequest"> & 
  * Use `create(ImportVolumeRequestSchema)` to create a new message.
  */
 export const ImportVolumeRequestSchema: GenMessage<ImportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 11);
+  messageDesc(file_hypercore_v1_volume, 14);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeStart
@@ -468,7 +557,7 @@ export type ImportVolumeStart = Message<"hypercore.v1.ImportVolumeStart"> & {
  * Use `create(ImportVolumeStartSchema)` to create a new message.
  */
 export const ImportVolumeStartSchema: GenMessage<ImportVolumeStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 12);
+  messageDesc(file_hypercore_v1_volume, 15);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeResponse
@@ -487,7 +576,7 @@ export type ImportVolumeResponse = Message<"hypercore.v1.ImportVolumeResponse"> 
  * Use `create(ImportVolumeResponseSchema)` to create a new message.
  */
 export const ImportVolumeResponseSchema: GenMessage<ImportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 13);
+  messageDesc(file_hypercore_v1_volume, 16);
 
 /**
  * @generated from message hypercore.v1.CheckRoomRequest
@@ -511,7 +600,7 @@ export type CheckRoomRequest = Message<"hypercore.v1.CheckRoomRequest"> & {
  * Use `create(CheckRoomRequestSchema)` to create a new message.
  */
 export const CheckRoomRequestSchema: GenMessage<CheckRoomRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 14);
+  messageDesc(file_hypercore_v1_volume, 17);
 
 /**
  * @generated from message hypercore.v1.PlannedVolume
@@ -535,7 +624,7 @@ export type PlannedVolume = Message<"hypercore.v1.PlannedVolume"> & {
  * Use `create(PlannedVolumeSchema)` to create a new message.
  */
 export const PlannedVolumeSchema: GenMessage<PlannedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 15);
+  messageDesc(file_hypercore_v1_volume, 18);
 
 /**
  * @generated from message hypercore.v1.CheckRoomResponse
@@ -548,7 +637,7 @@ export type CheckRoomResponse = Message<"hypercore.v1.CheckRoomResponse"> & {
  * Use `create(CheckRoomResponseSchema)` to create a new message.
  */
 export const CheckRoomResponseSchema: GenMessage<CheckRoomResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 16);
+  messageDesc(file_hypercore_v1_volume, 19);
 
 /**
  * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
@@ -593,7 +682,7 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
  * Use `create(FolderRecordSchema)` to create a new message.
  */
 export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 17);
+  messageDesc(file_hypercore_v1_volume, 20);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/storage/volumes/volume_service.ts.
@@ -608,6 +697,16 @@ export const VolumeService: GenService<{
     methodKind: "unary";
     input: typeof ListVolumesRequestSchema;
     output: typeof ListVolumesResponseSchema;
+  },
+  /**
+   * Returns only the operations of List. Cheap enough to be polled; nodes that do not answer at once are left out.
+   *
+   * @generated from rpc hypercore.v1.VolumeService.ListOperations
+   */
+  listOperations: {
+    methodKind: "unary";
+    input: typeof ListOperationsRequestSchema;
+    output: typeof ListOperationsResponseSchema;
   },
   /**
    * Deletes a volume and its data. Refused while a workload has it.

@@ -1,0 +1,55 @@
+/** Reads the progress of restic from its status lines. `--json` would also change its error messages, and `copy` ignores it. */
+
+import type { CommandRequest } from "../../../runtime/lib/command.ts";
+import type { OnProgress } from "../../../runtime/lib/progress.ts";
+
+/** Environment with which restic prints its status once a second, also with `--quiet` and without a terminal. */
+export const STATUS_ENV = { RESTIC_PROGRESS_FPS: "1" };
+
+const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
+/** Matches a line such as `[0:01] 75.23%  2 files 31.598 MiB, total 3 files 42.000 MiB, 0 errors`. */
+const STATUS = /^\[[\d:]+\] .*?files\S* (\d{1,4}(?:\.\d+)? \w+), total \d+ files\S* (\d{1,4}(?:\.\d+)? \w+)/;
+/** Number of characters that are examined of a line. Longer ones are paths. */
+const MAX_LINE_LENGTH = 256;
+
+/** The options of `runCommand` that follow a restic process. It needs {@linkcode STATUS_ENV}. */
+export type ResticWatch = Pick<CommandRequest, "onStdout" | "onWritten">;
+
+/** Follows `restic backup`. Unchanged files count as done, and the total grows until restic has seen all files. */
+export function watchBackup(onProgress: OnProgress): ResticWatch {
+  return watchLines((line) => {
+    const [, done, total] = STATUS.exec(line) ?? [];
+    if (done !== undefined) onProgress({ doneBytes: bytesOf(done), totalBytes: bytesOf(total) });
+  });
+}
+
+/** Follows `restic restore`. Before 0.16 it prints no status, so the bytes that it writes count. */
+export function watchRestore(onProgress: OnProgress): ResticWatch {
+  let hasStatus = false;
+  return {
+    ...watchBackup(({ doneBytes }) => {
+      hasStatus = true;
+      onProgress({ doneBytes });
+    }),
+    onWritten(doneBytes) {
+      if (!hasStatus) onProgress({ doneBytes });
+    },
+  };
+}
+
+function watchLines(onLine: (line: string) => void): ResticWatch {
+  const decoder = new TextDecoder();
+  let rest = "";
+  return {
+    onStdout(chunk) {
+      const lines = (rest + decoder.decode(chunk)).split("\n").map((line) => line.slice(0, MAX_LINE_LENGTH));
+      rest = lines.pop()!;
+      for (const line of lines) onLine(line);
+    },
+  };
+}
+
+function bytesOf(size: string): number {
+  const [amount, unit] = size.split(" ");
+  return Number(amount) * 1_024 ** UNITS.indexOf(unit);
+}

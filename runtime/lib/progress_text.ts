@@ -1,0 +1,64 @@
+/** The wording of long operations on volumes, for commands and the dashboard. */
+
+/** What each kind of operation does. The name of a node follows. */
+const ACTIONS = {
+  "backup": "backing up on",
+  "backup-copy": "copying backups to",
+  "upload": "uploading from",
+  "restore": "restoring on",
+  "conversion": "converting on",
+  "catch-up": "catching up on",
+  "comparison": "comparing with",
+  "move": "moving to",
+  "export": "exporting from",
+  "import": "importing to",
+} as const;
+
+export type OperationKind = keyof typeof ACTIONS;
+
+/** See the message `VolumeOperation`. */
+export interface OperationState {
+  kind: string;
+  node: string;
+  doneBytes: number;
+  totalBytes: number;
+  bytesPerSecond: number;
+}
+
+/** Returns a text such as "restoring on n1, 1.5 GiB of 200.0 GiB, 80.0 MiB/s, 43m left". Omits what is not known. */
+export function operationText(state: OperationState): string {
+  const { kind, node, doneBytes, totalBytes, bytesPerSecond } = state;
+  const seconds = remainingSeconds(state);
+  return [
+    `${ACTIONS[kind as OperationKind]} ${node}`,
+    formatBytes(doneBytes) + (totalBytes > 0 ? ` of ${formatBytes(totalBytes)}` : ""),
+    `${formatBytes(bytesPerSecond)}/s`,
+    ...seconds === undefined ? [] : [`${remainingText(seconds)} left`],
+  ].join(", ");
+}
+
+/** Returns the time that the rest takes at the current rate; undefined without a rate, or without a known rest. */
+export function remainingSeconds(
+  { doneBytes, totalBytes, bytesPerSecond }: OperationState,
+): number | undefined {
+  if (bytesPerSecond === 0 || totalBytes <= doneBytes) return undefined;
+  return Math.ceil((totalBytes - doneBytes) / bytesPerSecond);
+}
+
+/** Formats a size: `512 B`, `1.4 MiB`. */
+export function formatBytes(bytes: number): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let value = bytes;
+  let unit = 0;
+  while (value >= 1024 && unit < units.length - 1) {
+    value /= 1024;
+    unit += 1;
+  }
+  return unit === 0 ? `${value} B` : `${value.toFixed(1)} ${units[unit]}`;
+}
+
+function remainingText(seconds: number): string {
+  if (seconds < 60) return `${seconds}s`;
+  const minutes = Math.round(seconds / 60);
+  return minutes < 60 ? `${minutes}m` : `${Math.floor(minutes / 60)}h ${minutes % 60}m`;
+}
