@@ -34,6 +34,14 @@ export const HEARTBEAT_MS = 2_000;
 export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
 /** What the operator is told about a volume after {@linkcode Holder.abort}. */
 export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not synced";
+/** Number of snapshots that a volume can have at a time. */
+export const MAX_SNAPSHOTS = 4;
+/** Why a {@linkcode Snapshot} ends or is refused. */
+export const SNAPSHOT_REASONS = {
+  unmount: "it was unmounted meanwhile",
+  growth: "it was enlarged meanwhile; try again",
+  tooMany: `${MAX_SNAPSHOTS} backups or exports are reading it already; try again when one has ended`,
+};
 
 /** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. Implemented by `QemuBlockStore` in mod.ts. */
 export interface BlockStore {
@@ -143,6 +151,13 @@ export interface Holder {
    * grows at the next mount. Repeat it after a failure. Throws `invalid` for a smaller size.
    */
   grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
+  /** Reports whether the copy is mounted, and by a build that has {@linkcode prepareSnapshot}. A mount outlasts an upgrade. */
+  hasSnapshots(): Promise<boolean>;
+  /**
+   * Does the slow part of a snapshot while the workload runs, and keeps flushing the volume until it is taken. Throws like a
+   * {@linkcode Snapshot}, and `exhausted` beyond {@linkcode MAX_SNAPSHOTS}.
+   */
+  prepareSnapshot(signal: AbortSignal): Promise<Snapshot>;
   /** Lets the files take at most this much of a larger file system, until the unmount. Writes nothing to the volume. */
   limit(limitBytes: number): Promise<void>;
   /**
@@ -166,6 +181,24 @@ export interface Holder {
   unmount(): Promise<boolean>;
   /** Ends the mount and the daemons by force. As in a power cut, what was not synced is lost. Idempotent. */
   abort(): Promise<void>;
+}
+
+/**
+ * The files of a mounted volume at one instant. It outlasts changes of the peers. An unmount, a growth, a filling disk and the end of the
+ * agent break it, and never wait for its readers. The messages of its errors are only reasons, about "it", the volume. Disposal never throws.
+ */
+export interface Snapshot extends AsyncDisposable {
+  /**
+   * Fixes the instant. Call it once, while the volume's users are paused. Its duration does not grow with the page cache: if that had
+   * too much for a short flush, `isFlushed` is false, and the snapshot is what a power cut would leave, with every synced write.
+   */
+  take(signal: AbortSignal): Promise<{ isFlushed: boolean }>;
+  /** Mounts it read-only, and returns a directory that has the files in `data`. Idempotent. */
+  open(): Promise<string>;
+  /** Aborts soon after the snapshot has broken. Reads can fail or return wrong data before that. */
+  readonly broken: AbortSignal;
+  /** Throws the reason of {@linkcode broken} unless all reads so far were right. */
+  verify(): Promise<void>;
 }
 
 /** Result of {@linkcode Holder.check}. Peers are given by their ids. */

@@ -30,7 +30,7 @@ const IN_FLIGHT_FIELD = 8;
 const POLL_MS = 10;
 const SECTOR_BYTES = 512;
 /** Name of the directory with the volume's files. They are not in the root, whose `lost+found` databases refuse. */
-const FILES = "data";
+export const FILES = "data";
 /** Mount option that tells a file system that could not be repaired from one that the kernel has made read-only. */
 const DAMAGED = "errors=continue";
 /** Size of a block of the file system, bytes, and the most blocks that ext4 reserves for itself. */
@@ -262,6 +262,11 @@ export class FileSystem {
     return run(["sync", "--file-system", "--", this.#root], { signal });
   }
 
+  /** Commits the journal, which has all changes of names and attributes, by making one more. */
+  commit(signal: AbortSignal): Promise<void> {
+    return run(["sh", "-c", 'touch -c -- "$0" && sync -- "$0"', this.#root], { signal });
+  }
+
   /** Flushes and unmounts. Throws if the file system is still in use; it is then detached. */
   async unmount(signal: AbortSignal): Promise<void> {
     const backingFile = `/sys/block/${this.#loopName()}/loop/backing_file`;
@@ -353,7 +358,7 @@ export class FileSystem {
 }
 
 /** Throws `precondition` unless the volume's files are in a directory. Afterwards the kernel has cached the entry, so opening it does not wait. */
-async function requireFiles(root: ForeignFile): Promise<void> {
+export async function requireFiles(root: ForeignFile): Promise<void> {
   if ((await root.stat(FILES))?.isDirectory) return;
   throw new RuntimeError(
     "precondition",

@@ -1,4 +1,4 @@
-import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
+import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
@@ -8,12 +8,14 @@ import { checkedId, type CopyContext, run } from "./context.ts";
 import { BLOCK_BYTES, type BlockRange, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { formatOverlay } from "./overlay.ts";
 import { type FrontMode, NO_FUSE_CONTROL, type Obstacle } from "./path/choice.ts";
 import { createFuseFile, limitRequests, removeFuseFile, sideFile } from "./path/fuse_file.ts";
-import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+import { deleteExports, Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+import { SLOTS, SNAPSHOT_PREFIX, VOLUME_NODE } from "./snapshot/slot.ts";
 
 /** QEMU's block nodes: the NBD client with the bitmaps, the filter that is exported through FUSE, and the overlay that exports the bitmaps. */
-const [NODE, FILTER, OVERLAY] = ["volume", "filter", "overlay"];
+const [NODE, FILTER, OVERLAY] = [VOLUME_NODE, "filter", "overlay"];
 /** The error by which FUSE learns that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
 const ENOSYS = 38;
 /** The loop device zeroes blocks by punching holes, which QEMU 7.2 would confirm and drop. After a refusal the kernel writes zeros. */
@@ -28,7 +30,6 @@ const FAST_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, { iotype: "wr
 const PARALLEL_REQUESTS = 16;
 /** Timeout of a session with the daemon, milliseconds. */
 const TIMEOUT_MS = 60_000;
-const POLL_MS = 5;
 /** Pause between the probes of {@linkcode FrontEnd.supervise}, milliseconds. */
 const PROBE_MS = 10_000;
 /** Default of {@linkcode CopyContext.frontHangMs}. Long, because a false alarm restarts the workloads. */
@@ -78,33 +79,34 @@ export class FrontEnd {
       "node-name": NODE,
       export: "all",
       server: { type: "unix", path: `../${BACK_END_SOCKET}` },
-      cache: { "no-flush": false },
     };
     const refusals = isFast ? FAST_REFUSALS : SHORT_REFUSALS;
     const exported = { node: FILTER, writethrough: isFast };
     await this.daemon.start([
       ...MONITOR_OPTIONS,
       LOCAL_SERVER,
+      ["blockdev", image],
+      ...SLOTS.map(({ option }) => option).reverse(),
       ["blockdev", {
         driver: "blkdebug",
         "node-name": FILTER,
         discard: "unmap",
         // Without it, the filter passes each flush on twice. With it, FUA would be dropped.
         cache: { "no-flush": !isFast },
-        image,
+        image: SLOTS[0].name,
         "inject-error": refusals.map((rule) => ({ ...rule, event: "none", errno: ENOSYS })),
       }],
       await createFuseFile(this.device, exported),
       await createFuseFile(sideFile(dir), exported),
     ], { signal });
-    await this.#session((monitor) => this.#addOverlay(monitor), signal);
+    await this.session((monitor) => this.#addOverlay(monitor), signal);
     const count = isParallel ? PARALLEL_REQUESTS : 1;
     const isSafe = await limitRequests(this.device, { count, signal }).then(() => true, (error) => {
       signal.throwIfAborted();
       log.info("cannot set the number of parallel requests of a volume", { dir, reason: reasonOf(error) });
       return isParallel;
     });
-    await this.#setMode({ obstacle: isSafe ? obstacle : NO_FUSE_CONTROL, canTrim: isFast });
+    await this.#setMode({ obstacle: isSafe ? obstacle : NO_FUSE_CONTROL, canTrim: isFast, hasSlots: true });
     return isSafe;
   }
 
@@ -168,7 +170,7 @@ export class FrontEnd {
 
   /** Resolves when the back end has answered all writes that have begun. QEMU waits for that before a transaction, even an empty one. */
   async drain(signal: AbortSignal): Promise<void> {
-    await this.#session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
+    await this.session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
   }
 
   /** Writes ASCII text to the end of a device of `sizeBytes`, durably. */
@@ -199,11 +201,16 @@ export class FrontEnd {
     );
   }
 
+  /** Returns the size of the device. */
+  sizeBytes(signal: AbortSignal): Promise<number> {
+    return this.session(async (monitor) => (await describeNode(monitor)).image["virtual-size"], signal);
+  }
+
   /** Adopts the size of a new, larger back end. */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     // Only a request makes the daemon reconnect.
     await run(["dd", `if=${this.side}`, "of=/dev/null", "count=1"], { signal });
-    await this.#session(
+    await this.session(
       (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
       signal,
     );
@@ -220,7 +227,7 @@ export class FrontEnd {
     { keeps, signal }: { keeps?: string; signal: AbortSignal },
   ): Promise<string> {
     const added = `${owner}.${crypto.randomUUID()}`;
-    await this.#session(async (monitor) => {
+    await this.session(async (monitor) => {
       for (const { name } of (await describeNode(monitor))["dirty-bitmaps"] ?? []) {
         if (name.startsWith(`${owner}.`) && name !== keeps) {
           await monitor.execute("block-dirty-bitmap-remove", { node: NODE, name });
@@ -237,7 +244,7 @@ export class FrontEnd {
     work: (readers: ReadBitmap[]) => Promise<T>,
     signal: AbortSignal,
   ): Promise<T> {
-    return this.#session(async (monitor, signal) => {
+    return this.session(async (monitor, signal) => {
       using clients = new DisposableStack();
       const readers: ReadBitmap[] = [], sizeBytes = (await describeNode(monitor)).image["virtual-size"];
       for (const name of names) {
@@ -302,13 +309,7 @@ export class FrontEnd {
   async #addOverlay(monitor: Monitor): Promise<void> {
     const file = { driver: "file", filename: `${this.daemon.dir}/overlay` };
     await Deno.writeFile(file.filename, new Uint8Array());
-    await monitor.execute("blockdev-create", {
-      "job-id": "format",
-      options: { driver: "qcow2", file, size: MAX_COPY_BYTES + TRAILER_BYTES },
-    });
-    while ((await monitor.execute<{ status: string }[]>("query-jobs"))[0].status !== "concluded") {
-      await sleep(POLL_MS);
-    }
+    await formatOverlay(monitor, { file, sizeBytes: MAX_COPY_BYTES + TRAILER_BYTES });
     await monitor.execute("blockdev-add", { driver: "qcow2", "node-name": OVERLAY, file, backing: NODE });
   }
 
@@ -320,23 +321,16 @@ export class FrontEnd {
     return `${this.daemon.dir}/bitmap-${checkedId(peerId)}`;
   }
 
-  /** Runs `work` alone, and without the exports of earlier sessions: an exported bitmap can be neither removed nor resized. */
-  async #session<T>(
+  /** Runs `work` alone, and without the bitmaps that earlier sessions have exported: these can be neither removed nor resized. */
+  async session<T>(
     work: (monitor: Monitor, signal: AbortSignal) => Promise<T>,
-    signal: AbortSignal,
+    signal?: AbortSignal,
   ): Promise<T> {
     using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
     return await this.#turn.run(async () => {
       using monitor = await Monitor.open(this.daemon, scope.signal);
-      for (;;) {
-        const all = await monitor.execute<{ id: string; type: string; "shutting-down": boolean }[]>(
-          "query-block-exports",
-        );
-        const left = all.find(({ type }) => type === "nbd");
-        if (left === undefined) return await work(monitor, scope.signal);
-        if (left["shutting-down"]) await sleep(POLL_MS);
-        else await monitor.execute("block-export-del", { id: left.id, mode: "hard" });
-      }
+      await deleteExports(monitor, (id) => !id.startsWith(SNAPSHOT_PREFIX));
+      return await work(monitor, scope.signal);
     }, scope.signal);
   }
 }

@@ -8,14 +8,16 @@ import { whileProgressing } from "../lib/progress.ts";
 import type { FileReceiver } from "../volumes/rsync.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
-import type {
-  DataPath,
-  FileSystemState,
-  Holder,
-  HolderState,
-  Mirror,
-  PassOptions,
-  Peer,
+import {
+  type DataPath,
+  type FileSystemState,
+  type Holder,
+  type HolderState,
+  type Mirror,
+  type PassOptions,
+  type Peer,
+  type Snapshot,
+  SNAPSHOT_REASONS,
 } from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
 import { Flusher } from "./flusher.ts";
@@ -32,6 +34,7 @@ import { Trimmer } from "./path/trimmer.ts";
 import { WriteRate } from "./path/write_rate.ts";
 import { openLink } from "./peer_link.ts";
 import { withRecentWrites, WriteTracking } from "./recent/tracking.ts";
+import { Snapshots } from "./snapshot/snapshots.ts";
 import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";
 import { switchBackEnd } from "./switch.ts";
@@ -55,6 +58,7 @@ export class HolderStack implements Holder {
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
   readonly #tracking = new WriteTracking();
+  readonly #snapshots: Snapshots;
   /** Belongs to one mount. */
   #trimmer: Trimmer | undefined;
   readonly #turn = new Mutex();
@@ -82,6 +86,15 @@ export class HolderStack implements Holder {
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
+    this.#snapshots = new Snapshots(context, {
+      image,
+      front: this.#front,
+      fileSystem: {
+        flush: (signal) => this.flush(signal),
+        commit: (signal) => this.#fileSystem.commit(signal),
+        writtenBytes: () => this.#fileSystem.writtenBytes(),
+      },
+    });
   }
 
   /** Whether the copy is mounted, or that is changing. */
@@ -223,6 +236,9 @@ export class HolderStack implements Holder {
         `Cannot shrink a volume: it has ${formatSize(formerBytes)}, and can only grow`,
       );
     }
+    // QEMU's filter for a snapshot has a fixed size.
+    using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.growth);
+    await this.#removeSnapshots(signal);
     await this.#change(() => this.#image.setCapacity(sizeBytes));
     await this.serve(peers);
     using watch = this.#backs.watch();
@@ -231,6 +247,15 @@ export class HolderStack implements Holder {
     // This waits for any pending write of a stamp to the old trailer, whose space the file system is about to use.
     await this.#stamper.advance(scope.signal);
     return await this.#fileSystem.grow(sizeBytes, scope.signal);
+  }
+
+  async hasSnapshots(): Promise<boolean> {
+    return this.#fileSystem.isMounted && (await this.#front.mode())?.hasSlots === true;
+  }
+
+  async prepareSnapshot(signal: AbortSignal): Promise<Snapshot> {
+    if (!this.#fileSystem.isMounted) throw new RuntimeError("unavailable", SNAPSHOT_REASONS.unmount);
+    return await this.#snapshots.prepare(signal);
   }
 
   async limit(limitBytes: number): Promise<void> {
@@ -260,6 +285,7 @@ export class HolderStack implements Holder {
   }
 
   async unmount(): Promise<boolean> {
+    using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
     // No peer can be dropped meanwhile, so it is not worth waiting for a silent one.
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
@@ -342,6 +368,7 @@ export class HolderStack implements Holder {
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy) void this.#fitQueue();
+    if (isHealthy) void this.#snapshots.removeLeftovers();
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     // On a saturated disk, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
@@ -408,6 +435,8 @@ export class HolderStack implements Holder {
   /** Gives the space of deleted files back, if all served copies can do that. Never throws. */
   async #trim({ slowPeers }: BackEnd): Promise<void> {
     const { signal } = this.#calls;
+    // A snapshot would save all that is discarded.
+    using scope = new AbortScope([signal, this.#snapshots.inUse]);
     const trimmer = this.#trimmer ??= new Trimmer({
       image: this.#image,
       fileSystem: this.#fileSystem,
@@ -415,22 +444,33 @@ export class HolderStack implements Holder {
     });
     try {
       if (slowPeers.length > 0) await this.#front.refuseDiscards(signal);
-      else if ((await this.#front.mode())?.canTrim) await trimmer.trimIfDue(signal);
+      else if ((await this.#front.mode())?.canTrim && !scope.signal.aborted) {
+        await trimmer.trimIfDue(scope.signal);
+      }
     } catch (error) {
       const { dir, log } = this.#context;
-      if (!signal.aborted) log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
+      if (!scope.signal.aborted) log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
     }
+  }
+
+  /** Waits until the front end has no snapshots. Throws as soon as writes wait, because it then does not answer. */
+  async #removeSnapshots(signal: AbortSignal): Promise<void> {
+    using watch = this.#backs.watch();
+    using scope = new AbortScope([signal, watch.signal]);
+    if (await untilAborted(this.#snapshots.remove(), scope.signal)) return;
+    throw this.#refusal("grow", "one of its snapshots cannot be removed yet");
   }
 
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
   async #remove(): Promise<void> {
+    using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
     this.#receivers.clear();
     this.#queue = { rate: new WriteRate(), isLong: false };
     this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");
     await allDone([this.#heartbeat.remove(), this.#flusher.remove()]);
     await this.#front.remove();
-    await allDone([this.#backs.remove(), this.#fileSystem.remove()]);
+    await allDone([this.#backs.remove(), this.#fileSystem.remove(), this.#snapshots.remove()]);
   }
 
   /** Returns the name of the back end, if it serves the peer. */

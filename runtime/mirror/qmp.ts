@@ -1,10 +1,11 @@
-import { AbortScope, untilAborted } from "../lib/async.ts";
+import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { writeAll } from "../lib/streams.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
 /** Timeout of a command, milliseconds. */
 const TIMEOUT_MS = 60_000;
+const POLL_MS = 5;
 
 /** Options with which a daemon accepts {@linkcode Monitor}. */
 export const MONITOR_OPTIONS: readonly DaemonOption[] = [
@@ -67,5 +68,18 @@ export class Monitor implements Disposable {
     const [line] = this.#unread.split("\n", 1);
     this.#unread = this.#unread.slice(line.length + 1);
     return line;
+  }
+}
+
+/** Deletes the NBD exports whose ids match, with their connections, and waits until they are gone. */
+export async function deleteExports(monitor: Monitor, matches: (id: string) => boolean): Promise<void> {
+  for (;;) {
+    const all = await monitor.execute<{ id: string; type: string; "shutting-down": boolean }[]>(
+      "query-block-exports",
+    );
+    const left = all.find(({ id, type }) => type === "nbd" && matches(id));
+    if (left === undefined) return;
+    if (left["shutting-down"]) await sleep(POLL_MS);
+    else await monitor.execute("block-export-del", { id: left.id, mode: "hard" });
   }
 }

@@ -38,6 +38,7 @@ import { DEFAULT_KEY, SettingsManager } from "./settings.ts";
 import { Takeovers } from "./takeovers.ts";
 import { MirrorSpread } from "./mirror_spread.ts";
 import { VolumeGroups } from "./volume_groups.ts";
+import { prepareSnapshots } from "./volume_snapshots.ts";
 import { Witness } from "./witness.ts";
 import { reachOf } from "../volumes/core/node_reach.ts";
 
@@ -216,9 +217,13 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store, files, registers, log }: MirrorContext,
+  { store, files, registers, log, signal: closing }: MirrorContext,
   { held, settings }: { held: HeldVolumes; settings: SettingsManager },
 ): MirroredVolumes {
+  const holderOf = (name: string) => {
+    const mount = held.find(name)?.mount;
+    return mount?.isOpen ? mount.copy.holder : undefined;
+  };
   return {
     check: (request) => settings.check(request),
     checkRoom: (request) => settings.checkRoom(request),
@@ -251,6 +256,8 @@ function mirroredVolumes(
       const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));
       return problems.filter((problem) => problem !== undefined);
     },
+    hasSnapshots: async (name) => await holderOf(name)?.hasSnapshots() ?? false,
+    prepareSnapshots: (names, signal) => prepareSnapshots(names, { holderOf, signals: [signal, closing] }),
     status: (name) =>
       held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
     async closedMirrors() {

@@ -38,7 +38,28 @@ export interface MirroredVolumes {
   fitMinCopies(names: readonly string[]): Promise<string[]>;
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
   awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
+  /** Reports whether a volume is an image that this node has mounted. False for a mount that a build without snapshots has made. */
+  hasSnapshots(name: string): Promise<boolean>;
+  /**
+   * Does the slow part of snapshots while the workloads run, and keeps flushing the volumes until they are taken. `signal` also breaks
+   * them later. Throws `unavailable`, or `exhausted` for a full disk and for too many snapshots of a volume.
+   */
+  prepareSnapshots(names: readonly string[], signal: AbortSignal): Promise<VolumeSnapshots>;
   status(name: string): MirrorStatus;
   /** Returns the ids of the volumes of which this node has a copy in sync that receives no writes from another node. */
   closedMirrors(): Promise<string[]>;
+}
+
+/** The files of several volumes at one instant; see `Snapshot` in runtime/mirror/contract.ts. Disposal never throws. */
+export interface VolumeSnapshots extends AsyncDisposable {
+  /** Fixes the instant. Call it once, while all users of the volumes are paused. Its duration does not grow with their data. */
+  take(signal: AbortSignal): Promise<void>;
+  /** Names of the volumes that were written faster than they could be flushed. Their snapshots are what a power cut would leave. */
+  readonly unflushed: readonly string[];
+  /** Mounts the snapshot of a volume read-only, and returns a directory that has its files in `data`. Call it after the pause. */
+  open(name: string): Promise<string>;
+  /** Aborts soon after any of the snapshots has broken, with the error that all methods then throw. */
+  readonly broken: AbortSignal;
+  /** Throws unless all reads so far were right. Call it after the last one, also if that has failed: its error has the reason. */
+  verify(): Promise<void>;
 }

@@ -3,7 +3,6 @@ import { basename } from "node:path";
 import { removeAll } from "../../lib/files.ts";
 import { readMounts } from "../../lib/mounts.ts";
 import { run } from "../context.ts";
-import type { DaemonOption } from "../daemon.ts";
 
 /** Mount point of the file system fusectl. */
 const CONNECTIONS = "/sys/fs/fuse/connections";
@@ -17,7 +16,7 @@ export function sideFile(dir: string): string {
 export async function createFuseFile(
   path: string,
   { node, writethrough = false }: { node: string; writethrough?: boolean },
-): Promise<DaemonOption> {
+): Promise<[name: string, properties: object]> {
   await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });
   return ["export", {
     type: "fuse",

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { randomInt } from "node:crypto";
+import { createHash, randomInt } from "node:crypto";
 import { existsSync } from "node:fs";
 import { open, readdir } from "node:fs/promises";
 import { allDone } from "../../lib/async.ts";
@@ -40,10 +40,18 @@ mount -t ext4 -o "nosuid,nodev,noinit_itable,errors=remount-ro$options" -- "$loo
 
 /**
  * Mounts the ext4 file system in `file`. Takes a shared device if new ones do not appear in /dev, and buffers if the kernel refuses direct
- * I/O. It cannot be canceled, which would leave the device attached, but ends with the front end. Throws `failed`.
+ * I/O. It cannot be canceled, which would leave the device attached, but ends with the front end. With `hasStableNumber`, the
+ * same path gets the same device each time, if that is free. Throws `failed`.
  */
-export function mountOnLoop(file: string, { at, mode }: { at: string; mode: LoopMode }): Promise<void> {
+export function mountOnLoop(
+  file: string,
+  { at, mode, hasStableNumber }: { at: string; mode: LoopMode; hasStableNumber?: boolean },
+): Promise<void> {
   const own = Array.from({ length: CANDIDATES }, () => `/dev/loop${randomInt(FIRST_NUMBER, END_NUMBER)}`);
+  if (hasStableNumber) {
+    const hash = createHash("sha256").update(file).digest().readUInt32BE();
+    own.unshift(`/dev/loop${FIRST_NUMBER + hash % (END_NUMBER - FIRST_NUMBER)}`);
+  }
   return run(["sh", "-c", MOUNT_SCRIPT, file, at, mode, firstFitOptions(), ...own, "--find"]);
 }
 

@@ -7,10 +7,13 @@ import {
   type FileSystemState,
   type Holder,
   type HolderState,
+  MAX_SNAPSHOTS,
   type Mirror,
   type PassOptions,
   type Peer,
   PeerError,
+  type Snapshot,
+  SNAPSHOT_REASONS,
   TRAILER_BYTES,
 } from "../contract.ts";
 import { compareParts } from "../resync/comparison.ts";
@@ -20,6 +23,7 @@ import { withRecentWrites, WriteTracking } from "../recent/tracking.ts";
 import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
 import { packDirectory, unpackImage } from "./memory_files.ts";
 import type { MemoryImage } from "./memory_image.ts";
+import { MemorySnapshot } from "./memory_snapshot.ts";
 
 /** Interval at which an unreachable or frozen copy is tried, milliseconds. */
 const RETRY_MS = 50;
@@ -61,6 +65,7 @@ export class MemoryHolder implements Holder {
   readonly #writes = new Semaphore(1);
   readonly #tracking = new WriteTracking();
   #writtenBytes = 0;
+  readonly #snapshots = new Set<MemorySnapshot>();
   #mount: Mount | undefined;
 
   constructor(copy: Copy, { connect, stepMs }: Exports) {
@@ -229,11 +234,26 @@ export class MemoryHolder implements Holder {
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
     const mount = this.#requireMount(), { image } = this.#copy, { layout, capacityBytes } = image;
     if (sizeBytes < capacityBytes) throw refusal("it can only grow", "invalid");
+    for (const snapshot of this.#snapshots) snapshot.end(SNAPSHOT_REASONS.growth);
     image.resize(layout.sizeBytes + sizeBytes - capacityBytes, layout);
     await this.serve(peers);
     await this.#advanceStamp();
     mount.filledBytes = sizeBytes;
     return true;
+  }
+
+  hasSnapshots(): Promise<boolean> {
+    return Promise.resolve(this.isActive);
+  }
+
+  async prepareSnapshot(signal: AbortSignal): Promise<Snapshot> {
+    await this.flush(signal);
+    if (!this.isActive) throw new RuntimeError("unavailable", SNAPSHOT_REASONS.unmount);
+    if (this.#snapshots.size >= MAX_SNAPSHOTS) throw new RuntimeError("exhausted", SNAPSHOT_REASONS.tooMany);
+    const snapshot = new MemorySnapshot((signal) => this.flush(signal).then(() => this.#copy.image.clone()));
+    this.#snapshots.add(snapshot);
+    snapshot.broken.addEventListener("abort", () => this.#snapshots.delete(snapshot));
+    return snapshot;
   }
 
   limit(limitBytes: number): Promise<void> {
@@ -264,6 +284,7 @@ export class MemoryHolder implements Holder {
   abort(): Promise<void> {
     const { ended, dir } = this.#mount ?? {};
     this.#mount = undefined;
+    for (const snapshot of this.#snapshots) snapshot.end(SNAPSHOT_REASONS.unmount);
     ended?.abort(refusal("it is being unmounted", "canceled"));
     if (dir !== undefined) rmSync(dir, { recursive: true, force: true });
     return Promise.resolve();

@@ -5,9 +5,11 @@ import {
   BLOCK_BYTES,
   MAX_CHECKSUM_BLOCKS,
   MAX_PUNCH_RANGES,
+  MAX_SNAPSHOTS,
   MAX_WRITE_BLOCKS,
   MIN_COPY_BYTES,
   type Peer,
+  type Snapshot,
   TRAILER_BYTES,
 } from "../contract.ts";
 import { removeAll } from "../../lib/files.ts";
@@ -94,11 +96,13 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
 
   await step("a holder from before a growth fetches the mirror's data", async () => {
     const restore = await a.snapshot();
+    await using snapshot = await takeSnapshot(a);
     await write(a, "grown");
     if (!await holder.grow(2 * sizeBytes, [b])) {
       assert.ok(await holder.unmount());
       await a.mount([b]);
     }
+    await assert.rejects(snapshot.verify(), /enlarged/);
     const { counter } = (await stampOf(b))!;
     assert.ok(await holder.unmount());
     assert.equal((await stampOf(b))!.counter, counter + 1);
@@ -155,6 +159,37 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     await b.copy.holder.copyFiles("out", { dir, isFinal: true, signal });
     assertFiles(dir, ["confirmed", "first", "grown", "meanwhile", "waiting"]);
   });
+
+  await step("each snapshot keeps its instant through new back ends, until the unmount", async () => {
+    const { holder } = b.copy, names = readdirSync(b.data).sort();
+    assert.deepEqual([await a.copy.holder.hasSnapshots(), await holder.hasSnapshots()], [false, true]);
+    await using older = await takeSnapshot(b), newer = await holder.prepareSnapshot(signal);
+    await Deno.writeTextFile(`${b.data}/written`, contentOf("written"));
+    assert.deepEqual(await newer.take(signal), { isFlushed: true });
+    await holder.catchUp(a, FULL_SPEED);
+    await holder.serve([a]);
+    for (const name of names) await Deno.writeTextFile(`${b.data}/${name}`, contentOf("later"));
+    await holder.flush();
+    assertFiles(`${await older.open()}/data`, names);
+    await older.verify();
+    await older[Symbol.asyncDispose]();
+    assertFiles(`${await newer.open()}/data`, [...names, "written"]);
+    await newer.verify();
+
+    for (let count = 1; count < MAX_SNAPSHOTS; count++) await holder.prepareSnapshot(signal);
+    await assert.rejects(holder.prepareSnapshot(signal), { code: "exhausted" });
+    assert.ok(await holder.unmount());
+    assert.ok(newer.broken.aborted);
+    await assert.rejects(newer.verify(), /unmounted/);
+    assert.deepEqual(await b.store.active(), []);
+    await a.assertEqualTo(b);
+  });
+}
+
+async function takeSnapshot({ copy }: StoreNode): Promise<Snapshot> {
+  const snapshot = await copy.holder.prepareSnapshot(signal);
+  await snapshot.take(signal);
+  return snapshot;
 }
 
 /** Returns a text that fills several blocks. */

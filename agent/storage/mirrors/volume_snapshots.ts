@@ -1,0 +1,84 @@
+import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Holder, Snapshot } from "../../../runtime/mirror/contract.ts";
+import type { VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
+import { refusal } from "./context.ts";
+
+/** Implements `MirroredVolumes.prepareSnapshots`. `holderOf` returns the mount of a volume, if this node has one. */
+export async function prepareSnapshots(
+  names: readonly string[],
+  { holderOf, signals }: {
+    holderOf: (name: string) => Pick<Holder, "prepareSnapshot"> | undefined;
+    /** Each of them ends the snapshots. */
+    signals: readonly AbortSignal[];
+  },
+): Promise<VolumeSnapshots> {
+  const group = new SnapshotGroup(signals);
+  try {
+    await allDone([...new Set(names)].map((name) => group.add(name, holderOf(name))));
+    return group;
+  } catch (error) {
+    await group[Symbol.asyncDispose]();
+    throw error;
+  }
+}
+
+/** Snapshots that stand or fall together. All calls throw the first failure. */
+class SnapshotGroup implements VolumeSnapshots {
+  readonly unflushed: string[] = [];
+  readonly #snapshots = new Map<string, Snapshot>();
+  readonly #failed = new AbortController();
+  readonly #scope: AbortScope;
+
+  constructor(signals: readonly AbortSignal[]) {
+    this.#scope = new AbortScope([...signals, this.#failed.signal]);
+  }
+
+  get broken(): AbortSignal {
+    return this.#scope.signal;
+  }
+
+  async add(name: string, holder: Pick<Holder, "prepareSnapshot"> | undefined): Promise<void> {
+    if (holder === undefined) throw this.#fail(name, "it is not mounted on this node");
+    const snapshot = await holder.prepareSnapshot(this.broken).catch((error) => {
+      throw this.#fail(name, error);
+    });
+    this.#snapshots.set(name, snapshot);
+    snapshot.broken.addEventListener("abort", () => this.#fail(name, snapshot.broken.reason));
+  }
+
+  async take(signal: AbortSignal): Promise<void> {
+    await allDone([...this.#snapshots.keys()].map(async (name) => {
+      const { isFlushed } = await this.#use(name, (snapshot) => snapshot.take(signal));
+      if (!isFlushed) this.unflushed.push(name);
+    }));
+  }
+
+  open(name: string): Promise<string> {
+    return this.#use(name, (snapshot) => snapshot.open());
+  }
+
+  async verify(): Promise<void> {
+    await allDone(
+      [...this.#snapshots.keys()].map((name) => this.#use(name, (snapshot) => snapshot.verify())),
+    );
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#scope[Symbol.dispose]();
+    await Promise.all(this.#snapshots.values().map((snapshot) => snapshot[Symbol.asyncDispose]()));
+  }
+
+  #use<T>(name: string, work: (snapshot: Snapshot) => Promise<T>): Promise<T> {
+    return untilAborted(work(this.#snapshots.get(name)!), this.broken).catch((error) => {
+      throw this.#fail(name, error);
+    });
+  }
+
+  /** Breaks the group, and returns the error that was first to do so. */
+  #fail(name: string, cause: unknown): unknown {
+    const code = cause instanceof RuntimeError ? cause.code : "unavailable";
+    this.#failed.abort(refusal(name, { action: "read a snapshot of", reason: reasonOf(cause), code }));
+    return this.broken.reason ?? this.#failed.signal.reason;
+  }
+}

@@ -1,0 +1,27 @@
+import { sleep } from "../lib/async.ts";
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import type { Monitor } from "./qmp.ts";
+
+const POLL_MS = 5;
+
+/** Writes an empty qcow2 image to `file`, which is the name or description of a block node. Throws `exhausted` or `failed`. */
+export async function formatOverlay(
+  monitor: Monitor,
+  { file, sizeBytes }: { file: string | object; sizeBytes: number },
+): Promise<void> {
+  await monitor.execute("blockdev-create", {
+    "job-id": "format",
+    options: { driver: "qcow2", file, size: sizeBytes },
+  });
+  for (;; await sleep(POLL_MS)) {
+    const [{ status, error }] = await monitor.execute<{ status: string; error?: string }[]>("query-jobs");
+    if (error !== undefined) {
+      throw new RuntimeError(
+        isDiskFull(error) ? "exhausted" : "failed",
+        `Cannot create an overlay: ${error}`,
+      );
+    }
+    if (status === "concluded") break;
+  }
+  await monitor.execute("job-dismiss", { id: "format" });
+}

@@ -1,0 +1,161 @@
+import { type FileHandle, open } from "node:fs/promises";
+import { readIfThere } from "../../container/lost_processes.ts";
+import { allDone } from "../../lib/async.ts";
+import { syncFile } from "../../lib/files.ts";
+import type { CopyContext } from "../context.ts";
+import { Daemon, FIRST_INHERITED_FD } from "../daemon.ts";
+import type { Image } from "../image.ts";
+import { LOCAL_SERVER } from "../nbd.ts";
+import { formatOverlay } from "../overlay.ts";
+import { createFuseFile, removeFuseFile } from "../path/fuse_file.ts";
+import { Monitor, MONITOR_OPTIONS } from "../qmp.ts";
+
+/** The daemon's descriptors of the overlays' files. */
+const [OLD_FD, REPLAYED_FD] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
+/** Name of the node and the export to which the front end writes. */
+const TARGET = "target";
+/** Distance from the disk's reserve at which a snapshot gives way, bytes. It is more than is written between two measurements. */
+const MARGIN_BYTES = 256 << 20;
+/** Space that a snapshot may take nevertheless, up to a quarter of what is free, so that a nearly full node has backups too. Bytes. */
+const SMALL_BYTES = 32 << 20;
+
+/**
+ * Kills the daemon when the disk fills, when the agent ends, or when the daemon is stopped, for which writes would wait. Its arguments
+ * are the daemon's pid, its file, and the disk's reserve in millionths.
+ *
+ * - The pause is what a writer of 1 GB/s needs to reach the margin, from 0.1 to 1 s.
+ * - The reason overwrites `ready` in place, which needs no free space.
+ * - Nothing writes to the pipe `errors`, so reading it is a sleep.
+ */
+const GUARD = /* bash */ `
+echo $$ >ready
+exec 2>/dev/null 4<>errors
+while kill -0 "$PPID" && read -r _ _ state _ <"/proc/$1/stat" && [ "$state" != T ]; do
+  disk=$(stat -f -c "%a*%S %b*$3/1000000*%S" -- "$2") || break
+  free=$((\${disk% *})) room=$((\${disk% *} - \${disk#* } - ${MARGIN_BYTES}))
+  if ((room < 0)); then
+    taken=$(stat -L -c '%b*%B' -- "$2") || break
+    if ((taken > ${SMALL_BYTES} || taken > free / 4)); then echo full 1<>ready; break; fi
+  fi
+  tenths=$((room < 0 ? 1 : room < 900000000 ? room / 100000000 + 1 : 10))
+  read -r -t $((tenths / 10)).$((tenths % 10)) -u 4
+done
+[ "/proc/$1/cwd" -ef ../daemon ] && kill -9 "$1"`;
+
+/**
+ * The disk of a snapshot, as a FUSE file. It has a daemon of its own, so that its reads bypass the data path, and so that one signal ends
+ * it and frees its space, without an agent and whatever the front end waits for.
+ *
+ * ```text
+ * FUSE file → overlay for the replayed journal → copy-on-read ─┬→ quorum → overlay with the old blocks → the live image
+ *                                          front end ─ NBD ────┘
+ * ```
+ *
+ * A block must not be saved, and then overwritten, while it is being read from the live image. `copy-on-read` is there because QEMU makes
+ * writes wait for the reads of that filter. It copies nothing, since a quorum reports all blocks as its own.
+ */
+export class SnapshotDisk {
+  /** Path of the FUSE file. Do not read it before the snapshot is taken. */
+  readonly device: string;
+  readonly #name: string;
+  readonly #daemon: Daemon;
+  readonly #guard: Daemon;
+  readonly #diskReserve: number;
+
+  /** `name` is that of the snapshot's directory. */
+  constructor(context: CopyContext, name: string) {
+    this.device = `${context.dir}/${name}/disk`;
+    this.#name = name;
+    this.#daemon = new Daemon(context, `${name}/daemon`);
+    this.#guard = new Daemon(context, `${name}/guard`);
+    this.#diskReserve = context.diskReserve ?? 0;
+  }
+
+  /** Description of the node to which the front end saves old blocks. Its requests fail at once when the daemon has ended. */
+  get target(): object {
+    return { driver: "nbd", export: TARGET, server: { type: "unix", path: `../${this.#daemon.name}/nbd` } };
+  }
+
+  /** Starts the daemon and its guard. `sizeBytes` is the size of the front end's device. Call {@linkcode remove} after a failure. */
+  async start(
+    image: Image,
+    { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
+  ): Promise<void> {
+    const path = `${image.path}.${this.#name}`;
+    await using old = await createUnlinked(path), replayed = await createUnlinked(path);
+    await this.#daemon.start([...MONITOR_OPTIONS, LOCAL_SERVER], {
+      inherited: [old.fd, replayed.fd],
+      signal,
+    });
+    const pid = await requirePid(this.#daemon);
+    const args = [String(pid), `/proc/${pid}/fd/${OLD_FD}`, String(Math.round(1e6 * this.#diskReserve))];
+    await this.#guard.startProgram(["bash", "-c", GUARD, "hypercore-snapshot-guard", ...args], { signal });
+
+    using monitor = await Monitor.open(this.#daemon, signal);
+    const add = (node: string, properties: object) =>
+      monitor.execute("blockdev-add", { "node-name": node, ...properties });
+    const overlay = async (fd: number) => {
+      const file = {
+        driver: "file",
+        filename: `/proc/self/fd/${fd}`,
+        locking: "off",
+        cache: { "no-flush": true },
+      };
+      await formatOverlay(monitor, { file, sizeBytes });
+      return { driver: "qcow2", file, "detect-zeroes": "on" };
+    };
+    await add("old", { ...await overlay(OLD_FD), backing: { ...image.blockdev, "read-only": true } });
+    await add(TARGET, { driver: "quorum", children: ["old"], "vote-threshold": 1, "read-pattern": "fifo" });
+    await add("serialized", { driver: "copy-on-read", file: TARGET });
+    await add("replayed", { ...await overlay(REPLAYED_FD), backing: "serialized" });
+    await monitor.execute("block-export-add", {
+      type: "nbd",
+      id: TARGET,
+      "node-name": TARGET,
+      writable: true,
+    });
+    const [, exported] = await createFuseFile(this.device, { node: "replayed" });
+    await monitor.execute("block-export-add", exported);
+  }
+
+  /** Throws unless both processes run. */
+  async check(): Promise<void> {
+    await allDone([requirePid(this.#daemon), requirePid(this.#guard)]);
+  }
+
+  /** Throws if the node's disk has lost a write to an overlay, which only a sync reports. */
+  async verify(): Promise<void> {
+    const pid = await requirePid(this.#daemon);
+    for (const fd of [OLD_FD, REPLAYED_FD]) await syncFile(`/proc/${pid}/fd/${fd}`);
+  }
+
+  /** Reports whether the guard has ended the daemon for lack of space. */
+  async hasFilledDisk(): Promise<boolean> {
+    return (await readIfThere(`${this.#guard.dir}/ready`)).startsWith("full");
+  }
+
+  /** Fails all reads, also those that wait. */
+  interrupt(): Promise<void> {
+    return this.#daemon.signal("SIGKILL");
+  }
+
+  async remove(): Promise<void> {
+    await allDone([this.#daemon.remove(), this.#guard.remove()]);
+    await removeFuseFile(this.device);
+  }
+}
+
+/** Creates a file without a name, whose space is freed by the end of its last user or of the machine. */
+async function createUnlinked(path: string): Promise<FileHandle> {
+  await using stack = new AsyncDisposableStack();
+  const file = stack.use(await open(path, "w+", 0o600));
+  await Deno.remove(path);
+  stack.move();
+  return file;
+}
+
+async function requirePid(daemon: Daemon): Promise<number> {
+  const running = await daemon.process();
+  if (running?.isStopped !== false) throw new Error("a process of the snapshot was killed or stopped");
+  return running.pid;
+}

@@ -1,0 +1,100 @@
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { existsSync, readdirSync } from "node:fs";
+import { loopDevices } from "../../../tests/support/disk.ts";
+import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
+import { diskLevelOf } from "../../disk_level.ts";
+import { run } from "../context.ts";
+import { copyNodes } from "../testing/qemu_nodes.ts";
+import { FULL_SPEED } from "../testing/store_node.ts";
+
+const MIB = 2 ** 20;
+const { signal } = FULL_SPEED;
+
+for (const path of ["short", "fast"] as const) {
+  Deno.test(`a snapshot on the ${path} path is right or broken, and fails no write`, async (t) => {
+    const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+    await using nodes = await copyNodes(1, { hasOwnDisks: true, paths: [path] });
+    const [a] = nodes, dir = `${a.site.dir}/mirrors/${a.id}`, disk = a.site.disk!.path;
+    await a.copy.create({ sizeBytes: 64 * MIB });
+    await a.mount([]);
+    const overwrite = (mib = 1) =>
+      run(["dd", "if=/dev/urandom", `of=${a.data}/table`, "bs=1M", `count=${mib}`, "conv=notrunc,fsync"]);
+    const take = async () => {
+      const snapshot = await a.copy.holder.prepareSnapshot(signal);
+      await snapshot.take(signal);
+      await snapshot.open();
+      return snapshot;
+    };
+    const pid = () => parseInt(Deno.readTextFileSync(`${dir}/snapshot0/daemon/ready`));
+    const isRemoved = () => !readdirSync(dir).some((name) => name.startsWith("snapshot"));
+    await overwrite(8);
+
+    await step("it is read-only, keeps inodes and times, and saves no empty space", async () => {
+      const [content, before] = [await Deno.readFile(`${a.data}/table`), await Deno.stat(`${a.data}/table`)];
+      await using snapshot = await take();
+      const table = `${await snapshot.open()}/data/table`;
+      await overwrite(12);
+      const { ino, ctime } = await Deno.stat(table);
+      assert.deepEqual([ino, ctime], [before.ino, before.ctime]);
+      assert.equal(Buffer.compare(await Deno.readFile(table), content), 0);
+      await assert.rejects(Deno.remove(table), /Read-only/);
+      assert.ok(512 * (await Deno.stat(`/proc/${pid()}/fd/3`)).blocks! < 10 * MIB);
+      await snapshot.verify();
+    });
+
+    await step("a block that cannot be saved breaks it", async () => {
+      await using snapshot = await take();
+      await run(["prlimit", `--pid=${pid()}`, "--fsize=0"]);
+      await overwrite();
+      await assert.rejects(snapshot.verify(), /could not be saved/);
+    });
+
+    await step("a stopped daemon breaks it", async () => {
+      await using snapshot = await take();
+      Deno.kill(pid(), "SIGSTOP");
+      await overwrite();
+      await assert.rejects(snapshot.verify(), { code: "unavailable" });
+    });
+
+    await step("it gives its space back before the disk is full", async () => {
+      await using snapshot = await take();
+      const freeBytes = async () => (await diskLevelOf(disk)).free.bytes;
+      await run(["fallocate", "-l", String(await freeBytes() - 24 * MIB), `${disk}/other`]);
+      await overwrite(8);
+      await until("the snapshot breaks", () => snapshot.broken.aborted);
+      await assert.rejects(snapshot.verify(), { code: "exhausted", message: /free space/ });
+      await until("the space is free", async () => await freeBytes() > 22 * MIB);
+      await Deno.remove(`${disk}/other`);
+    });
+
+    await step("it ends with a killed agent, and the next one removes the rest", async () => {
+      const agent = `
+        import { QemuBlockStore } from "${import.meta.resolve("../mod.ts")}";
+        const [stateDir, daemonProgram, id, image] = Deno.args, { signal } = new AbortController();
+        const { holder } = new QemuBlockStore({ stateDir, daemonProgram, log: console }).copy(id, image);
+        const snapshot = await holder.prepareSnapshot(signal);
+        await snapshot.take(signal);
+        await snapshot.open();
+        Deno.kill(Deno.pid, "SIGKILL");`;
+      const args = ["eval", agent, a.site.dir, a.site.daemonProgram!, a.id, a.image];
+      assert.equal((await new Deno.Command(Deno.execPath(), { args }).output()).signal, "SIGKILL");
+      await until("the old blocks are freed", () => !existsSync(`/proc/${pid()}/cwd`));
+      await overwrite();
+      await a.copy.holder.check(DEADLINE_MS);
+      await until("the rest is removed", isRemoved);
+    });
+
+    await step("an unmount is clean although a reader has a file open", async () => {
+      {
+        await using snapshot = await take();
+        using _file = await Deno.open(`${await snapshot.open()}/data/table`);
+        assert.ok(await a.copy.holder.unmount());
+        await assert.rejects(snapshot.verify(), /unmounted/);
+        assert.deepEqual(await a.store.active(), []);
+      }
+      await until("no loop device is left", () => loopDevices(a.site.dir).length === 0);
+      await run(["e2fsck", "-f", "-n", a.image]);
+    });
+  });
+}

@@ -1,0 +1,83 @@
+import { basename } from "node:path";
+import { readCounters } from "../../container/lost_processes.ts";
+import { reasonOf } from "../../lib/errors.ts";
+import { ignoreMissing } from "../../lib/files.ts";
+import { readMounts } from "../../lib/mounts.ts";
+import { sandboxed } from "../../volumes/sandbox.ts";
+import { type CopyContext, run } from "../context.ts";
+import { FILES, requireFiles } from "../file_system.ts";
+import { detach, limitRequests } from "../path/fuse_file.ts";
+import { deleteUnusedLoops, type LoopMode, mountOnLoop } from "../path/loop_device.ts";
+
+/** The mounted file system of a snapshot. The kernel replays its journal, as after a power cut. */
+export class SnapshotMount {
+  /** The mount point. */
+  readonly root: string;
+  readonly #context: CopyContext;
+  /** The file in which ext4 counts its errors, and its content after the mount. */
+  #errors: { path: string; count: string } | undefined;
+
+  /** `name` is that of the snapshot's directory. */
+  constructor(context: CopyContext, name: string) {
+    this.#context = context;
+    this.root = `${context.dir}/${name}/root`;
+  }
+
+  /**
+   * Mounts a FUSE file read-only. Files that have changed since `unflushedSinceMs` (since the epoch) get a new ctime in the snapshot:
+   * they may lack data, so the next backup must not take the live ones for the same. Call {@linkcode remove} after a failure.
+   */
+  async mount(
+    file: string,
+    { unflushedSinceMs, signal }: { unflushedSinceMs?: number; signal: AbortSignal },
+  ): Promise<void> {
+    const mode = await this.#loopMode(file, signal);
+    await Deno.mkdir(this.root);
+    // restic stores the device's number with each file, and would store all directories again if it changed.
+    await mountOnLoop(file, { at: this.root, mode, hasStableNumber: true });
+    const { device } = readMounts().find(({ path }) => path === this.root)!;
+    const path = `/sys/fs/ext4/${basename(await Deno.readLink(`/sys/dev/block/${device}`))}/errors_count`;
+    this.#errors = { path, count: readCounters(path) };
+    using root = this.#context.trees.openRoot(this.root);
+    await requireFiles(root);
+    if (unflushedSinceMs !== undefined) await this.#markChanged(unflushedSinceMs, signal);
+    await run(["mount", "-o", "remount,ro", "--", this.root], { signal });
+  }
+
+  /** Throws if a read may have failed. Readers do not always notice: ext4 skips the blocks of a directory that it cannot use. */
+  check(): void {
+    if (this.#errors === undefined) return;
+    if (readCounters(this.#errors.path) !== this.#errors.count) {
+      throw new Error("the kernel has found an error in the file system");
+    }
+  }
+
+  /** Unmounts it without waiting for its users. */
+  async remove(): Promise<void> {
+    if (readMounts().some(({ path }) => path === this.root)) await detach(this.root);
+    await Deno.remove(this.root).catch(ignoreMissing);
+    await deleteUnusedLoops(this.#context.calls);
+  }
+
+  /** Returns a mode of the loop device that is safe with any QEMU. */
+  #loopMode(file: string, signal: AbortSignal): Promise<LoopMode> {
+    return limitRequests(file, { count: 1, signal }).then(() => "serial", (error) => {
+      signal.throwIfAborted();
+      this.#context.log.debug("a snapshot is read without direct I/O", { reason: reasonOf(error) });
+      return "buffered";
+    });
+  }
+
+  #markChanged(sinceMs: number, signal: AbortSignal): Promise<void> {
+    // A second earlier, because the kernel's clock for files lags.
+    const files = `${this.root}/${FILES}`, since = `@${Math.floor(sinceMs / 1_000) - 1}`;
+    const { program, args } = sandboxed(
+      {
+        program: "find",
+        args: [files, "-type", "f", "-newerct", since, "-exec", "touch", "-a", "--", "{}", "+"],
+      },
+      { writable: [files] },
+    );
+    return run([program, ...args], { signal });
+  }
+}

@@ -1,0 +1,78 @@
+import { existsSync } from "node:fs";
+import { untilAborted } from "../../lib/async.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import type { CopyContext } from "../context.ts";
+import { type Snapshot, SNAPSHOT_REASONS } from "../contract.ts";
+import { type Slot, SLOTS } from "./slot.ts";
+import { QemuSnapshot, type VolumeParts } from "./snapshot.ts";
+
+/** The snapshots of a copy. A slot that has a directory but no snapshot is a leftover, of an earlier agent or of a failed removal. */
+export class Snapshots {
+  readonly #context: CopyContext;
+  readonly #parts: VolumeParts;
+  readonly #bySlot = new Map<Slot, QemuSnapshot>();
+  /** Why there can be no snapshots now. */
+  readonly #bans = new Set<{ reason: string }>();
+  #inUse = new AbortController();
+
+  constructor(context: CopyContext, parts: VolumeParts) {
+    this.#context = context;
+    this.#parts = parts;
+  }
+
+  /** A signal that is aborted if there is a snapshot, or as soon as there is one. */
+  get inUse(): AbortSignal {
+    return this.#inUse.signal;
+  }
+
+  /** Implements `Holder.prepareSnapshot`. */
+  async prepare(signal: AbortSignal): Promise<Snapshot> {
+    await untilAborted(this.removeLeftovers(), signal);
+    const [ban] = this.#bans;
+    if (ban !== undefined) throw new RuntimeError("unavailable", ban.reason);
+    const slot = SLOTS.find((slot) => !this.#bySlot.has(slot) && !this.#hasDirectory(slot));
+    if (slot === undefined) throw new RuntimeError("exhausted", SNAPSHOT_REASONS.tooMany);
+    const snapshot = this.#occupy(slot);
+    await snapshot.prepare(signal);
+    return snapshot;
+  }
+
+  /** Removes leftovers, and waits for the removal of all snapshots that have ended. Never throws. */
+  async removeLeftovers(): Promise<void> {
+    await Promise.all(SLOTS.map((slot) => {
+      const known = this.#bySlot.get(slot);
+      if (known !== undefined) return known.broken.aborted && known.removed;
+      return this.#hasDirectory(slot) && this.#occupy(slot).end("it is a leftover");
+    }));
+  }
+
+  /** Ends all snapshots without waiting for their removal, and refuses new ones until the disposal. */
+  ban(reason: string): Disposable {
+    const ban = { reason };
+    this.#bans.add(ban);
+    for (const snapshot of this.#bySlot.values()) void snapshot.end(reason);
+    return { [Symbol.dispose]: () => void this.#bans.delete(ban) };
+  }
+
+  /** Removes all snapshots during a {@linkcode ban}. Returns whether nothing is left of them. Never throws. */
+  async remove(): Promise<boolean> {
+    await Promise.all(this.#bySlot.values().map(({ removed }) => removed));
+    await this.removeLeftovers();
+    return !SLOTS.some((slot) => this.#hasDirectory(slot));
+  }
+
+  #occupy(slot: Slot): QemuSnapshot {
+    const snapshot = new QemuSnapshot(this.#context, { ...this.#parts, slot });
+    this.#bySlot.set(slot, snapshot);
+    this.#inUse.abort();
+    void snapshot.removed.then(() => {
+      this.#bySlot.delete(slot);
+      if (this.#bySlot.size === 0) this.#inUse = new AbortController();
+    });
+    return snapshot;
+  }
+
+  #hasDirectory({ name }: Slot): boolean {
+    return existsSync(`${this.#context.dir}/${name}`);
+  }
+}

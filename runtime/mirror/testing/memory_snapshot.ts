@@ -1,0 +1,53 @@
+import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
+import { RuntimeError } from "../../lib/errors.ts";
+import type { Snapshot } from "../contract.ts";
+import { unpackImage } from "./memory_files.ts";
+import type { MemoryImage } from "./memory_image.ts";
+
+/** A snapshot of a copy in memory. Its files are in a temporary directory, from which they vanish when it breaks. */
+export class MemorySnapshot implements Snapshot {
+  readonly #ended = new AbortController();
+  readonly #capture: (signal: AbortSignal) => Promise<MemoryImage>;
+  #image: MemoryImage | undefined;
+  #dir: string | undefined;
+
+  /** `capture` flushes the volume, and returns a clone of its image. */
+  constructor(capture: (signal: AbortSignal) => Promise<MemoryImage>) {
+    this.#capture = capture;
+  }
+
+  get broken(): AbortSignal {
+    return this.#ended.signal;
+  }
+
+  async take(signal: AbortSignal): Promise<{ isFlushed: boolean }> {
+    await this.verify();
+    this.#image = await this.#capture(signal).finally(() => this.verify());
+    return { isFlushed: true };
+  }
+
+  async open(): Promise<string> {
+    this.broken.throwIfAborted();
+    assert.ok(this.#image, "a snapshot is taken before it is opened");
+    if (this.#dir === undefined) {
+      this.#dir = Deno.makeTempDirSync({ prefix: "hc-snapshot-" });
+      await unpackImage(this.#image, `${this.#dir}/data`).finally(() => this.verify());
+    }
+    return this.#dir;
+  }
+
+  verify(): Promise<void> {
+    return Promise.try(() => this.broken.throwIfAborted());
+  }
+
+  /** Breaks the snapshot. */
+  end(reason: string): void {
+    this.#ended.abort(new RuntimeError("unavailable", reason));
+    if (this.#dir !== undefined) rmSync(this.#dir, { recursive: true, force: true });
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return Promise.resolve(this.end("the snapshot is no longer in use"));
+  }
+}
