@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
@@ -31,7 +32,7 @@ async function startWatch(engine = new MemoryEngine(), started?: Promise<void>) 
     }
   };
   await poll();
-  return { manager, engine, ballast, poll, [Symbol.asyncDispose]: () => stack.disposeAsync() };
+  return { manager, engine, ballast, clock, poll, [Symbol.asyncDispose]: () => stack.disposeAsync() };
 }
 
 Deno.test("while the node starts, workloads are measured only after a loss of space", async () => {
@@ -166,4 +167,51 @@ Deno.test("a workload whose own file system is full gets a warning, and runs on"
   await poll();
   assert.match(workload.diskWarning!, /over 90 % of 12800 files \(--disk\), beyond which writes fail/);
   assert.equal(workload.phase, "running");
+});
+
+Deno.test("long measurements together take a fiftieth of the time, and limits still hold", async () => {
+  await using watch = await startWatch();
+  const { manager, engine, clock, poll } = watch;
+  const measure = engine.diskUsage.bind(engine), STEP_MS = 600_000;
+  const waiting: (() => void)[] = [], workloads = [];
+  let count = 0;
+  engine.diskUsage = async (id, { signal }: { signal?: AbortSignal } = {}) => {
+    count++;
+    await untilAborted(new Promise<void>((resolve) => waiting.push(resolve)), signal);
+    return await measure(id);
+  };
+  const step = async (times: number) => {
+    for (let left = times; left > 0; left--) {
+      clock.advance(STEP_MS);
+      for (const end of waiting.splice(0)) end();
+      await poll(0);
+    }
+  };
+  for (let left = 3; left > 0; left--) {
+    workloads.push(await manager.spawn(request({ diskBytes: 100n << 20n, ports: {} })));
+    engine.diskUsages.set(workloads.at(-1)!.id, { volumes: { bytes: MIB, inodes: 1 } });
+  }
+  await step(3 * 50);
+  assert.equal(count, 3);
+  await step(10);
+  assert.equal(count, 6);
+  engine.diskUsages.set(workloads[0].id, { volumes: { bytes: 101 * MIB, inodes: 1 } });
+  await step(10);
+  assert.deepEqual(workloads.map(({ phase }) => phase), ["failed", "running", "running"]);
+});
+
+Deno.test("a long measurement ends with its workload, and is not repeated", async () => {
+  await using watch = await startWatch();
+  const { manager, engine, poll } = watch;
+  const signals: AbortSignal[] = [];
+  engine.diskUsage = (_id, { signal }: { signal?: AbortSignal } = {}) => {
+    signals.push(signal!);
+    return untilAborted(new Promise(() => {}), signal);
+  };
+  const job = await manager.spawn(request()), removed = await manager.spawn(request({ ports: {} }));
+  await poll();
+  engine.exit(job.id, 0);
+  await manager.stop(removed.id);
+  for (const afterMs of [DISK_POLL_MS, DISK_POLL_MS, LIMITED_INTERVAL_MS]) await poll(afterMs);
+  assert.deepEqual(signals.map(({ aborted }) => aborted), [true, true]);
 });

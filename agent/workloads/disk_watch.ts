@@ -7,6 +7,7 @@ import {
   formatSize,
   sumOf,
 } from "../../runtime/disk_level.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { untilTickMs } from "../../runtime/lib/ticks.ts";
@@ -23,9 +24,13 @@ const REACH: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
 export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
 /** Minimum intervals between measurements of a workload as multiples of their duration: after a loss of space, and without. */
 const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
-/** Time after a failed measurement until the next attempt, milliseconds. */
+/** Duration from which a measurement is long, milliseconds. All long ones of a node share the time that {@linkcode SLOW_FACTOR} allows. */
+const LONG_MS = 1_000;
+/** Minimum time after a failed measurement until the next attempt, milliseconds. */
 const RETRY_MS = 5_000;
 const CONCURRENT_MEASUREMENTS = 8;
+/** Time after which a measurement no longer counts among these, so that it does not hold up the others, milliseconds. */
+const TURN_MS = 5 * 60_000;
 /** Fraction of its disk limit at which a workload gets a warning. */
 const NEAR_LIMIT = 0.9;
 /** Minimum reserve of inodes, unless that is more than a quarter of all. Fewer are used up before a workload can be stopped. */
@@ -52,7 +57,8 @@ interface Watched {
 interface Measured {
   /** The workload's version at the start of the last one, which tells whether it may have run since. */
   version?: number;
-  isPending?: boolean;
+  /** The one in progress. `beganMs` is infinite while it waits for its turn. */
+  pending?: { beganMs: number; canceled: AbortController };
   /** End and duration of the last one, in milliseconds; absent before the first. */
   last?: { atMs: number; tookMs: number; hasFailed: boolean };
   usage?: DiskUsage;
@@ -134,10 +140,16 @@ export class DiskWatch implements AsyncDisposable {
       }
       const measured = this.#measured.get(id);
       if (measured !== undefined) {
-        Object.assign(measured, { isPending: false, usage: usage ?? measured.usage });
+        Object.assign(measured, { pending: undefined, usage: usage ?? measured.usage });
       }
     }
-    for (const [id, isActive] of workloads) if (isActive && this.#isDue(id)) this.#measure(id);
+    const longCount =
+      [...this.#measured].filter(([id, { last = NEVER }]) => workloads.get(id) && last.tookMs >= LONG_MS)
+        .length;
+    for (const [id, isActive] of workloads) {
+      if (isActive && this.#isDue(id, longCount)) this.#measure(id);
+      else this.#cancelIfEnded(id);
+    }
     for (const each of watched) this.#stopFilling(each);
     for (const { id, usage } of results) if (usage !== undefined) this.#checkVolumes(id, usage.volumes);
     await this.#warn();
@@ -154,18 +166,37 @@ export class DiskWatch implements AsyncDisposable {
       // Those that the agent has found at its start have not run since.
       if (!this.#measured.has(id)) this.#measured.set(id, this.#watched === undefined ? { version } : {});
       const measured = this.#measured.get(id)!;
-      activity.set(id, record.outcome === undefined || measured.isPending || measured.version !== version);
+      activity.set(
+        id,
+        record.outcome === undefined || measured.pending !== undefined || measured.version !== version,
+      );
     }
-    for (const id of this.#measured.keys()) if (!activity.has(id)) this.#measured.delete(id);
+    for (const [id, { pending }] of this.#measured) {
+      if (activity.has(id)) continue;
+      pending?.canceled.abort();
+      this.#measured.delete(id);
+    }
     return activity;
   }
 
-  #isDue(id: string): boolean {
+  /** Gives up a long measurement of a workload that has ended without a notable loss of space. Those of frequent jobs would pile up. */
+  #cancelIfEnded(id: string): void {
+    const { record, version } = this.#context.workloads.get(id)!;
+    const measured = this.#measured.get(id)!, { pending } = measured;
+    if (pending === undefined || record.outcome === undefined) return;
+    if (this.#context.options.steadyMs() - pending.beganMs < LONG_MS) return;
+    if (this.#watched!.some(({ guard }) => guard.urgency(id) !== undefined)) return;
+    pending.canceled.abort();
+    measured.version = version;
+  }
+
+  /** `longCount` is the number of workloads whose last measurement was long. */
+  #isDue(id: string, longCount: number): boolean {
     const workload = this.#context.workloads.get(id)!;
-    const { isPending, last = NEVER, usage, version } = this.#measured.get(id)!;
-    if (isPending || workload.container === undefined) return false;
+    const { pending, last = NEVER, usage, version } = this.#measured.get(id)!;
+    if (pending !== undefined || workload.container === undefined) return false;
     const elapsedMs = this.#context.options.steadyMs() - last.atMs;
-    if (last.hasFailed) return elapsedMs >= RETRY_MS;
+    if (last.hasFailed && elapsedMs < RETRY_MS) return false;
     const urgencies = this.#watched!.map(({ guard }) => guard.urgency(id));
     if (urgencies.includes("now")) return true;
     const limit = limitOf(workload);
@@ -174,34 +205,53 @@ export class DiskWatch implements AsyncDisposable {
         usage.volumes.inodes > 0 &&
         usage.volumes[resource] + guard.lostSince(id) > limit[resource]
       );
-    if (mayExceed || urgencies.includes("soon")) {
+    if (last.hasFailed || mayExceed || urgencies.includes("soon")) {
       return elapsedMs >= Math.max(DISK_POLL_MS, FAST_FACTOR * last.tookMs);
     }
     if (!this.#hasStarted || workload.phase !== "running" && version === workload.version) return false;
     const intervalMs = limit === undefined ? IDLE_INTERVAL_MS : LIMITED_INTERVAL_MS;
-    return elapsedMs >= Math.max(intervalMs, SLOW_FACTOR * last.tookMs);
+    return elapsedMs >=
+      Math.max(intervalMs, SLOW_FACTOR * last.tookMs * (last.tookMs >= LONG_MS ? longCount : 1));
   }
 
   /** Starts a measurement. A later poll handles its result. */
   #measure(id: string): void {
-    const { engine, steadyMs, log } = this.#context.options;
-    const { signal } = this.#closing;
+    const { steadyMs, setTimer } = this.#context.options;
     const measured = this.#measured.get(id)!;
-    Object.assign(measured, { isPending: true, version: this.#context.workloads.get(id)?.version });
+    const pending = { beganMs: Infinity, canceled: new AbortController() };
+    Object.assign(measured, { pending, version: this.#context.workloads.get(id)?.version });
     for (const { guard } of this.#watched!) guard.begin(id);
-    const beganMs = steadyMs();
-    const measure = () => signal.aborted ? Promise.resolve(undefined) : engine.diskUsage(id, { signal });
-    this.#track(
-      this.#measurements.run(measure).catch((error) => {
-        const isRemoved = error instanceof RuntimeError && error.code === "not-found";
-        if (isRemoved || signal.aborted || measured.last?.hasFailed) return undefined;
-        log.warn("cannot measure the files of a workload", { id, error: reasonOf(error) });
-      }).then((usage) => {
-        measured.last = { atMs: steadyMs(), tookMs: steadyMs() - beganMs, hasFailed: usage === undefined };
-        this.#results.push({ id, usage });
-        if (this.#polling === undefined) this.#schedule(0);
-      }),
-    );
+    const measure = async () => {
+      pending.beganMs = steadyMs();
+      const usage = await this.#usageOf(id, measured);
+      measured.last = {
+        atMs: steadyMs(),
+        tookMs: steadyMs() - pending.beganMs,
+        hasFailed: usage === undefined,
+      };
+      // The id may belong to another instance by now.
+      if (this.#measured.get(id) === measured) this.#results.push({ id, usage });
+      if (this.#polling === undefined) this.#schedule(0);
+    };
+    this.#track(this.#measurements.run(() => {
+      const turn = Promise.withResolvers<void>(), cancelTimer = setTimer(turn.resolve, TURN_MS);
+      this.#track(measure().finally(turn.resolve));
+      return turn.promise.finally(cancelTimer);
+    }));
+  }
+
+  /** Returns what a workload uses; undefined if its pending measurement fails or is canceled. */
+  async #usageOf(id: string, { pending, last }: Measured): Promise<DiskUsage | undefined> {
+    const { engine, log } = this.#context.options;
+    using scope = new AbortScope([this.#closing.signal, pending?.canceled.signal]);
+    try {
+      scope.signal.throwIfAborted();
+      return await engine.diskUsage(id, { signal: scope.signal });
+    } catch (error) {
+      const isRemoved = error instanceof RuntimeError && error.code === "not-found";
+      if (isRemoved || scope.signal.aborted || last?.hasFailed) return undefined;
+      log.warn("cannot measure the files of a workload", { id, error: reasonOf(error) });
+    }
   }
 
   /** Stops the workloads that use up a reserve, and then releases ballast for the others. */

@@ -1,20 +1,19 @@
 import { statfs } from "node:fs/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
+import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { type DiskAmount, diskLevelOf, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
 import { allDone } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
-import { treeUsage } from "../volumes/file_tools.ts";
+import { imageUsage, treeUsage } from "../volumes/file_tools.ts";
 import { VOLUMES_DIR } from "../volumes/mod.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
 import { cgroupHierarchies, readIfThere } from "./lost_processes.ts";
 import { decodeJson, type EngineRecord } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";
 
-/** Timeout for measuring the size of a writable layer, milliseconds; long, because containerd visits every file of the layer. */
-const USAGE_TIMEOUT_MS = 5 * 60_000;
 /** Maximum number of file descriptors per container that are checked for deleted files. */
 export const MAX_EXAMINED_FILES = 16_384;
 /** Unit of a file's `blocks` in stat(2), in bytes. */
@@ -37,9 +36,11 @@ export async function diskUsage(
   const hasOwnDisk = record.options.diskBytes !== undefined;
   const paths = mounts.writableVolumes(mountsOf(originalSpec(decodeJson(spec!) as Record<string, unknown>)));
   await mounts.requireMounted(paths);
-  const [layer, volumes, files, deleted, vmDisk] = await allDone([
+  const images = await Promise.all(paths.map(imageUsage));
+  const isPlain = (_: unknown, index: number) => images[index] === undefined;
+  const [layer, plain, files, deleted, vmDisk] = await allDone([
     hasOwnDisk ? sumOf() : layerUsage(context, id, signal),
-    treeUsage(paths, signal),
+    treeUsage(paths.filter(isPlain), signal),
     Promise.all([io.logPath(id), ...specs.files(id)].map(statIfThere)),
     processIds(context.client.namespace, id).then(deletedFiles),
     record.vm && statIfThere(context.vms.diskPath(id)),
@@ -49,10 +50,10 @@ export async function diskUsage(
   const inLayer = deleted.filter(({ dev, isInMemory }) =>
     !hasOwnDisk && !isInMemory && !devices.includes(dev)
   );
-  const inVolumes = deleted.filter(({ dev }) => devices.includes(dev));
+  const inVolumes = deleted.filter(({ dev }) => devices.filter(isPlain).includes(dev));
   return {
     layer: sumOf(layer, amountOf(inLayer), amountOf(vmDisk ? [vmDisk] : [])),
-    volumes: sumOf(volumes, amountOf(inVolumes)),
+    volumes: sumOf(plain, amountOf(inVolumes), ...images.filter((usage) => usage !== undefined)),
     other: amountOf(files.filter((stat) => stat !== undefined)),
   };
 }
@@ -61,7 +62,7 @@ async function layerUsage(context: UsageContext, id: string, signal?: AbortSigna
   const { client, snapshotter, log } = context;
   const request = { snapshotter, key: snapshotKey(id) };
   try {
-    const { size, inodes } = await client.snapshots.usage(request, { signal, timeoutMs: USAGE_TIMEOUT_MS });
+    const { size, inodes } = await client.snapshots.usage(request, { signal, timeoutMs: NO_TIMEOUT });
     return { bytes: Number(size), inodes: Number(inodes) };
   } catch (error) {
     // containerd gives up if a file disappears meanwhile, or if a path is very long.

@@ -21,17 +21,23 @@ import { guestRoot } from "./guest_root.ts";
 import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
 import { applicationByLabels } from "../volumes/application_label.ts";
+import { imageUsage } from "../volumes/file_tools.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;
 /** Options of tar that exclude the kernel's file systems from an archive of a container's root directory. */
 const KERNEL_FILES = ["proc", "sys", "dev"].map((name) => `--exclude=./${name}/*`);
 
-type Context = Pick<EngineContext, "client" | "folders" | "io" | "vms" | "snapshotter" | "ownDisks">;
+type Context = Pick<
+  EngineContext,
+  "client" | "folders" | "io" | "vms" | "snapshotter" | "ownDisks" | "mounts"
+>;
 
 interface Root extends ContainerRoot {
   /** Whether the container can write to a directory of the node. */
   writesToNode: boolean;
+  /** Whether it runs, and writes to a volume in a disk image. */
+  runsOnImage?: boolean;
   /** The user of the container's process, as `UID:GID`. */
   owner: string;
 }
@@ -64,6 +70,8 @@ export class ContainerFiles implements FileAccess, Disposable {
     { signal }: { signal?: AbortSignal } = {},
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     using root = await this.#enter(id, path, { mayHaveEnded: true });
+    // A reader that outlives the container would keep the image from being unmounted, which counts as a crash.
+    using running = root.runsOnImage ? this.#whileRunning(id, signal) : undefined;
     const { parent, name } = splitPath(path);
     // A slash at the end of a path follows a symbolic link to a directory.
     const isFollowed = name !== "." && path.endsWith("/");
@@ -73,7 +81,11 @@ export class ContainerFiles implements FileAccess, Disposable {
         : [`--add-file=${name}`];
       const excluded = parent === "/" && name === "." ? ["--anchored", ...KERNEL_FILES] : [];
       const args = ["--create", "--file=-", "--sparse", "--numeric-owner", ...excluded, ...selected];
-      yield* root.pack(isFollowed ? path : parent, { args, name: isFollowed ? "." : name, signal });
+      yield* root.pack(isFollowed ? path : parent, {
+        args,
+        name: isFollowed ? "." : name,
+        signal: running?.signal ?? signal,
+      });
     } catch (error) {
       throw failure("read", id, { path, error, signal });
     }
@@ -176,10 +188,11 @@ export class ContainerFiles implements FileAccess, Disposable {
     }
     const folders = this.#context.folders.of(spec);
     const writesToNode = folders.some(({ options }) => !options.includes("ro"));
+    const images = await Promise.all(this.#context.mounts.writableVolumes(mountsOf(spec)).map(imageUsage));
     const root = record.vm
       ? guestRoot(id, this.#context)
       : await openHostRoot(id, { pid: task.pid, trees: this.#trees });
-    return { ...root, writesToNode, owner: ownerOf(spec) };
+    return { ...root, writesToNode, runsOnImage: images.some(Boolean), owner: ownerOf(spec) };
   }
 
   /** Opens the files of a container that has ended. Throws `precondition`. */

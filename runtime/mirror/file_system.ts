@@ -9,7 +9,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
-import { sandboxed } from "../volumes/sandbox.ts";
+import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
 import type { FileSystemState } from "./contract.ts";
 import { detach, removeFuseFile } from "./path/fuse_file.ts";
@@ -25,6 +25,8 @@ import type { SystemCalls } from "./system_calls.ts";
 
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
+/** Time after which it first ends the programs with which the agent reads or edits files there, milliseconds. */
+const HELPERS_MS = 200;
 /** Index of the number of waiting requests in a block device's `stat`. */
 const IN_FLIGHT_FIELD = 8;
 const POLL_MS = 10;
@@ -270,15 +272,20 @@ export class FileSystem {
   /** Flushes and unmounts. Throws if the file system is still in use; it is then detached. */
   async unmount(signal: AbortSignal): Promise<void> {
     const backingFile = `/sys/block/${this.#loopName()}/loop/backing_file`;
+    const device = (await readIfThere(`/sys/block/${this.#loopName()}/dev`)).trim();
     await this.sync(signal);
     await this.#detach(signal);
-    for (
-      const endMs = performance.now() + RELEASE_MS;
-      await readIfThere(backingFile) === `${this.#device}\n`;
-    ) {
-      if (performance.now() > endMs) throw new Error("the file system is still in use");
-      await sleep(POLL_MS, signal);
-    }
+    const isReleasedWithin = async (waitMs: number) => {
+      const endMs = performance.now() + waitMs;
+      while (await readIfThere(backingFile) === `${this.#device}\n`) {
+        if (performance.now() > endMs) return false;
+        await sleep(POLL_MS, signal);
+      }
+      return true;
+    };
+    if (await isReleasedWithin(HELPERS_MS)) return;
+    await killSandboxesOn(device);
+    if (!await isReleasedWithin(RELEASE_MS)) throw new Error("the file system is still in use");
   }
 
   /** Removes all mounts, also that of the device. The front end must have ended, so that nothing waits. */

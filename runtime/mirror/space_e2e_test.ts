@@ -4,6 +4,7 @@ import { diskLevelOf } from "../disk_level.ts";
 import { run } from "./context.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";
+import { imageUsage, packFiles, volumeSize } from "../volumes/file_tools.ts";
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30];
 
@@ -35,6 +36,30 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
       await holder.flush();
     }
     assert.ok(await taken() - before < 8 * MIB);
+  });
+
+  await t.step("its usage is known without a visit of its files", async () => {
+    const before = (await imageUsage(a.data))!;
+    assert.ok(before.bytes < 4 * MIB);
+    await write("unseen", 2);
+    {
+      using _open = await Deno.open(`${a.data}/unseen`);
+      await Deno.remove(`${a.data}/unseen`);
+      assert.equal(await volumeSize(a.data), before.bytes + 2 * MIB);
+      assert.equal((await imageUsage(a.data))!.inodes, before.inodes + 1);
+    }
+    assert.deepEqual(await imageUsage(a.data), before);
+    assert.equal(await imageUsage(`${disk}/lost+found`), undefined);
+  });
+
+  await t.step("a program of the agent that reads the files does not spoil an unmount", async () => {
+    await write("read", 1);
+    const archive = packFiles(a.data, FULL_SPEED.signal);
+    await archive.next();
+    const isClean = await holder.unmount();
+    await assert.rejects(Array.fromAsync(archive), /interrupted/);
+    assert.ok(isClean);
+    await a.mount([]);
   });
 
   await t.step("a limit holds for root too, and can be raised", async () => {

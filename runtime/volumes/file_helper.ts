@@ -68,7 +68,9 @@ export class FileHelper implements AsyncDisposable {
     if (this.#failure instanceof RuntimeError) throw this.#failure;
     // The first line states the cause; the others are consequential errors.
     const [reason] = message.trim().split("\n");
-    throw new RuntimeError("failed", reason.replace(/^\S*tar: /, ""), { cause: this.#failure });
+    throw new RuntimeError("failed", reason.replace(/^\S*tar: /, "") || "it was interrupted", {
+      cause: this.#failure,
+    });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

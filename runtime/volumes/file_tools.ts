@@ -1,19 +1,35 @@
+import { statfs } from "node:fs/promises";
+import { dirname } from "node:path";
 import { type DiskAmount, sumOf } from "../disk_level.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
 import { COMPLETE } from "../lib/tar_options.ts";
 import { FileHelper } from "./file_helper.ts";
 
-/** Timeout of {@linkcode treeUsage}, milliseconds, so that one workload's files do not hold up the measurement of the others. */
-const TIMEOUT_MS = 5 * 60_000;
+/** Major number of loop devices; see the kernel's Documentation/admin-guide/devices.txt. */
+const LOOP_MAJOR = 7;
 
-/** Returns the disk usage of a directory, bytes; 0 if it does not exist. */
-export function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
-  return du([path], { unit: "--block-size=1", timeoutMs: Infinity, signal });
+/** Returns the disk usage of a volume's data directory, bytes; 0 if it does not exist. Visits each file, except in a disk image. */
+export async function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
+  return (await imageUsage(path))?.bytes ?? await du([path], { unit: "--block-size=1", signal });
 }
 
-/** Returns the bytes and inodes that directories take together. Those that do not exist take none. */
+/**
+ * Returns what is used of the disk image that is mounted at a volume's data directory, with deleted files that are still open. The file
+ * system keeps these numbers, so no file is visited. Returns undefined for any other directory.
+ */
+export async function imageUsage(path: string): Promise<DiskAmount | undefined> {
+  const [inner, outer] = await Promise.all(
+    [path, dirname(path)].map((each) => Deno.stat(each).catch(ignoreMissing)),
+  );
+  if (!inner || inner.dev === outer?.dev || (inner.dev >>> 8 & 0xfff) !== LOOP_MAJOR) return undefined;
+  const { blocks, bfree, bsize, files, ffree } = await statfs(path);
+  return { bytes: (blocks - bfree) * bsize, inodes: files - ffree };
+}
+
+/** Returns the bytes and inodes that directories take together, by visiting each file. Those that do not exist take none. */
 export async function treeUsage(paths: readonly string[], signal?: AbortSignal): Promise<DiskAmount> {
   if (paths.length === 0) return sumOf();
   const [bytes, inodes] = await allDone([
@@ -25,7 +41,7 @@ export async function treeUsage(paths: readonly string[], signal?: AbortSignal):
 
 async function du(
   paths: readonly string[],
-  options: { unit: string; timeoutMs?: number; signal?: AbortSignal },
+  options: { unit: string; signal?: AbortSignal },
 ): Promise<number> {
   // `du` reports each file that disappears in the meantime, which can be more than `runCommand` accepts, but still prints the sum.
   const script = 'exec du --summarize --total --one-file-system "$@" 2>/dev/null';
@@ -33,7 +49,7 @@ async function du(
   const { code, stdout } = await runCommand({
     program: "sh",
     args,
-    timeoutMs: options.timeoutMs ?? TIMEOUT_MS,
+    timeoutMs: Infinity,
     signal: options.signal,
   });
   const total = /^([0-9]+)\ttotal\n$/m.exec(stdout)?.[1];

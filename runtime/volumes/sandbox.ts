@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import type { ForeignFile } from "../files/foreign_trees.ts";
-import { helperEnvironment } from "../lib/command.ts";
+import { helperEnvironment, signalProcess } from "../lib/command.ts";
 
 /** Size of the sandbox's own root directory, in which restic keeps its temporary files. It is memory, taken only when it is used. */
 const ROOT_SIZE = "512m";
@@ -87,6 +87,16 @@ export function sandboxed(
   if (opened === undefined) return { program: "unshare", args };
   // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
   return { program: "env", args: [`--chdir=${opened.path}`, "unshare", ...args] };
+}
+
+/** Kills the {@linkcode sandboxed} programs that have a file system mounted, also those of an earlier agent. `device` is `MAJOR:MINOR`. */
+export async function killSandboxesOn(device: string): Promise<void> {
+  for await (const { name } of Deno.readDir("/proc")) {
+    if (!/^\d+$/.test(name)) continue;
+    const mounts = await Deno.readTextFile(`/proc/${name}/mountinfo`).catch(() => ""); // it has ended
+    const isSandboxed = /^(\S+ ){4}\/ .* - tmpfs sandbox /m.test(mounts);
+    if (isSandboxed && mounts.includes(` ${device} `)) signalProcess(Number(name), "SIGKILL");
+  }
 }
 
 /** Returns the path at which a {@linkcode sandboxed} command finds {@linkcode Access.opened}. */

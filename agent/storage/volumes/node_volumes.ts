@@ -1,6 +1,6 @@
 import { statfs } from "node:fs/promises";
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { allDone } from "../../../runtime/lib/async.ts";
+import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import {
@@ -29,6 +29,8 @@ import { VolumeOperations } from "./operations.ts";
 
 /** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
 const REPLACED_KEPT_MS = 7 * 86_400_000;
+/** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
+const DELETE_MS = 2_000;
 
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   allowlist: Pick<Allowlist, "paths">;
@@ -296,7 +298,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async remove(name: string): Promise<void> {
     const { store, nodeId } = this.#options;
-    if (isAnonymous(name)) return await store.remove(name);
+    if (isAnonymous(name)) return await this.#delete(name);
     const copies = this.copies;
     const { registers } = copies.cluster;
     await copies.lock.run(name, async () => {
@@ -308,7 +310,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       // The data is deleted first. Otherwise, an undecided removal could take effect after the volume was used again.
       const volume = await store.get(name);
       if (volume?.isMirrored) await copies.mirrors?.close(name);
-      if (volume !== undefined && copies.stateOf(volume) === "current") await store.remove(name);
+      if (volume !== undefined && copies.stateOf(volume) === "current") await this.#delete(name);
       // Repairs of a mirrored volume also increase its epoch, which must not make the removal fail.
       await registers.change(
         value,
@@ -373,6 +375,17 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       neededBytes += Math.max(0, sizeBytes - await volumeSize(path));
     }
     await this.#requireFree(neededBytes, "copy the volumes");
+  }
+
+  /** Removes a volume at once. Waits a little for its space, which a full disk needs for the next step. */
+  async #delete(name: string): Promise<void> {
+    const { store, log } = this.#options;
+    const deleted = (await store.hide(name))();
+    deleted.catch((error) => log.error("cannot delete a removed volume", { name, reason: reasonOf(error) }));
+    using patience = new AbortScope([], { timeoutMs: DELETE_MS });
+    await untilAborted(deleted, patience.signal).catch((error) => {
+      if (!patience.signal.aborted) throw error;
+    });
   }
 
   #listed(volume: StoredVolume): ListedVolume {

@@ -256,7 +256,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
       if (live?.isSelf) return await local.remove(request, context);
-      // Without a timeout: to delete millions of files takes minutes.
+      // Without a timeout: the removal waits for other work on the volume.
       if (live !== undefined) {
         return await network.client(VolumeService, live.id).remove(request, forwarded(context));
       }
