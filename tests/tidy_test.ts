@@ -46,7 +46,17 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const WINGS: Record<string, readonly string[]> = {
   node: [],
   api: [],
-  operations: ["monitoring", "history", "alerts", "removal", "loss", "connectivity", "admin", "offsite"],
+  operations: [
+    "monitoring",
+    "history",
+    "alerts",
+    "removal",
+    "loss",
+    "connectivity",
+    "admin",
+    "backup_files",
+    "offsite",
+  ],
   scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
   storage: ["mirrors", "backups", "images", "volumes"],
   network: ["entry", "certificates", "tunnel", "discovery", "ports"],

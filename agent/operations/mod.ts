@@ -1,7 +1,8 @@
 /**
  * Operations: what an operator does with the cluster as a whole. admin/ changes its members and keys, loss/ forecasts and handles the
  * loss of a node, offsite/ that of all nodes, removal/ retires a healthy one, alerts/ reports trouble, and monitoring/ the load.
- * connectivity/ tests the network with real packets, and history/ remembers events and incidents.
+ * connectivity/ tests the network with real packets, and history/ remembers events and incidents. backup_files/ reads
+ * single files of backups.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -16,6 +17,7 @@ import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { type AdminOptions, openAdmin } from "./admin/mod.ts";
 import { openAlerts } from "./alerts/mod.ts";
+import { serveBackupFiles } from "./backup_files/mod.ts";
 import { openConnectivity } from "./connectivity/mod.ts";
 import type { OwnNetworkOptions } from "./connectivity/own_network.ts";
 import { openHistory } from "./history/mod.ts";
@@ -67,6 +69,17 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     scheduleClock,
     log,
   }));
+  const { backupRecords, restorer } = backups;
+  stack.add(
+    serveBackupFiles({
+      view: cluster.view,
+      volumeRecords: registers.records,
+      backupRecords,
+      operations: volumes.operations,
+      restorer,
+      offsite,
+    }),
+  );
   const { revocation } = stack.add(openAdmin({
     config,
     addresses: options.addresses,

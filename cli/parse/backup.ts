@@ -53,3 +53,8 @@ export function parseTime(text: string): number {
   if (ms > 0) return ms;
   throw new Error(`"${printable(text)}" is not a time such as 2026-01-31T12:00:00Z`);
 }
+
+/** Parses the time of a backup: like {@linkcode parseTime}, or `latest`, which gives zero. */
+export function parseBackupTime(text: string): number {
+  return text === "latest" ? 0 : parseTime(text);
+}

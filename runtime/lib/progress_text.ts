@@ -4,6 +4,7 @@
 const ACTIONS = {
   "backup": "backing up on",
   "backup-copy": "copying backups to",
+  "backup-read": "reading a backup on",
   "upload": "uploading from",
   "restore": "restoring on",
   "conversion": "converting on",

@@ -90,6 +90,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     const now = await containersOn(nodes);
     return services.every((name) => now[name].id === started[name].id && now[name].pid === started[name].pid);
   };
+  const cli = (...args: string[]) => runCli([...args, "--api", `127.0.0.1:${n3.running.apiAddress.port}`]);
   let first = 0n;
 
   await t.step("a backup has all volumes, also those of an image", async () => {
@@ -105,6 +106,27 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     await write("two");
     await assert.rejects(apps.restore({ application, atMs: first - 1n }), /its oldest backup is from 20/);
     assert.equal(await read(), "two,two");
+  });
+
+  await t.step("a file of a backup is listed and copied by its path in the service", async () => {
+    const at = new Date(Number(first)).toISOString(), dir = await Deno.makeTempDir({ dir: n3.dataDir });
+    assert.match((await cli("backups", "shop/web:/files")).out, /^\S+ +3 B {2}text\n$/);
+    const copied = await cli("cp", "--at", at, "shop/db:/data/text", dir);
+    assert.match(copied.err, new RegExp(`^as of ${at}, from the backup on n[23]\n$`));
+    assert.equal(await Deno.readTextFile(`${dir}/text`), "one");
+    const refusals: [string, string, RegExp][] = [
+      ["latest", `${FILES}:/text`, /text" exists, and a copy from a backup replaces nothing/],
+      ["latest", `${FILES}:/other`, /"shop_files:\/other" from the backup of \S+ it has no such file/],
+      ["latest", "shop/web:/etc/hosts", /it is in none; shop\/web has volumes at \/files/],
+      ["latest", "web:/files/other", /no workload or volume has this name/],
+      ["2020-01-01", "shop/web:/files", /all its backups are newer/],
+    ];
+    for (const [time, source, reason] of refusals) {
+      const { code, err } = await cli("cp", "--at", time, source, dir);
+      assert.match(err, reason);
+      assert.equal(code, 1);
+    }
+    assert.deepEqual(Array.from(Deno.readDirSync(dir), ({ name }) => name), ["text"]);
   });
 
   await t.step("backup settings change without a restart, and are the same in a group", async () => {
@@ -176,6 +198,12 @@ Deno.test("an application is backed up as of one moment, and restored in place",
       /Cannot restore "shop": node "n1" with volume .* is unreachable/,
     );
     assert.deepEqual((await containersOn([n2])).web, web);
+  });
+
+  await t.step("the files of a backup are read without the volume's node", async () => {
+    const { out, err } = await cli("backups", "shop/db:/data/text", "--json");
+    assert.equal(err, "");
+    assert.equal(JSON.parse(out).sizeBytes, 3);
   });
 
   await t.step("the list of backups names the nodes that cannot be reached", async () => {

@@ -60,6 +60,7 @@ const OPERATE = words(`
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
   AppService/BeginCopy AppService/CancelCopy
   NodeFolderService/Fill NodeFolderService/Survey
+  BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew
   ClusterAdminService/Move

@@ -1,9 +1,10 @@
-import type { SetOffsiteRequest } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import type { SavedVolume, SetOffsiteRequest } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { BackedUpVolume } from "../../storage/backups/backup_records.ts";
+import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
 import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../../spec/backup_plan.ts";
 import { inRange } from "../../spec/invalid.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -49,6 +50,12 @@ export interface OffsiteState {
 export interface BackupChoice {
   atMs?: number;
   signal: AbortSignal;
+}
+
+/** A {@linkcode BackupChoice} among the listed snapshots of a target. */
+interface BackupSearch extends Pick<BackupChoice, "atMs"> {
+  repository: TargetRepository;
+  snapshots: Snapshot[];
 }
 
 /** The offsite target of the cluster: its settings, its state, and the backups of single volumes in it. */
@@ -152,20 +159,34 @@ export class Offsite {
     return { name, atMs };
   }
 
+  /** Finds the backup of a volume, given as for {@linkcode restore}, to read single files. Throws like {@linkcode openBackup}. */
+  async openSnapshot(nameOrId: string, { atMs, signal }: BackupChoice): Promise<ReadableSnapshot> {
+    const { dir, volumeRecords } = this.#options;
+    await using repository = await this.#open(nameOrId, signal);
+    const snapshots = await repository.list();
+    const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
+    const saved = await this.#findSaved(volume, { repository, snapshots, atMs });
+    return {
+      id: saved.snapshot,
+      volume: volume.name,
+      atMs: Number(saved.atMs),
+      async read(args, { onStdout, signal }) {
+        await using again = await TargetRepository.open(repository.target, { dir, signal });
+        await again.read(args, onStdout);
+      },
+    };
+  }
+
   #open(volume: string, signal: AbortSignal): Promise<TargetRepository> {
     const { dir, offsiteRecords } = this.#options;
     const { target } = offsiteRecords.required(`restore volume "${volume.slice(0, 128)}"`);
     return TargetRepository.open(target, { dir, signal });
   }
 
-  async #openBackup(
+  async #findSaved(
     { id, name }: BackedUpVolume,
-    { repository, snapshots, atMs = Infinity }: {
-      repository: TargetRepository;
-      snapshots: Snapshot[];
-      atMs?: number;
-    },
-  ): Promise<Omit<Restore, "register">> {
+    { repository, snapshots, atMs = Infinity }: BackupSearch,
+  ): Promise<SavedVolume> {
     const own = snapshots.filter((snapshot) => tagOf(snapshot, "id") === id);
     const backups = backupsIn(snapshots).filter((backup) => own.some((each) => isPartOf(each, backup)));
     const read = async (backup: ClusterSnapshot | undefined) =>
@@ -180,6 +201,11 @@ export class Offsite {
       const tooYoung = `all its offsite backups are newer; "offsite status --json" lists the times`;
       throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
     }
+    return saved;
+  }
+
+  async #openBackup({ id, name }: BackedUpVolume, search: BackupSearch): Promise<Omit<Restore, "register">> {
+    const saved = await this.#findSaved({ id, name }, search), { repository } = search;
     const { snapshot, workload, target } = saved;
     const sizeBytes = await repository.sizeOf(snapshot);
     const fill = async (dir: string) => {

@@ -67,7 +67,7 @@ export interface TargetRepositoryOptions {
   signal: AbortSignal;
 }
 
-type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">> & {
+type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "onStdout" | "timeoutMs">> & {
   /** Confines restic: the only directory that it can change, besides its cache. */
   writable?: string;
   /** Path of a local repository that the command uses too. */
@@ -211,6 +211,11 @@ export class TargetRepository implements AsyncDisposable {
         },
       );
     await digHoles(writable, this.signal);
+  }
+
+  /** Runs a command that lists or prints files of a snapshot, confined like a restore. */
+  async read(args: readonly string[], onStdout: CommandRequest["onStdout"]): Promise<void> {
+    await this.#run(args, { onStdout, writable: await makeDataDirectory(this.workDir) });
   }
 
   async forget(snapshots: readonly string[]): Promise<void> {

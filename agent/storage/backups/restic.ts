@@ -1,5 +1,5 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
+import { type CommandRequest, type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
@@ -32,7 +32,7 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
   exhausted: 507,
 };
 
-export interface ResticRun extends ResticGatewayOptions {
+export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "onStdout"> {
   /** Name of the repository. Each repository has its own cache directory. */
   repository: string;
   password: string;
@@ -52,6 +52,20 @@ export interface ResticResult {
   snapshots: readonly string[];
   /** Standard output of restic. */
   output: string;
+}
+
+/** The backup of a volume, on a node or offsite, from which single files can be read. */
+export interface ReadableSnapshot {
+  /** Id of restic's snapshot. */
+  id: string;
+  /** Name of the volume. */
+  volume: string;
+  /** Time of the data, milliseconds since the epoch. */
+  atMs: number;
+  /** Name of the node that stores it; absent for an offsite backup. */
+  node?: string;
+  /** Runs a restic command that only reads its repository. Throws if that fails. */
+  read(args: readonly string[], options: Required<Pick<ResticRun, "onStdout" | "signal">>): Promise<unknown>;
 }
 
 /** Runs the backup program restic (Debian's package), which encrypts, deduplicates and compresses backups. */
@@ -109,6 +123,7 @@ export class Restic {
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr } = await this.#run({
       ...confined,
+      onStdout: options.onStdout,
       env: {
         RESTIC_REPOSITORY: gateway.url,
         RESTIC_PASSWORD: options.password,

@@ -8,7 +8,7 @@ import type { Restore } from "../volumes/restores.ts";
 import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_records.ts";
 import { commonTimes, newestBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
-import type { Restic } from "./restic.ts";
+import type { ReadableSnapshot, Restic } from "./restic.ts";
 import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
 
 export interface RestorerOptions {
@@ -119,6 +119,24 @@ export class Restorer {
       await restic.restore(snapshot, { ...run, target: dir, onProgress: operation.report });
     };
     return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
+  }
+
+  /** Finds the backup of a volume, given by name or id, to read single files. Throws like {@linkcode findBackedUp}. */
+  async openSnapshot(
+    nameOrId: string,
+    choice: Pick<RestoreOptions, "atMs" | "signal">,
+  ): Promise<ReadableSnapshot> {
+    const { restic, repositoryNodes, registers: { records: volumeRecords }, backupRecords } = this.#options;
+    const volume = findBackedUp(nameOrId, { volumeRecords, backupRecords, action: "read a backup of" });
+    const { place, backup, key } = await this.#find(volume, choice);
+    const files = repositoryNodes.files(place.nodeId, key.repository);
+    return {
+      id: backup.snapshot,
+      volume: volume.name,
+      atMs: Number(backup.atMs),
+      node: place.nodeName,
+      read: (args, output) => restic.run(args, { ...key, ...output, files }),
+    };
   }
 
   async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {

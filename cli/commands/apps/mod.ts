@@ -5,7 +5,7 @@
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
-import type { Finish } from "../../exit.ts";
+import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
   addClientOptions,
@@ -19,10 +19,11 @@ import {
   verboseOption,
   workloadCommand,
 } from "../../options/mod.ts";
-import { parseAppBackup, parseTime } from "../../parse/backup.ts";
+import { parseAppBackup, parseBackupTime } from "../../parse/backup.ts";
 import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
 import { mountDataOption } from "../../options/mount_data.ts";
 import { onlyFlag } from "../../options/settings.ts";
+import { parsePlace } from "../../parse/place.ts";
 import { parseCopies } from "../../parse/mounts.ts";
 
 /** Adds the commands for applications. */
@@ -162,11 +163,32 @@ function addBackupCommands(program: Command, io: Io, finish: Finish): void {
   const load = () => import("./backups.ts");
   command("backup", "back up all volumes of an application now, at one point in time")
     .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
-  command("backups", "list the restore points of an application")
-    .action(async (app, options) => finish(await (await load()).backups(app, options, io)));
+  clientCommand(program, "backups").description("list the restore points of an application, or files in one")
+    .addArgument(argument(
+      "[app]",
+      "application name (default: the current project); SERVICE:/path or VOLUME:/path for files",
+      (text) => parsePlace(text) ?? parseName(text),
+    ))
+    .addOption(onlyFlag(parsed("--at <time>", "files of the newest backup up to this time", parseBackupTime)))
+    .addOption(onlyFlag(new Option("--offsite", "files of an offsite backup")))
+    .addOption(jsonOption())
+    .action(async (subject, options) => {
+      if (typeof subject === "object") {
+        const { listBackupFiles } = await import("../workloads/backup_files.ts");
+        return finish(await listBackupFiles(subject, options, io));
+      }
+      if (options.at !== undefined || options.offsite) {
+        throw new UsageError(
+          '--at and --offsite need a path, such as web:/data; "offsite status --json" lists the offsite backups',
+        );
+      }
+      finish(await (await load()).backups(subject, options, io));
+    });
   command("restore", "restore the volumes of an application from a backup; the replaced data is kept")
     .addOption(
-      onlyFlag(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime)),
+      onlyFlag(
+        parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseBackupTime),
+      ),
     )
     .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
   command("acknowledge", "dismiss the notice that an application was restored")

@@ -1,4 +1,3 @@
-import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
@@ -6,9 +5,10 @@ import { fileProblem } from "../../compose/local_files.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { extract, pack } from "../../local_tar.ts";
+import { extract, type ExtractOptions, pack } from "../../local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
+import { parsePlace, type Place } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
@@ -19,14 +19,8 @@ export interface CopyOptions extends ClientOptions {
   archive?: true;
 }
 
-/** A file or directory in a workload. */
-interface Place {
-  id: string;
-  path: string;
-}
-
 /** Parameters of a transfer by `hypercore cp`. */
-interface Copy {
+export interface Copy {
   api: Api;
   io: Io;
   keepsOwners: boolean;
@@ -62,30 +56,44 @@ export async function cp(source: string, target: string, options: CopyOptions, i
 }
 
 /** Failure of a local file operation, in contrast to an error of the agent. */
-class LocalError extends Error {}
+export class LocalError extends Error {}
 
 async function download(
   { id, path }: Place,
   target: string,
   { api, io, keepsOwners, signal }: Copy,
 ): Promise<void> {
-  const archive = () => api.client(FileService).read({ id, path }, { signal, timeoutMs: 0 });
+  // The call begins only when the archive is read.
+  async function* archive() {
+    yield* api.client(FileService).read({ id, path }, { signal, timeoutMs: 0 });
+  }
   if (target === "-") {
     for await (const { data } of archive()) await io.out(data);
     return;
   }
   const place = await local(localTarget(target));
-  const draft = await local(Deno.makeTempDir({ dir: place.directory, prefix: ".hypercore-cp-" }));
-  try {
-    await extract(archive(), draft, { keepsOwners, signal }).finally(() =>
-      Deno.uid() === 0 ? undefined : local(makeWritable(draft))
-    );
+  await withExtracted(archive(), { directory: place.directory, keepsOwners, signal }, async (draft) => {
     const name = lastPart(path);
     const isFile = name !== "." && !(await local(Deno.lstat(`${draft}/${name}`))).isDirectory;
     if (isFile && place.type === "nothing" && target.endsWith("/")) {
       throw new LocalError(`there is no directory "${target}"`);
     }
     await local(placeFiles(draft, name, place));
+  });
+}
+
+/** Extracts an archive into a temporary directory in `directory`, lets `use` take files from there, and removes the rest. */
+export async function withExtracted(
+  archive: AsyncIterable<{ data: Uint8Array }>,
+  { directory, keepsOwners, signal }: ExtractOptions & { directory: string },
+  use: (draft: string) => Promise<void>,
+): Promise<void> {
+  const draft = await local(Deno.makeTempDir({ dir: directory, prefix: ".hypercore-cp-" }));
+  try {
+    await extract(archive, draft, { keepsOwners, signal }).finally(() =>
+      Deno.uid() === 0 ? undefined : local(makeWritable(draft))
+    );
+    await use(draft);
   } finally {
     await Deno.remove(draft, { recursive: true }).catch(() => {}); // fails if the directory was renamed to the target
   }
@@ -115,7 +123,7 @@ async function upload(
 }
 
 /** Yields the request messages of an upload: first the target, then the archive in chunks. */
-async function* messages(start: Place, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) {
+export async function* messages(start: Place, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) {
   yield { request: { case: "start" as const, value: start } };
   for await (const data of archive) {
     for (let at = 0; at < data.length; at += MESSAGE_BYTES) {
@@ -125,26 +133,16 @@ async function* messages(start: Place, archive: AsyncIterable<Uint8Array<ArrayBu
 }
 
 /**
- * Parses `ID:/path` or `APP/SERVICE:/path`. Returns undefined for a local path. A local file name with a colon needs a prefix, as
- * in `./a:b`.
- */
-function parsePlace(text: string): Place | undefined {
-  const [, id, path] = /^([a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}|[^/:]+\/[^/:]+(?=:\/)):(.*)$/s.exec(text) ?? [];
-  if (id === undefined || (id.includes("/") && parseServiceName(id) === undefined)) return undefined;
-  if (path === "") throw new UsageError(`"${printable(text)}" names no file; the root directory is ${id}:/`);
-  return { id, path: path.startsWith("/") ? path : `/${path}` };
-}
-
-/**
  * Returns the last component of a path. For paths without a name, such as `/` and `..`, returns ".", which selects the directory's
  * content.
  */
-function lastPart(path: string): string {
+export function lastPart(path: string): string {
   const name = path.split("/").filter((part) => part !== "").at(-1);
   return name === undefined || name === ".." ? "." : name;
 }
 
-async function local<T>(work: Promise<T>): Promise<T> {
+/** Awaits an operation on local files. Throws an Error with only the reason. */
+export async function local<T>(work: Promise<T>): Promise<T> {
   try {
     return await work;
   } catch (error) {
@@ -169,7 +167,7 @@ interface LocalTarget {
  * Returns the target for files that are copied to a local path. Throws an Error if the parent directory does not exist, or if the
  * target is a special file: a copied file would replace a device such as `/dev/null`.
  */
-async function localTarget(given: string): Promise<LocalTarget> {
+export async function localTarget(given: string): Promise<LocalTarget> {
   const type = await typeOf(given);
   if (type === "directory") return { path: given, type, directory: given };
   const path = type === "file" ? await Deno.realPath(given) : given;

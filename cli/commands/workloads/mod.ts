@@ -4,7 +4,7 @@
  * session.ts connects the terminal for `run`, `exec` and `attach`.
  */
 
-import type { Command } from "@commander-js/extra-typings";
+import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
@@ -17,6 +17,8 @@ import {
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseEnvEntry, parseInteger, parseTtl, parseWorkloadId } from "../../parse/values.ts";
+import { onlyFlag } from "../../options/settings.ts";
+import { parseBackupTime } from "../../parse/backup.ts";
 import { parseMoment } from "../../parse/duration.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 
@@ -94,11 +96,21 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { stats } = await import("./stats.ts");
       finish(await stats(ids, options, io));
     });
-  clientCommand(program, "cp").description("copy files between a workload and this machine")
+  clientCommand(program, "cp").description("copy files between a workload and this machine, or from a backup")
     .argument("<source>", "ID:/path or a local path; - reads a tar archive")
     .argument("<target>", "ID:/path or a local path; - writes a tar archive")
     .option("-a, --archive", "keep owners and all permissions")
+    .addOption(
+      onlyFlag(
+        parsed("--at <time>", 'copy from the newest backup up to this time, or "latest"', parseBackupTime),
+      ),
+    )
+    .addOption(onlyFlag(new Option("--offsite", "copy from an offsite backup")))
     .action(async (source, target, options) => {
+      if (options.at !== undefined || options.offsite) {
+        const { copyFromBackup } = await import("./backup_files.ts");
+        return finish(await copyFromBackup({ source, target }, options, io));
+      }
       const { cp } = await import("./cp.ts");
       finish(await cp(source, target, options, io));
     });

@@ -313,7 +313,7 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   workload: string;
 
   /**
-   * "backup", "backup-copy", "upload", "restore", "conversion", "catch-up", "comparison", "move", "export" or "import".
+   * "backup", "backup-copy", "backup-read", "upload", "restore", "conversion", "catch-up", "comparison", "move", "export" or "import".
    *
    * @generated from field: string kind = 3;
    */

@@ -1,0 +1,139 @@
+/**
+ * Single files and folders of backups, on nodes or offsite, for `hypercore backups SOURCE:/PATH` and `hypercore cp --at`.
+ * volume_path.ts finds the volume of a path, and snapshot_files.ts streams it from restic to the client.
+ */
+
+import { posix } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  type BackupFile,
+  BackupFileSchema,
+  BackupFileService,
+  type BackupFilesRequest,
+} from "../../../proto/gen/hypercore/v1/backup_files_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import { counted } from "../../../runtime/lib/progress.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { type AccessRule, clientApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { slotHolder } from "../../rpc/principal.ts";
+import type { BackupRecords } from "../../storage/backups/backup_records.ts";
+import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
+import type { Restorer } from "../../storage/backups/restorer.ts";
+import type { VolumeOperations } from "../../storage/volumes/operations.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { MAX_ARCHIVES } from "../../storage/volumes/volume_service.ts";
+import type { Offsite } from "../offsite/offsite.ts";
+import { listFiles, openArchive, type SnapshotFile } from "./snapshot_files.ts";
+import { findVolumePath, type Sources } from "./volume_path.ts";
+
+/** Number of files in one message of a listing. */
+const FILES_PER_MESSAGE = 500;
+
+export interface BackupFilesOptions {
+  view: Pick<ClusterView, "find">;
+  volumeRecords: Pick<VolumeRecords, "get" | "registers">;
+  backupRecords: Pick<BackupRecords, "hasKey">;
+  operations: Pick<VolumeOperations, "begin">;
+  restorer: Pick<Restorer, "openSnapshot">;
+  offsite: Pick<Offsite, "state" | "openSnapshot">;
+}
+
+/** Serves the files of backups to clients. */
+export function serveBackupFiles(options: BackupFilesOptions): Feature {
+  // The names of files are data of a workload too, so the role `read` does not list them.
+  const rule: AccessRule = { role: "operate", recorded: { fields: ["source", "path"], isSession: true } };
+  const methods = backupFileService(options);
+  return { clientApis: [clientApi(BackupFileService, { methods, access: { list: rule, read: rule } })] };
+}
+
+function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof BackupFileService> {
+  const { view, volumeRecords, backupRecords } = options;
+  const slots = new Slots("readers of backups", MAX_ARCHIVES);
+  const sources: Sources = {
+    findWorkload: (name) => view.find(name).workload,
+    isVolume: (name) => backupRecords.hasKey(name) || volumeRecords.registers(name).length > 0,
+  };
+  return {
+    async *list(request, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { volume, path } = findVolumePath(request, sources), { signal } = context;
+      const snapshot = await selectBackup({ volume, request, signal }, options);
+      const backup = backupMessage(snapshot), files: BackupFile[] = [];
+      try {
+        for await (const file of listFiles({ snapshot, path, signal })) {
+          if (files.push(fileMessage(file)) === FILES_PER_MESSAGE) yield { backup, files: files.splice(0) };
+        }
+      } catch (cause) {
+        throw unreadable(request, { snapshot, cause });
+      }
+      yield { backup, files };
+    },
+    async *read(request, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { volume, path, innerMounts } = findVolumePath(request, sources), { signal } = context;
+      if (innerMounts.length > 0) {
+        const reason = `${
+          innerMounts[0]
+        } in it is another volume; copy that and ${volume}:${path} separately`;
+        throw new RuntimeError("precondition", `Cannot read "${placeOf(request)}" from a backup: ${reason}`);
+      }
+      const snapshot = await selectBackup({ volume, request, signal }, options);
+      const name = posix.basename(posix.resolve("/", request.name || request.path)) || ".";
+      try {
+        const { isFolder, sizeBytes: totalBytes, archive } = await openArchive(
+          { snapshot, path, signal },
+          name,
+        );
+        yield { backup: backupMessage(snapshot), isFolder };
+        using operation = options.operations.begin(snapshot.volume, { kind: "backup-read", totalBytes });
+        for await (const data of counted(archive, operation.report)) yield { data };
+      } catch (cause) {
+        throw unreadable(request, { snapshot, cause });
+      }
+    },
+  };
+}
+
+/** Finds a backup of a volume: an offsite one on request, or if the volume has none on nodes. Throws `not-found`. */
+async function selectBackup(
+  { volume, request, signal }: { volume: string; request: BackupFilesRequest; signal: AbortSignal },
+  { volumeRecords, backupRecords, restorer, offsite }: BackupFilesOptions,
+): Promise<ReadableSnapshot> {
+  const choice = { atMs: Number(request.atMs) || undefined, signal };
+  const ids = [volume, ...volumeRecords.registers(volume).map(({ id }) => id)];
+  const isOnNodes = ids.some((id) => backupRecords.hasKey(id)), hasTarget = offsite.state() !== undefined;
+  if (request.offsite || (hasTarget && !isOnNodes)) return await offsite.openSnapshot(volume, choice);
+  if (!isOnNodes && ids.length === 1 && volumeRecords.get(volume) === undefined) {
+    const reason = "no workload or volume has this name; outside its project, a service is APP/SERVICE";
+    throw new RuntimeError("not-found", `Cannot find "${volume.slice(0, 128)}": ${reason}`);
+  }
+  return await restorer.openSnapshot(volume, choice).catch((cause) => {
+    if (!hasTarget || !(cause instanceof RuntimeError) || cause.code !== "not-found") throw cause;
+    throw new RuntimeError("not-found", `${cause.message}; --offsite reads the offsite backups`, { cause });
+  });
+}
+
+function backupMessage({ volume, atMs, node }: ReadableSnapshot) {
+  return { volume, atMs: BigInt(atMs), node };
+}
+
+function fileMessage({ path, sizeBytes, modifiedAtMs, ...file }: SnapshotFile): BackupFile {
+  const numbers = { sizeBytes: BigInt(sizeBytes), modifiedAtMs: BigInt(modifiedAtMs) };
+  return create(BackupFileSchema, { ...file, ...numbers, name: posix.basename(path) });
+}
+
+function unreadable(
+  request: BackupFilesRequest,
+  { snapshot, cause }: { snapshot: ReadableSnapshot; cause: unknown },
+): RuntimeError {
+  const at = new Date(snapshot.atMs).toISOString();
+  const message = `Cannot read "${placeOf(request)}" from the backup of ${at}: ${reasonOf(cause)}`;
+  return new RuntimeError(cause instanceof RuntimeError ? cause.code : "failed", message, { cause });
+}
+
+function placeOf({ source, path }: BackupFilesRequest): string {
+  return `${source}:${path}`.slice(0, 256);
+}

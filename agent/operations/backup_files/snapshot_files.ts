@@ -1,0 +1,166 @@
+/**
+ * Lists and reads a path of a restic snapshot, as streams. The errors made here have only the reason.
+ *
+ * restic's exit code does not suffice: `ls` succeeds for a missing path, and `dump` for a folder of which it could read only a part
+ * (findings/restic-dump-omits-unreadable-folders.sh).
+ *
+ * @module
+ */
+import { posix } from "node:path";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { snapshotArgument } from "../../storage/backups/repository.ts";
+import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
+import { entryBytes, packEntries, type TarEntry, unpackEntries } from "./tar_entries.ts";
+
+/** Folder of a snapshot that has the files of its volume. */
+const DATA = "/data";
+const ARCHIVED_TYPES = ["file", "dir", "symlink"];
+/** The setuid, setgid and sticky bits in Go, whose modes restic prints, and in chmod(2). */
+const SPECIAL_BITS = [[1 << 23, 0o4000], [1 << 22, 0o2000], [1 << 20, 0o1000]];
+
+/** A file of any type in a snapshot; see the message `BackupFile`. */
+export interface SnapshotFile {
+  /** Absolute path in the snapshot. */
+  path: string;
+  type: string;
+  sizeBytes: number;
+  mode: number;
+  uid: number;
+  gid: number;
+  modifiedAtMs: number;
+}
+
+/** A file or folder that is to be read. */
+export interface Selection {
+  snapshot: Pick<ReadableSnapshot, "id" | "read">;
+  /** Absolute path in the volume. */
+  path: string;
+  signal: AbortSignal;
+}
+
+/** Yields the entries of a folder, or else the file itself. Throws `not-found`, and the errors of the repository. */
+export async function* listFiles(selection: Selection): AsyncGenerator<SnapshotFile> {
+  const own = snapshotPath(selection);
+  for await (const file of filesAt(selection, [])) {
+    if (file.path !== own || file.type !== "dir") yield file;
+  }
+}
+
+/**
+ * Returns a tar archive in which a file or folder is called `name`, and its approximate size. Pipes and devices are left out.
+ * Throws like {@linkcode listFiles}, and `precondition` for what no such archive can have. The archive throws if it is incomplete.
+ */
+export async function openArchive(
+  selection: Selection,
+  name: string,
+): Promise<{ isFolder: boolean; sizeBytes: number; archive: AsyncIterable<Uint8Array<ArrayBuffer>> }> {
+  const contents = await survey(selection);
+  return {
+    isFolder: contents.top.type === "dir",
+    sizeBytes: contents.sizeBytes,
+    archive: packEntries(entriesOf(selection, { contents, name })),
+  };
+}
+
+/** What an archive must contain. */
+interface Contents {
+  top: SnapshotFile;
+  /** Number of entries, with `top`. */
+  count: number;
+  sizeBytes: number;
+  /** Paths of the pipes and devices directly in `top`, which restic dumps as empty regular files. */
+  omitted: ReadonlySet<string>;
+}
+
+async function survey(selection: Selection): Promise<Contents> {
+  let top: SnapshotFile | undefined, count = 0, sizeBytes = 0;
+  const omitted = new Set<string>();
+  for await (const file of filesAt(selection, ["--recursive"])) {
+    top ??= file;
+    if (top.type !== "file" && top.type !== "dir") {
+      const reason = top.type === "symlink"
+        ? "it is a symbolic link; name its target, or the folder that contains it"
+        : "it is a pipe or a device";
+      throw new RuntimeError("precondition", reason);
+    }
+    if (file.path.includes("\ufffd")) {
+      const name = posix.relative(DATA, file.path);
+      throw new RuntimeError(
+        "precondition",
+        `the name "${name}" is not UTF-8; restore the whole volume instead`,
+      );
+    }
+    sizeBytes += entryBytes(file.sizeBytes);
+    if (ARCHIVED_TYPES.includes(file.type)) count++;
+    else if (posix.dirname(file.path) === top.path) omitted.add(file.path);
+  }
+  return { top: top!, count, sizeBytes, omitted };
+}
+
+async function* entriesOf(
+  selection: Selection,
+  { contents: { top, count, omitted }, name }: { contents: Contents; name: string },
+): AsyncGenerator<TarEntry> {
+  // That is the content of a file, or an archive of a folder's entries with their whole paths.
+  const dump = outputOf(selection, ["dump"]);
+  if (top.type === "file") return yield { ...top, path: name, type: "file", content: dump };
+  yield { ...top, path: name, type: "directory", content: [] };
+  let missing = count - 1;
+  for await (const entry of unpackEntries(dump)) {
+    const path = posix.resolve("/", entry.path);
+    if (omitted.has(path) || !path.startsWith(`${top.path}/`)) continue;
+    missing--;
+    yield { ...entry, path: name + path.slice(top.path.length) };
+  }
+  if (missing !== 0) throw new RuntimeError("failed", `restic could not read ${missing} of its files`);
+}
+
+/** Yields the selected file, and then what `restic ls` finds in it. */
+async function* filesAt(selection: Selection, flags: readonly string[]): AsyncGenerator<SnapshotFile> {
+  let hasSnapshot = false, hasFile = false;
+  for await (const line of linesOf(outputOf(selection, ["ls", "--json", ...flags]))) {
+    const { path, type, size = 0, mode = 0, uid, gid, mtime } = JSON.parse(line);
+    hasSnapshot = true;
+    if (path === undefined) continue;
+    hasFile = true;
+    const bits = SPECIAL_BITS.reduce((sum, [go, unix]) => mode & go ? sum | unix : sum, mode & 0o777);
+    yield { path, type, sizeBytes: size, mode: bits, uid, gid, modifiedAtMs: Date.parse(mtime) };
+  }
+  if (!hasSnapshot) throw new RuntimeError("not-found", "that backup is gone; choose another with --at");
+  if (hasFile) return;
+  const reason =
+    'it has no such file or folder; "hypercore backups" lists a folder, and --at selects an older backup';
+  throw new RuntimeError("not-found", reason);
+}
+
+/** Runs a restic command for the selected path, and yields its output. restic waits for the reader, and ends with it. */
+async function* outputOf(selection: Selection, command: readonly string[]): AsyncGenerator<Uint8Array> {
+  const { snapshot, signal } = selection;
+  const args = [...command, "--no-lock", snapshotArgument(snapshot.id), snapshotPath(selection)];
+  const { readable, writable } = new TransformStream<Uint8Array, Uint8Array>();
+  const writer = writable.getWriter(), left = new AbortController();
+  using scope = new AbortScope([signal, left.signal]);
+  const ended = snapshot.read(args, { onStdout: (chunk) => writer.write(chunk), signal: scope.signal })
+    .then(() => writer.close()).catch((error) => writer.abort(error));
+  try {
+    yield* readable;
+  } finally {
+    left.abort();
+    await ended;
+  }
+}
+
+function snapshotPath({ path }: Selection): string {
+  return posix.resolve(DATA + posix.resolve("/", path));
+}
+
+async function* linesOf(output: AsyncIterable<Uint8Array>): AsyncGenerator<string> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  for await (const chunk of output) {
+    const lines = (rest + decoder.decode(chunk, { stream: true })).split("\n");
+    rest = lines.pop()!;
+    yield* lines;
+  }
+}

@@ -1,0 +1,111 @@
+/** Converts between a tar archive and its entries, only as fast as the result is read. */
+
+import { Buffer } from "node:buffer";
+import { Readable } from "node:stream";
+import { pipeline } from "node:stream/promises";
+// @ts-types="@types/tar-stream"
+import { extract, type Headers, pack } from "tar-stream";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+
+const BLOCK_BYTES = 512;
+/** Size up to which the small parts of an archive are joined, so that each file does not cost several messages; bytes. */
+const CHUNK_BYTES = 64 << 10;
+/** Largest owner, and latest time in seconds, that tar-stream writes into a plain header. Others need an extended (pax) one. */
+const [MAX_ID, MAX_SECONDS] = [0o777777, 2 ** 31 - 1];
+/** A bit that no header stores. It keeps tar-stream from replacing the mode 0 by its default. */
+const MODE_IS_SET = 0o100000;
+
+/** A file in an archive. Its content can be read only until the next entry is requested. */
+export interface TarEntry {
+  path: string;
+  type: Headers["type"];
+  sizeBytes: number;
+  mode: number;
+  uid: number;
+  gid: number;
+  modifiedAtMs: number;
+  /** Target of a symbolic link. */
+  linkname?: string | null;
+  content: AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+}
+
+type ExtendedHeaders = Headers & { pax?: Record<string, string | number> | null };
+
+/** Returns the size of a file's entry in an archive, without an extended header. */
+export function entryBytes(contentBytes: number): number {
+  return BLOCK_BYTES * (1 + Math.ceil(contentBytes / BLOCK_BYTES));
+}
+
+/** Yields the entries of an archive. Throws the error of `archive`, or if that is malformed. */
+export async function* unpackEntries(archive: AsyncIterable<Uint8Array>): AsyncGenerator<TarEntry> {
+  const tar = extract();
+  const flow = pipeline(
+    Readable.from(archive, { objectMode: false }),
+    tar as unknown as NodeJS.WritableStream,
+  );
+  // A failure also reaches the loop below.
+  const ended = Promise.allSettled([flow]);
+  try {
+    for await (const entry of tar) {
+      const { name, type, size = 0, mode = 0, uid, gid, mtime, linkname, pax }: ExtendedHeaders =
+        entry.header;
+      yield {
+        path: name,
+        type,
+        sizeBytes: size,
+        mode,
+        uid: Number(pax?.uid ?? uid),
+        gid: Number(pax?.gid ?? gid),
+        modifiedAtMs: pax?.mtime === undefined ? Number(mtime) : 1000 * Number(pax.mtime),
+        linkname,
+        content: entry as unknown as AsyncIterable<Uint8Array>,
+      };
+      entry.resume();
+    }
+    await flow;
+  } finally {
+    tar.destroy();
+    await ended;
+  }
+}
+
+/** Yields an archive of these entries. Throws `failed` if the content of one does not have its size. */
+export async function* packEntries(
+  entries: AsyncIterable<TarEntry>,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  let parts: Uint8Array[] = [], bytes = 0;
+  for await (const part of partsOf(entries)) {
+    parts.push(part);
+    if ((bytes += part.length) < CHUNK_BYTES) continue;
+    yield Buffer.concat(parts);
+    [parts, bytes] = [[], 0];
+  }
+  yield Buffer.concat([...parts, new Uint8Array(2 * BLOCK_BYTES)]);
+}
+
+async function* partsOf(entries: AsyncIterable<TarEntry>): AsyncGenerator<Uint8Array> {
+  for await (const entry of entries) {
+    yield* headerOf(entry);
+    let bytes = 0;
+    for await (const data of entry.content) {
+      if ((bytes += data.length) > entry.sizeBytes) break;
+      yield data;
+    }
+    if (bytes !== entry.sizeBytes) {
+      throw new RuntimeError("failed", `"${entry.path}" does not have its ${entry.sizeBytes} bytes`);
+    }
+    yield new Uint8Array((BLOCK_BYTES - bytes % BLOCK_BYTES) % BLOCK_BYTES);
+  }
+}
+
+/** Yields the blocks before an entry's content. One packer for all entries would buffer any number of empty ones. */
+async function* headerOf(entry: TarEntry): AsyncGenerator<Uint8Array> {
+  const { path: name, type, sizeBytes: size, mode, uid, gid, linkname } = entry;
+  const seconds = Math.floor(entry.modifiedAtMs / 1000), plain = Math.min(Math.max(seconds, 0), MAX_SECONDS);
+  const header: ExtendedHeaders = { name, type, size, mode: mode | MODE_IS_SET, uid, gid, linkname };
+  if (plain !== seconds || Math.max(uid, gid) > MAX_ID) header.pax = { uid, gid, mtime: seconds };
+  const packer = pack();
+  packer.entry({ ...header, mtime: new Date(1000 * plain) });
+  await new Promise((resolve) => packer.once("readable", resolve));
+  for (let block = packer.read(); block !== null; block = packer.read()) yield block;
+}
