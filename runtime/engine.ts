@@ -70,7 +70,7 @@ export interface ContainerEngine extends AsyncDisposable {
    * for {@linkcode KEPT_DISK_MS}.
    */
   remove(id: string, options?: { graceMs?: number; signal?: AbortSignal }): Promise<void>;
-  /** Freezes all processes of a container until {@linkcode resume}. Throws `precondition` if it is not running. */
+  /** Freezes all processes of a container until {@linkcode resume}, or the end of this process. Throws `precondition` if it is not running. */
   pause(id: string, options?: { signal?: AbortSignal }): Promise<void>;
   /** Continues a paused container. Idempotent. */
   resume(id: string): Promise<void>;

@@ -23,7 +23,7 @@ import {
   suspendWorkload,
 } from "./interruptions.ts";
 import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
-import { type PauseWork, whilePaused } from "./pause.ts";
+import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
 import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
 import { shutDown } from "./shutdown.ts";
@@ -170,7 +170,7 @@ export class WorkloadManager implements AsyncDisposable {
    * Runs `work` while one or more workloads and all that share their volumes are paused. `work` receives a signal that aborts after
    * `MAX_PAUSE_MS` (`agent/spec/limits.ts`). `onIdle` is awaited just before the pause. Throws `not-found`.
    */
-  whilePaused(ids: string | readonly string[], work: PauseWork, onIdle?: PauseWork): Promise<void> {
+  whilePaused(ids: string | readonly string[], work: ResumingWork, onIdle?: PauseWork): Promise<void> {
     return whilePaused(this.#context, [ids].flat(), { work, onIdle });
   }
 

@@ -1,4 +1,4 @@
-import { AbortScope } from "../../runtime/lib/async.ts";
+import { AbortScope, allDone } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_PAUSE_MS } from "../spec/limits.ts";
@@ -9,6 +9,12 @@ const RESUME_RETRY_MS = 1_000;
 /** Work in a pause, or just before it. It must end when the signal aborts. */
 export type PauseWork = (signal: AbortSignal) => Promise<unknown>;
 
+/** Resumes some of the paused workloads before the others. Other operations on them still wait for the end of the pause. */
+export type ResumeEarly = (ids: readonly string[]) => Promise<unknown>;
+
+/** A {@linkcode PauseWork} that may need some workloads paused for only a part of its time. */
+export type ResumingWork = (signal: AbortSignal, resume: ResumeEarly) => Promise<unknown>;
+
 /**
  * Runs `work` while workloads and all that share their volumes are paused and their health checks are suspended. Other
  * operations on these workloads wait until `work` has ended. `work` receives a signal that aborts after {@linkcode MAX_PAUSE_MS}.
@@ -17,7 +23,7 @@ export type PauseWork = (signal: AbortSignal) => Promise<unknown>;
 export async function whilePaused(
   context: WorkloadContext,
   ids: readonly string[],
-  { work, onIdle }: { work: PauseWork; onIdle?: PauseWork },
+  { work, onIdle }: { work: ResumingWork; onIdle?: PauseWork },
 ): Promise<void> {
   const [id] = ids;
   const { queue, workloads, health, ledger, closing, options: { setTimer } } = context;
@@ -61,19 +67,20 @@ export async function whilePaused(
 async function pauseAll(
   context: WorkloadContext,
   ids: readonly string[],
-  { work, signal }: { work: PauseWork; signal: AbortSignal },
+  { work, signal }: { work: ResumingWork; signal: AbortSignal },
 ): Promise<void> {
   const { workloads, options: { engine } } = context;
   const running = ids.filter((id) => workloads.get(id)?.phase === "running");
-  const begun: string[] = [];
+  const resumed = new Map<string, Promise<void>>();
+  const resumeOnce: ResumeEarly = (some) => {
+    for (const id of running) if (some.includes(id) && !resumed.has(id)) resumed.set(id, resume(context, id));
+    return Promise.all(resumed.values());
+  };
   try {
-    for (const id of running) {
-      begun.push(id);
-      await engine.pause(id, { signal });
-    }
-    await work(signal);
+    await allDone(running.map((id) => engine.pause(id, { signal })));
+    await work(signal, resumeOnce);
   } finally {
-    await Promise.all(begun.map((id) => resume(context, id)));
+    await resumeOnce(running);
   }
 }
 

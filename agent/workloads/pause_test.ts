@@ -67,6 +67,10 @@ Deno.test("a workload is not paused while another one that shares its volume is 
   await refused;
   pulled.resolve();
   await worker;
-  await manager.whilePaused(ids[0], () => Promise.resolve(assert.equal(engine.paused.size, 2)));
+  await manager.whilePaused(ids[0], async (_signal, resume) => {
+    assert.equal(engine.paused.size, 2);
+    await resume([ids[1]]);
+    assert.deepEqual([...engine.paused], [ids[0]]);
+  });
   assert.equal(engine.paused.size, 0);
 });

@@ -3,6 +3,7 @@ import { afterPause } from "../io/after_pause.ts";
 import type { ContainerEvent } from "../engine.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 import { sharedBench } from "../../tests/support/shared_bench.ts";
+import { until as untilTrue } from "../../tests/support/until.ts";
 
 const SIGTERM = 15;
 
@@ -147,7 +148,7 @@ Deno.test("a task without a container record is removed by name and by garbage c
   }
 });
 
-Deno.test("a command can wait for the end of a pause", async () => {
+Deno.test("a command can wait for the end of a pause, which ends with its agent", async () => {
   await using bench = await EngineBench.start();
   const { engine } = bench, id = bench.id();
   await engine.create(bench.spec(id));
@@ -157,7 +158,11 @@ Deno.test("a command can wait for the end of a pause", async () => {
   );
   await Array.fromAsync(session.output);
   assert.equal(await session.exitCode, 3);
-  await engine.remove(id, { graceMs: 0 });
+  await engine.pause(id);
+  await engine[Symbol.asyncDispose]();
+  const next = await bench.newAgent();
+  await untilTrue("it runs again", async () => (await next.get(id)).status === "running");
+  await next.remove(id, { graceMs: 0 });
 });
 
 Deno.test("a paused container, and one that ignores its stop signal, are removed", async () => {

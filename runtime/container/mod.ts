@@ -49,6 +49,7 @@ import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { areApart } from "./network_modes.ts";
+import { PauseGuards } from "./pause_guards.ts";
 import { processAgeMs } from "./processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import { renewResolvers } from "./resolver_watch.ts";
@@ -89,6 +90,7 @@ export class ContainerdEngine implements ContainerEngine {
   readonly #mutex = new KeyedLock();
   readonly #stopped = new AbortController();
   readonly #leftovers: Leftovers;
+  readonly #pauseGuards: PauseGuards;
   /**
    * Ids of containers whose rollback is incomplete because containerd was unreachable. A garbage collection is requested at the
    * end of the operation.
@@ -104,6 +106,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);
     this.#context = { ...options, metrics: this.#metrics, onLeft };
+    this.#pauseGuards = new PauseGuards(client);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
 
@@ -209,6 +212,7 @@ export class ContainerdEngine implements ContainerEngine {
         if (status !== "running") {
           throw new RuntimeError("precondition", `Cannot pause container "${id}": it is not running`);
         }
+        this.#pauseGuards.add(id);
         await this.#context.client.tasks.pause({ containerId: id }, { signal });
       },
     });
@@ -217,8 +221,12 @@ export class ContainerdEngine implements ContainerEngine {
   resume(id: string): Promise<void> {
     return this.#change("resume", id, {
       work: async (signal) => {
-        if ((await this.get(id)).status !== "paused") return;
-        await this.#context.client.tasks.resume({ containerId: id }, { signal });
+        const { status } = await this.get(id).catch(async (error) => {
+          if (error instanceof RuntimeError && error.code === "not-found") await this.#pauseGuards.remove(id);
+          throw error;
+        });
+        if (status === "paused") await this.#context.client.tasks.resume({ containerId: id }, { signal });
+        await this.#pauseGuards.remove(id);
       },
     });
   }
@@ -421,6 +429,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.#stopped.abort(new RuntimeError("canceled", "The container engine is closed"));
     await this.#leftovers[Symbol.asyncDispose]();
     await this.#mutex.idle();
+    await this.#pauseGuards[Symbol.asyncDispose]();
     this.files[Symbol.dispose]();
     this.#counters[Symbol.dispose]();
   }
