@@ -26,7 +26,7 @@ export const LONG_TASKS: ReadonlyMap<string, string> = new Map(
 const WITH_REAL_PARTS = [
   // They need root, or programs such as curl and restic.
   "agent/api/(http/(mod|server|streaming)|open_calls)",
-  "agent/storage/backups/(consistent_backup|volume_repositories)",
+  "agent/storage/backups/(folder_backup|volume_repositories)",
   "agent/operations/offsite/uploader",
   "cli/(client/tls|commands/completion)",
   "runtime/(oci/(layer_files|mod)|vm/vm)",
@@ -39,7 +39,7 @@ const WITH_REAL_PARTS = [
   "agent/proxy/routing/(forwarded|host_names|route_kinds|services)",
   "agent/proxy/(tls/\\w+|upstream/(exchange|hostile_workload))",
   // They wait for the real clock, or for many syncs of the disk.
-  "agent/storage/backups/(backup_run|in_place_restores)",
+  "agent/storage/backups/(backup_run|consistent_backup|in_place_restores)",
   "agent/(network/certificates/certificate_orders|node/(mod|start)|trust/proof/log)",
   "agent/storage/volumes/(groups|leases|one_history)",
   // Their subject is the real event loop, or timers inside of Deno that no fake clock reaches.

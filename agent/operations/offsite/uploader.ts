@@ -12,35 +12,32 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isDirectory, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { inTime } from "../../storage/backups/backup_run.ts";
-import { backUpConsistently, type VolumeSource } from "../../storage/backups/consistent_backup.ts";
+import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
+import {
+  backUpConsistently,
+  type BackupNode,
+  type VolumeBackup,
+} from "../../storage/backups/consistent_backup.ts";
 import { type Participant, takePart } from "../../storage/backups/joint_run.ts";
 import { isSnapshot } from "../../storage/backups/repository.ts";
 import { RepositoryStore } from "../../storage/backups/repository_store.ts";
 import { Restic } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
-import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { groupWith } from "../../spec/service_groups.ts";
-import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
 import { TargetRepository } from "./target_repository.ts";
 
-/** File in the repository with the id of each volume's newest snapshot, by volume id. It also shows that the repository is complete. */
+/** File in the repository with each volume's newest backup, as `[volume id, snapshot, mount]`. It also shows that the repository is complete. */
 const NEWEST_FILE = "newest.json";
 
-export interface UploaderOptions extends StagingOptions {
-  manager: Pick<WorkloadManager, "list" | "volumes" | "usersOf" | "whilePaused">;
-  volumes: Pick<NodeVolumes, "confirm">;
-  volumeRecords: Pick<VolumeRecords, "get">;
+export interface UploaderOptions extends StagingOptions, BackupNode {
+  manager: BackupNode["manager"] & Pick<WorkloadManager, "list">;
   apps: Pick<AppStore, "adopted">;
   offsiteRecords: Pick<OffsiteRecords, "required" | "requireConfirmed" | "settings" | "listen">;
-  nowMs: () => number;
-  log: Log;
 }
 
 /** What a node has contributed to a backup. */
@@ -177,52 +174,26 @@ export class Uploader implements AsyncDisposable {
     volumes: readonly NodeVolume[],
     { label, staging, repository: { signal }, barrier }: Session & Pick<Participant, "barrier">,
   ): Promise<void> {
-    const { manager, volumeRecords, nowMs } = this.#options;
-    const confirmedCopy = async ({ id, name }: NodeVolume) => {
-      await this.#options.volumes.confirm(name, signal);
-      return volumeRecords.get(id)?.copyId;
-    };
-    const copyIds = [];
-    for (const volume of volumes) copyIds.push(await confirmedCopy(volume));
-    const usersOf = () => new Set(volumes.flatMap(({ name }) => manager.usersOf(name).map(({ id }) => id)));
-    const sources = volumes.map(({ id, name, path }) => ({
+    const { volumeRecords } = this.#options;
+    for (const { name } of volumes) await this.#options.volumes.confirm(name, signal);
+    const requests = volumes.map((volume) => ({
       ...staging.access,
-      volume: name,
-      dir: path!.slice(0, -"/data".length),
-      parent: staging.newestOf(id),
-      tags: [`volume=${name}`, `id=${id}`, `backup=${label}`],
+      volume,
+      previous: staging.newestOf(volume.id),
+      tags: [`volume=${volume.name}`, `id=${volume.id}`, `backup=${label}`],
     }));
-    let atMs = 0n;
-    const whilePaused = async (work: (signal: AbortSignal) => Promise<void>) => {
-      await barrier();
-      const users = usersOf();
-      const paused = async (pause: AbortSignal) => {
-        const allPaused = barrier({ atMs: atMs = BigInt(nowMs()) });
-        allPaused.catch(() => {}); // awaited below
-        await work(pause);
-        for (const report of await inTime(allPaused, pause)) if (report.atMs > atMs) atMs = report.atMs;
-        if (usersOf().isSubsetOf(users)) return;
-        throw new RuntimeError(
-          "precondition",
-          `Cannot back up volume "${volumes[0].name}": a workload has started with it`,
-        );
-      };
-      await (users.size === 0 ? paused(signal) : manager.whilePaused([...users], paused));
-    };
-    const options = { restic: staging.restic, whilePaused, onDrafted: () => barrier(), nowMs, signal };
-    const { snapshots } = await backUpConsistently(sources, options);
-    await staging.keep(new Map(volumes.map(({ id }, i) => [id, snapshots[i]])));
-    // A backup of an outdated copy would count as the newest one. After a restore in place, only some volumes may have its data.
-    for (const [i, volume] of volumes.entries()) {
-      if (await confirmedCopy(volume) === copyIds[i]) continue;
-      throw new RuntimeError(
-        "precondition",
-        `Cannot back up volume "${volume.name}": its data was replaced meanwhile`,
-      );
-    }
+    const { backups, atMs } = await backUpConsistently(requests, {
+      ...this.#options,
+      restic: staging.restic,
+      destination: "offsite",
+      barrier,
+      signal,
+    });
+    await staging.keep(new Map(volumes.map(({ id }, i) => [id, backups[i]])));
     for (const [i, { id, name, workload, target, usedBy }] of volumes.entries()) {
       const { generation, epoch } = volumeRecords.get(id) ?? {};
-      const saved = { id, name, snapshot: snapshots[i], atMs, workload, target, generation, epoch };
+      const { snapshot } = backups[i];
+      const saved = { id, name, snapshot, atMs: BigInt(atMs), workload, target, generation, epoch };
       this.#staged.volumes.set(name, create(SavedVolumeSchema, { ...saved, isUsed: usedBy !== undefined }));
     }
   }
@@ -270,7 +241,7 @@ class Staging {
   readonly access: Pick<VolumeSource, "repository" | "files" | "password">;
   readonly #dir: string;
   readonly #store: RepositoryStore;
-  #newest = new Map<string, string>();
+  #newest = new Map<string, VolumeBackup>();
 
   private constructor(
     { target: { url, recoveryKey } }: TargetRepository,
@@ -309,15 +280,16 @@ class Staging {
     await removeAll(`${dir}/staging`);
   }
 
-  /** Returns the id of a volume's newest snapshot; undefined if it has none. */
-  newestOf(volumeId: string): string | undefined {
+  /** Returns a volume's newest backup; undefined if it has none. */
+  newestOf(volumeId: string): VolumeBackup | undefined {
     return this.#newest.get(volumeId);
   }
 
   /** Records the newest snapshots of these volumes, by volume id. */
-  async keep(snapshots: ReadonlyMap<string, string>): Promise<void> {
+  async keep(snapshots: ReadonlyMap<string, VolumeBackup>): Promise<void> {
     this.#newest = new Map([...this.#newest, ...snapshots]);
-    await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify([...this.#newest]));
+    const rows = Array.from(this.#newest, ([id, { snapshot, mount }]) => [id, snapshot, mount]);
+    await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify(rows));
   }
 
   /** Deletes all but the newest snapshots of these volumes, with their data. */
@@ -325,7 +297,7 @@ class Staging {
     const { files } = this.access;
     this.#newest = new Map([...this.#newest].filter(([id]) => volumeIds.has(id)));
     await this.keep(new Map());
-    const kept = new Set(this.#newest.values());
+    const kept = new Set(this.#newest.values().map(({ snapshot }) => snapshot));
     const old = (await Array.fromAsync(files.list("snapshots"))).filter(({ name }) => !kept.has(name));
     for (const file of old) await files.remove(file);
     if (old.length > 0) await this.restic.run(["prune"], { ...this.access, signal });
@@ -339,10 +311,11 @@ class Staging {
 }
 
 /** Returns undefined if the file is missing or damaged. */
-async function readNewest(path: string): Promise<Map<string, string> | undefined> {
+async function readNewest(path: string): Promise<Map<string, VolumeBackup> | undefined> {
   try {
-    const newest = new Map<string, string>(JSON.parse(await Deno.readTextFile(path)));
-    return newest.values().every(isSnapshot) ? newest : undefined;
+    const rows: string[][] = JSON.parse(await Deno.readTextFile(path));
+    if (!rows.every(([, snapshot]) => isSnapshot(snapshot))) return undefined;
+    return new Map(rows.map(([id, snapshot, mount = ""]) => [id, { snapshot, mount }]));
   } catch {
     return undefined;
   }

@@ -47,7 +47,7 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
         // A restore in place follows the pause.
         whilePaused: (_ids: string[], work: PauseWork) => work(signal).then(() => register.copyId = "new"),
       },
-      volumes: { confirm: () => Promise.resolve() },
+      volumes: { copies: {}, confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
       offsiteRecords: { required: () => ({ target }), requireConfirmed() {} },
       nowMs: Date.now,

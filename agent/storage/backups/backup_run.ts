@@ -1,26 +1,20 @@
-import type { BackupTask, JointReport } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
-import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { MAX_BACKUP_STORES } from "../../spec/backup_plan.ts";
-import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
+import type { NodeVolume } from "../../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, MAX_DATE_MS, newestBackup } from "./catalog.ts";
-import { backUpConsistently } from "./consistent_backup.ts";
+import { backUpConsistently, type BackupNode, type ConsistentBackup } from "./consistent_backup.ts";
+import { PauseTooLong } from "./folder_backup.ts";
 import type { Participant } from "./joint_run.ts";
-import { MAX_PAUSED_WAIT_MS, MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
+import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
-export interface BackupRunsOptions {
-  manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
-  repositories: Pick<VolumeRepositories, "open" | "add" | "complete">;
+export interface BackupRunsOptions extends BackupNode {
+  repositories: Pick<VolumeRepositories, "open" | "add" | "complete" | "prune">;
   backupRecords: Pick<BackupRecords, "places">;
   restic: Restic;
-  volumes: Pick<NodeVolumes, "confirm">;
-  volumeRecords: Pick<VolumeRecords, "get">;
-  nowMs: () => number;
 }
 
 /** A crash-consistent backup of one or more volumes. */
@@ -33,10 +27,7 @@ export interface CompletedBackup {
   nodes: string[];
 }
 
-/**
- * Does this node's part of a backup. The pauses of the workloads on all participating nodes overlap, and each volume is read while its
- * own workloads are paused. The result is crash-consistent, as after a simultaneous power cut of all nodes.
- */
+/** Does this node's part of a backup to other nodes. */
 export class BackupRuns {
   readonly #options: BackupRunsOptions;
   /** Snapshots of backups that some node does not have yet, by the id of the volume. A retry replaces them. */
@@ -69,16 +60,20 @@ export class BackupRuns {
         await repositories.open(volume, { ...task, stores: task.copies[volume.name] || before }, signal),
       );
     }
-    const { snapshots, ...times } = await this.#copy(open, { task, participant }).catch(async (error) => {
+    const made = await this.#copy(open, { task, participant }).catch(async (error) => {
       // If a move has removed the volume meanwhile, report that instead.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
+      if (error instanceof PauseTooLong) {
+        // Each attempt leaves drafts, and no complete backup may follow that would remove them.
+        await confirmAll();
+        for (const repository of open) await repositories.prune(repository, signal);
+      }
       throw error;
     });
-    // A backup of an outdated copy would count as the newest one.
-    await confirmAll();
-    await this.#store(open, { task, participant, ids, snapshots, atMs: times.atMs });
+    await this.#store(open, { task, participant, ids, ...made });
     return {
-      ...times,
+      atMs: made.atMs,
+      clockMs: made.clockMs,
       nodes: [...new Set(open.flatMap(({ places }) => places.map(({ nodeName }) => nodeName)))],
     };
   }
@@ -99,65 +94,36 @@ export class BackupRuns {
   }
 
   /** Writes the snapshots, and agrees with the other participants on their time. */
-  async #copy(
+  #copy(
     open: readonly OpenRepository[],
     { task, participant }: { task: BackupTask; participant: Participant },
-  ) {
-    const { manager, restic, volumeRecords, nowMs } = this.#options;
-    const { signal } = participant;
-    const sources = open.map(({ volume, catalog, ...repository }) => ({
+  ): Promise<ConsistentBackup> {
+    const { volumeRecords } = this.#options;
+    const requests = open.map(({ catalog, ...repository }) => ({
       ...repository,
-      volume: volume.name,
-      dir: volume.path!.slice(0, -"/data".length),
-      parent: newestBackup(catalog)?.snapshot,
+      previous: newestBackup(catalog),
     }));
     // Retention and restores order backups by their time, so it must increase even if a clock was ahead.
     const newestMs = Math.max(
       ...open.map(({ catalog }) => Number(newestBackup(catalog)?.atMs ?? 0)),
       ...open.map(({ volume }) => volumeRecords.get(volume.id)?.replacedUntilMs ?? 0),
     );
-    const propose = (clockMs: number) =>
-      participant.barrier({ atMs: BigInt(Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS))) });
-    let clockMs = nowMs(), reports: JointReport[] = [];
-    const whilePaused = async (work: (signal: AbortSignal) => Promise<void>) => {
-      const users = [...(await this.#users(open)).keys()];
-      const paused = async (pause: AbortSignal) => {
-        const allPaused = propose(clockMs = nowMs());
-        allPaused.catch(() => {}); // awaited below
-        await work(pause);
-        reports = await inTime(allPaused, pause);
-        await this.#requireOnly(users, open);
-      };
-      // A health check or a restart on one node must not prolong the pause on another.
-      const allIdle = (idle: AbortSignal) => untilAborted(participant.barrier(), idle);
-      if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
-      else await allIdle(signal).then(() => paused(signal));
-    };
-    const needsPause = task.hasOthers || (await this.#users(open)).size > 0;
-    const options = {
-      restic,
-      nowMs,
-      signal,
-      onDrafted: () => participant.barrier(),
-      ...(needsPause && { whilePaused }),
-    };
-    const { snapshots } = await backUpConsistently(sources, options);
-    if (!needsPause) {
-      await this.#requireOnly([], open);
-      reports = await propose(clockMs);
-    }
-    return { snapshots, clockMs, atMs: Math.max(...reports.map(({ atMs }) => Number(atMs))) };
+    return backUpConsistently(requests, {
+      ...this.#options,
+      ...participant,
+      destination: "nodes",
+      isAlone: !task.hasOthers,
+      earliestMs: Math.min(newestMs + 1, MAX_DATE_MS),
+    });
   }
 
   /** Adds the snapshots to the catalogs, and removes expired ones. */
   async #store(
     open: readonly OpenRepository[],
-    { task, participant, ids, snapshots, atMs }: {
+    { task, participant, ids, backups, atMs }: ConsistentBackup & {
       task: BackupTask;
       participant: Participant;
       ids: readonly string[];
-      snapshots: readonly string[];
-      atMs: number;
     },
   ): Promise<void> {
     const { repositories } = this.#options;
@@ -168,11 +134,11 @@ export class BackupRuns {
       // Otherwise, frequent retries would evict older backups.
       const isRetry = earlier !== undefined && atMs - earlier.atMs < task.retrySeconds * 1000;
       const own = isRetry ? earlier.snapshots : [];
-      this.#incomplete.set(volume.id, { atMs, snapshots: [...own, snapshots[i]] });
+      this.#incomplete.set(volume.id, { atMs, snapshots: [...own, backups[i].snapshot] });
       return own;
     });
     for (const [i, repository] of open.entries()) {
-      await repositories.add(repository, { snapshot: snapshots[i], atMs, volumes: ids, signal });
+      await repositories.add(repository, { ...backups[i], atMs, volumes: ids, signal });
     }
     const retained = open.map(({ catalog }, i) =>
       catalog.backups.filter(({ snapshot }) => !replaced[i].includes(snapshot))
@@ -189,37 +155,4 @@ export class BackupRuns {
     }
     forget();
   }
-
-  /** Maps the id of each workload that uses these volumes to the name of one of them. */
-  async #users(open: readonly OpenRepository[]): Promise<Map<string, string>> {
-    const { manager } = this.#options;
-    const all = await manager.volumes();
-    return new Map(open.flatMap(({ volume: { name } }) => {
-      const owner = all.find((each) => each.name === name)?.usedBy;
-      return [...manager.usersOf(name).map(({ id }) => id), owner ?? []].flat().map((id) =>
-        [id, name] as const
-      );
-    }));
-  }
-
-  /** Throws `precondition` if a workload that is not paused has one of the volumes, because the backup may then be inconsistent. */
-  async #requireOnly(paused: readonly string[], open: readonly OpenRepository[]): Promise<void> {
-    for (const [id, name] of await this.#users(open)) {
-      if (paused.includes(id)) continue;
-      throw new RuntimeError(
-        "precondition",
-        `Cannot back up volume "${name}": a workload has started using it during the backup`,
-      );
-    }
-  }
-}
-
-/** Waits for the other participants to pause their workloads. Throws `timeout` after {@linkcode MAX_PAUSED_WAIT_MS}. */
-export async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> {
-  using scope = new AbortScope([pause], { timeoutMs: MAX_PAUSED_WAIT_MS, ignoresStalls: true });
-  return await untilAborted(allPaused, scope.signal).catch((cause) => {
-    if (!scope.signal.aborted || pause.aborted) throw cause;
-    const reason = "another node has not paused its workloads in time";
-    throw new RuntimeError("timeout", `Cannot back up the volumes consistently: ${reason}`, { cause });
-  });
 }

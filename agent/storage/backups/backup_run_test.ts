@@ -1,13 +1,14 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
 import type { WorkloadBackup } from "../../workloads/workload.ts";
 import { Backups, type BackupsOptions } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
-import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
+import { MAX_BACKUP_WAIT_MS, MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
 import type { OpenRepository } from "./volume_repositories.ts";
 
@@ -89,7 +90,7 @@ async function scene() {
       },
       backupRecords: { places: () => [stored.place], key: () => undefined },
       enrolled: { isDenied: (id: string) => revoked.has(id) },
-      volumes: { confirm: () => Promise.resolve() },
+      volumes: { copies: {}, confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
       scopesOf: () => ({ group: scopeOf(name), joint: scopeOf("n1", "n2") }),
       connect,
@@ -148,6 +149,22 @@ Deno.test("backups that two nodes lead at once run one after the other", async (
   await Promise.all([at.n1.lead(at.both, { signal }), at.n2.lead(reversed, { signal })]);
   const own = at.steps.filter((step) => /^(open|complete) n1/.test(step));
   assert.deepEqual(own, ["open n1", "complete n1", "open n1", "complete n1"]);
+});
+
+Deno.test("rule 8: a restore cancels a backup that keeps it waiting", async () => {
+  await using at = await scene();
+  const reached = Promise.withResolvers<void>(), slow = Promise.withResolvers<void>();
+  at.hooks.before = (step) => step === "open n2" ? (reached.resolve(), slow.promise) : undefined;
+  const canceled = assert.rejects(
+    at.n2.lead(at.both, { signal }),
+    /volume "n1": a restore .* has interrupted/,
+  );
+  await reached.promise;
+  using time = new FakeTime();
+  const restored = at.n1.whileLocked(["n1"], { work: () => Promise.resolve(slow.resolve()), signal });
+  await time.tick(MAX_BACKUP_WAIT_MS);
+  await Promise.all([restored, canceled]);
+  assert.deepEqual(at.times, { n1: [], n2: [] });
 });
 
 Deno.test("periodic backups that are due on two nodes make one moment", async () => {

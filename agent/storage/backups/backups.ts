@@ -3,7 +3,6 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -15,8 +14,9 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
+import { PauseTooLong } from "./folder_backup.ts";
 import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
-import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
+import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_BACKUP_WAIT_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
 import { commonTimes } from "./catalog.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
@@ -46,7 +46,6 @@ export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
   /** Returns the volumes of a workload's group, and those of its application that are due with them. */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   connect: Connect;
-  log: Log;
 }
 
 type ScheduledWorkload = Scheduled & { workload: Workload };
@@ -60,6 +59,8 @@ export class Backups implements AsyncDisposable {
   readonly #schedule = new BackupSchedule();
   readonly #running = new Set<Promise<void>>();
   readonly #lock = new KeyedLock();
+  /** This node's parts of backups that have or await the locks of these volumes. */
+  readonly #parts = new Set<{ names: readonly string[]; canceled: AbortController }>();
   /** Names of the volumes whose newest backup has data that a restore has replaced, or may be gone with its node. */
   readonly #urgent = new Set<string>();
   readonly #closing = new AbortController();
@@ -77,6 +78,7 @@ export class Backups implements AsyncDisposable {
       volumes,
       volumeRecords,
       nowMs,
+      log,
     } = this.#options = options;
     this.#runs = new BackupRuns({
       manager,
@@ -86,6 +88,7 @@ export class Backups implements AsyncDisposable {
       volumes,
       volumeRecords,
       nowMs,
+      log,
     });
     this.#lostPlaces = new LostPlaces({ nodeId, core, enrolled, backupRecords, volumeRecords });
   }
@@ -148,11 +151,12 @@ export class Backups implements AsyncDisposable {
   /** Does this node's part of a backup. */
   async takePart(task: BackupTask, participant: Participant): Promise<Report> {
     const { manager } = this.#options;
-    using both = new AbortScope([participant.signal, this.#closing.signal]);
-    const { signal } = both;
+    const names = Object.keys(task.copies), part = { names, canceled: new AbortController() };
+    using scope = new AbortScope([participant.signal, part.canceled.signal, this.#closing.signal]);
+    const { signal } = scope;
     const barrier = (report?: Report) => untilAborted(participant.barrier(report), signal);
-    const names = Object.keys(task.copies);
-    return await this.whileLocked(names, {
+    this.#parts.add(part);
+    return await this.#withLocks(names, {
       signal,
       work: async () => {
         const { atMs, clockMs, nodes } = await this.#runs.run(task, { barrier, signal });
@@ -166,11 +170,43 @@ export class Backups implements AsyncDisposable {
         }
         return { atMs: BigInt(atMs), clockMs: BigInt(clockMs), nodes };
       },
-    });
+    }).catch((error) => {
+      part.canceled.signal.throwIfAborted();
+      if (error instanceof PauseTooLong) {
+        // Whoever has begun this backup, the periodic ones will fail too.
+        for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, { problem: error.message });
+      }
+      throw error;
+    }).finally(() => this.#parts.delete(part));
   }
 
-  /** Runs `work` while no backup of these volumes runs. Concurrent ones would delete each other's files in the repository. */
-  whileLocked<T>(
+  /**
+   * Runs `work` while no backup of these volumes runs. A backup can take hours, so earlier ones are canceled after
+   * {@linkcode MAX_BACKUP_WAIT_MS}.
+   */
+  async whileLocked<T>(
+    names: readonly string[],
+    { work, signal }: { work: () => Promise<T>; signal: AbortSignal },
+  ): Promise<T> {
+    const timer = setInterval(() => this.#cancel(names), MAX_BACKUP_WAIT_MS);
+    const locked = () => {
+      clearInterval(timer);
+      return work();
+    };
+    return await this.#withLocks(names, { work: locked, signal }).finally(() => clearInterval(timer));
+  }
+
+  #cancel(needed: readonly string[]): void {
+    for (const { names, canceled } of this.#parts) {
+      const name = names.find((each) => needed.includes(each));
+      if (name === undefined) continue;
+      const reason = "a restore or the removal of a node has interrupted the backup; repeat it afterwards";
+      canceled.abort(new RuntimeError("conflict", `Cannot back up volume "${name}": ${reason}`));
+    }
+  }
+
+  /** Concurrent backups of a volume would delete each other's files in the repository. */
+  #withLocks<T>(
     names: readonly string[],
     { work, signal }: { work: () => Promise<T>; signal: AbortSignal },
   ): Promise<T> {
@@ -236,12 +272,12 @@ export class Backups implements AsyncDisposable {
 
   #scheduled(): ScheduledWorkload[] {
     return this.#options.manager.list().flatMap((workload) => {
-      const { id, spec: { backup: plan, mounts }, record, phase } = workload;
+      const { id, spec: { backup: plan, mounts, replica }, record, phase } = workload;
       if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
       if (!["running", "sleeping", "stopped"].includes(phase)) return [];
       // Until a move has ended, this node does not hold the volumes, and would find no earlier backups.
       if (record.takenFrom !== undefined) return [];
-      return [{ id, everyMs: plan.everySeconds * 1000, workload }];
+      return [{ id, application: replica?.application, everyMs: plan.everySeconds * 1000, workload }];
     });
   }
 
@@ -327,12 +363,14 @@ class Superseded extends Error {}
 /** A workload with periodic backups. */
 export interface Scheduled {
   id: string;
+  application?: string;
   everyMs: number;
 }
 
 /** Decides when workloads are backed up. All times are milliseconds since the epoch. */
 export class BackupSchedule {
-  readonly #running = new Set<string>();
+  /** The application of each workload whose backup runs, by its id. */
+  readonly #running = new Map<string, string | undefined>();
   readonly #next = new Map<string, { atMs: number; failures: number }>();
 
   /**
@@ -349,9 +387,14 @@ export class BackupSchedule {
       // Later than an interval from now only if the clock was set back since the newest backup.
       return next.atMs > nowMs + everyMs ? nowMs : next.atMs;
     };
-    const due = workloads.filter((each) => atMs(each) <= nowMs).sort((a, b) => atMs(a) - atMs(b))
-      .slice(0, Math.max(0, MAX_CONCURRENT_BACKUPS - this.#running.size));
-    for (const { id } of due) this.#running.add(id);
+    const due: W[] = [];
+    for (const each of workloads.filter((each) => atMs(each) <= nowMs).sort((a, b) => atMs(a) - atMs(b))) {
+      if (this.#running.size >= MAX_CONCURRENT_BACKUPS) break;
+      // It would only wait for the same volumes, perhaps for hours, and keep other applications from their turn.
+      if (each.application !== undefined && [...this.#running.values()].includes(each.application)) continue;
+      this.#running.set(each.id, each.application);
+      due.push(each);
+    }
     return due;
   }
 

@@ -50,7 +50,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
     addPlace: (place: BackupPlace) => Promise.resolve(void places.set(place.nodeId, place)),
     removePlace: ({ nodeId }: BackupPlace) => Promise.resolve(void places.delete(nodeId)),
   };
-  const volumes = { confirm: () => Promise.resolve() };
+  const volumes = { copies: {}, confirm: () => Promise.resolve() };
   const volumeRecords = { get: () => undefined };
   const options = { backupRecords, restic, volumes, volumeRecords, nowMs: () => nowMs++, log: silentLog };
   const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({

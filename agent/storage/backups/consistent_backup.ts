@@ -1,209 +1,258 @@
-import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { syncFileSystem } from "../../../runtime/lib/files.ts";
-import { runCommand } from "../../../runtime/lib/command.ts";
-import { sandboxed } from "../../../runtime/volumes/sandbox.ts";
-import { MAX_PAUSED_SILENCE_MS } from "./limits.ts";
-import type { RepositoryFiles } from "./repository.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { bootId } from "../../../runtime/mirror/daemon.ts";
+import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
+import type { PauseWork, ResumeEarly } from "../../workloads/pause.ts";
+import type { VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { backUpFiles, type VolumeSource } from "./backup_pass.ts";
+import { backUpFolders, type Destination } from "./folder_backup.ts";
+import type { Participant, Report } from "./joint_run.ts";
+import { MAX_PAUSED_WAIT_MS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 
-/** Coarsest expected resolution of file timestamps, in milliseconds. */
-const TIME_STEP_MS = 1_000;
-/** Interval at which the nodes with the repositories are probed while the workload is paused, milliseconds. */
-const PROBE_MS = 250;
+/**
+ * Minimum duration of the pause for a snapshot, milliseconds: two ticks of the slowest kernel clock. A write after the pause thus has
+ * another timestamp than any before it, by which the next backup finds it.
+ */
+const MIN_PAUSE_MS = 20;
 
-/** A volume, and the repository for its backup. */
-export interface VolumeSource {
-  volume: string;
-  /** Parent of the volume's `data` directory. */
-  dir: string;
-  repository: string;
-  files: RepositoryFiles;
-  password: string;
-  /** Id of the parent snapshot: restic reads only the files that have changed since then. If absent, restic reads all files. */
-  parent?: string;
-  /** Tags of the snapshot. */
-  tags?: readonly string[];
-}
-
-export interface ConsistentBackupOptions {
-  restic: Pick<Restic, "run" | "forgetSnapshots">;
-  /** Runs `work` while the workload that uses the volumes is paused; absent if no workload uses them. */
-  whilePaused?: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
-  /** Awaited between the two passes. */
-  onDrafted?: () => Promise<unknown>;
+/** The parts of a node that a backup of its volumes uses. */
+export interface BackupNode {
+  manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
+  volumes: Pick<NodeVolumes, "confirm" | "copies">;
+  volumeRecords: Pick<VolumeRecords, "get">;
   /** Milliseconds since the epoch. */
   nowMs: () => number;
-  signal: AbortSignal;
+  log: Log;
 }
 
-/** Snapshots of several volumes as of one point in time. */
+/** A backup of one volume. */
+export interface VolumeBackup {
+  /** Id of restic's snapshot. */
+  snapshot: string;
+  /** Identifies the mount of the file system that had the files; empty if unknown. */
+  mount: string;
+}
+
+/** A volume that has data on this node, and the repository for its backup. */
+export interface BackupRequest extends Pick<VolumeSource, "repository" | "files" | "password" | "tags"> {
+  volume: NodeVolume;
+  /** Its newest backup in that repository. */
+  previous?: VolumeBackup;
+}
+
+export interface ConsistentBackupOptions extends BackupNode, Participant {
+  restic: Pick<Restic, "run" | "forgetSnapshots">;
+  destination: Destination;
+  /** Whether it is certain that no other node takes part. Unused folders then need only one pass. */
+  isAlone?: boolean;
+  /** Earliest time that the restore point may have, milliseconds since the epoch. */
+  earliestMs?: number;
+}
+
+/** Backups of several volumes as of one instant. */
 export interface ConsistentBackup {
+  /** Time on which the participants have agreed, and the time by this node's clock, milliseconds since the epoch. */
   atMs: number;
-  /** Ids of the snapshots, in the order of the sources. */
-  snapshots: string[];
+  clockMs: number;
+  /** In the order of the requests. */
+  backups: VolumeBackup[];
 }
 
 /**
- * Backs up a workload's volumes as of one point in time, with only a short pause of the workload. The first pass copies the volumes
- * while the workload runs. The second pass copies the changes since then while the workload is paused.
+ * Backs up volumes of this node as of one instant with those of the other participants. The pauses of the workloads on all nodes overlap,
+ * so the result is crash-consistent, as after a simultaneous power cut. A disk image gets a snapshot in the pause, which is read afterwards.
+ * The changes of a plain folder must be read in the pause, for which only its own users stay paused.
  *
- * To shorten the pause, the restic process of the second pass starts before the pause. It blocks when it requests the snapshot of
- * the first pass, because the response is delayed until the workload is paused.
+ * Returns once all participants have read their volumes. Throws if a snapshot has broken, or a volume is no longer the current one.
  */
 export async function backUpConsistently(
-  sources: readonly VolumeSource[],
+  requests: readonly BackupRequest[],
   options: ConsistentBackupOptions,
 ): Promise<ConsistentBackup> {
-  const { restic, whilePaused, nowMs } = options;
-  const failed = new AbortController();
-  using scope = new AbortScope([options.signal, failed.signal]);
-  const { signal } = scope;
-  if (whilePaused === undefined) {
-    const atMs = nowMs();
-    const snapshots = [];
-    for (const source of sources) snapshots.push(await pass(source, { restic, signal }));
-    return { atMs, snapshots };
+  const { volumes, volumeRecords, signal } = options;
+  const mounts = requests.map(({ volume }) => mountOf(volume, volumeRecords));
+  const images: VolumeSource[] = [], folders: VolumeSource[] = [];
+  for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
+    // A crash can keep a synced write and lose its timestamp, so timestamps show changes only within one mount.
+    const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
+    const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
+    kind.push({ ...repository, volume: name, dir: path!.slice(0, -"/data".length), parent });
   }
-  const beganMs = nowMs();
-  // Flushes dirty pages of memory-mapped files. Writes to a page that is already dirty do not update the file's timestamps, so
-  // restic would miss them.
-  for (const { dir } of sources) await syncFileSystem(`${dir}/data`, signal);
-  const drafts: string[] = [];
-  for (const source of sources) {
-    drafts.push(await pass(source, { restic, signal, isDraft: true }));
-    await restic.forgetSnapshots(source.repository);
+  const { written, ...times } = await new Capture({ images, folders }, options).run();
+  // Another node can take hours longer, or fail.
+  await untilAborted(options.barrier(), signal);
+  for (const [i, { volume }] of requests.entries()) {
+    // A backup of an outdated copy would count as the newest one. After a restore in place, only some volumes may have its data.
+    await volumes.confirm(volume.name, signal);
+    if (mountOf(volume, volumeRecords) === mounts[i]) continue;
+    throw new RuntimeError(
+      "precondition",
+      `Cannot back up volume "${volume.name}": its data was replaced meanwhile`,
+    );
   }
-  await options.onDrafted?.();
-  const paused = Promise.withResolvers<void>();
-  paused.promise.catch(() => {}); // the passes report it
-  const passes = sources.map((source, i) => {
-    const started = Promise.withResolvers<void>();
-    const done = pass({ ...source, parent: drafts[i] }, {
-      restic,
-      signal,
-      onParentRead: () => {
-        started.resolve();
-        return paused.promise;
-      },
-    });
-    return { started: started.promise, done };
-  });
-  const all = Promise.all(passes.map(({ done }) => done));
-  all.catch(() => {}); // awaited below
-  let atMs = 0;
-  try {
-    // Fails if restic ends before it has requested the parent snapshot.
-    await Promise.all(passes.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
-    await whilePaused(async (pauseSignal) => {
-      using watch = watchRepositories(sources);
-      using pause = new AbortScope([pauseSignal, watch.lost]);
-      atMs = nowMs();
-      for (const { dir } of sources) {
-        await untilAborted(markChanged(dir, { sinceMs: beganMs, signal: pause.signal }), pause.signal);
-      }
-      paused.resolve();
-      await untilAborted(all, pause.signal);
-    });
-  } catch (error) {
-    paused.reject(error);
-    failed.abort(error);
-    await all.catch(() => {});
-    throw error;
-  }
-  const snapshots = await all;
-  // Pages that were dirty in the pause can change again without new timestamps, so the next backup must read their files too.
-  for (const { dir } of sources) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
-  for (const [i, { files }] of sources.entries()) {
-    await files.remove({ type: "snapshots", name: drafts[i] }, signal);
-  }
-  return { atMs, snapshots };
+  const backups = requests.map(({ volume }, i) => ({
+    snapshot: written.get(volume.name)!,
+    mount: mounts[i],
+  }));
+  return { ...times, backups };
 }
 
-/**
- * Probes the repositories until disposal. `lost` aborts if one fails or is silent for {@linkcode MAX_PAUSED_SILENCE_MS}. Restic would
- * wait and retry, and keep the workload paused meanwhile.
- */
-function watchRepositories(sources: readonly VolumeSource[]): Disposable & { lost: AbortSignal } {
-  const [lost, ended] = [new AbortController(), new AbortController()];
-  const probe = async ({ files }: VolumeSource) => {
-    for (;;) {
-      using scope = new AbortScope([ended.signal], { timeoutMs: MAX_PAUSED_SILENCE_MS, ignoresStalls: true });
-      await untilAborted(Array.fromAsync(files.list("config", scope.signal)), scope.signal);
-      await sleep(PROBE_MS, ended.signal);
+/** One reading of this node's volumes. All participants pass the same barriers, whichever kinds of volumes they have. */
+class Capture {
+  readonly #images: readonly VolumeSource[];
+  readonly #folders: readonly VolumeSource[];
+  readonly #options: ConsistentBackupOptions;
+  /** Absent without images. */
+  #snapshots: VolumeSnapshots | undefined;
+  #clockMs = 0;
+  #atMs = 0;
+
+  constructor(
+    { images, folders }: Record<"images" | "folders", readonly VolumeSource[]>,
+    options: ConsistentBackupOptions,
+  ) {
+    this.#images = images;
+    this.#folders = folders;
+    this.#options = options;
+  }
+
+  /** Returns the times, and the id of restic's snapshot by the name of each volume. */
+  async run(): Promise<{ atMs: number; clockMs: number; written: Map<string, string> }> {
+    const { volumes, restic, destination, isAlone, nowMs, signal } = this.#options;
+    const images = this.#images, folders = this.#folders;
+    await using stack = new AsyncDisposableStack();
+    const onDrafted = async () => {
+      await this.#barrier();
+      if (images.length === 0) return;
+      const names = images.map(({ volume }) => volume);
+      this.#snapshots = stack.use(await volumes.copies.mirrors!.prepareSnapshots(names, signal));
+    };
+    const isUsed = (await this.#usersOf([...images, ...folders])).size > 0;
+    const written = new Map<string, string>();
+    if (isAlone && !isUsed && images.length === 0) {
+      await this.#agreeOnTime();
+      for (const folder of folders) written.set(folder.volume, await backUpFiles(folder, { restic, signal }));
+      await this.#requireOnly([], folders);
+    } else {
+      const whilePaused = (readFolders: PauseWork) => this.#pause(readFolders);
+      const ids = await backUpFolders(folders, {
+        restic,
+        destination,
+        isUsed,
+        onDrafted,
+        whilePaused,
+        nowMs,
+        signal,
+      });
+      folders.forEach(({ volume }, i) => written.set(volume, ids[i]));
+      for (const image of images) written.set(image.volume, await this.#readSnapshot(image));
     }
-  };
-  for (const source of sources) {
-    probe(source).catch((cause) => {
-      const message = `Cannot back up volume "${source.volume}": the node for its backups does not answer`;
-      lost.abort(new RuntimeError("unavailable", message, { cause }));
-    });
+    return { atMs: this.#atMs, clockMs: this.#clockMs, written };
   }
-  return { lost: lost.signal, [Symbol.dispose]: () => ended.abort() };
-}
 
-/** Backs up one volume with `restic backup`. Returns the id of the snapshot. */
-async function pass(
-  { volume, dir, parent, tags = [], ...source }: VolumeSource,
-  { restic, signal, isDraft = false, onParentRead }: Pick<ConsistentBackupOptions, "restic" | "signal"> & {
-    /** Whether to accept an incomplete snapshot. Files can disappear while restic reads them. */
-    isDraft?: boolean;
-    onParentRead?: () => Promise<void>;
-  },
-): Promise<string> {
-  const args = [
-    "backup",
-    "--host",
-    "hypercore",
-    ...parent === undefined ? ["--force"] : ["--parent", parent],
-    ...tags.flatMap((tag) => ["--tag", tag]),
-    "data",
-  ];
-  const onSnapshotRead = async (name: string) => {
-    if (name === parent) await onParentRead?.();
-  };
-  const { isComplete, snapshots } = await restic.run(args, {
-    ...source,
-    cwd: dir,
-    access: { readable: [`${dir}/data`] },
-    signal,
-    onSnapshotRead,
-  });
-  const snapshot = snapshots.at(-1);
-  if (snapshot === undefined || !(isComplete || isDraft)) {
-    throw new RuntimeError("failed", `Cannot back up volume "${volume}": some of its files cannot be read`);
+  async #pause(readFolders: PauseWork): Promise<void> {
+    const { manager, signal } = this.#options;
+    // The time limit of the pause must not include another node's preparations.
+    await this.#barrier();
+    const users = [...(await this.#usersOf([...this.#images, ...this.#folders])).keys()];
+    const paused = async (limit: AbortSignal, resume?: ResumeEarly) => {
+      using pause = new AbortScope([limit, signal, this.#snapshots?.broken]);
+      const allPaused = this.#agreeOnTime();
+      allPaused.catch(() => {}); // awaited below
+      await Promise.all([
+        readFolders(pause.signal),
+        this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal }),
+      ]);
+      await inTime(allPaused, pause.signal);
+      await this.#requireOnly(users, this.#folders);
+    };
+    // A health check or a restart on one node must not prolong the pause on another.
+    const allIdle = (limit: AbortSignal) => untilAborted(this.#barrier(), limit);
+    if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
+    else await allIdle(signal).then(() => paused(signal));
   }
-  return snapshot;
+
+  /** Takes the snapshots, and resumes those of the paused `users` that have no folder. */
+  async #takeSnapshots(
+    users: readonly string[],
+    { allPaused, resume, signal }: { allPaused: Promise<void>; resume?: ResumeEarly; signal: AbortSignal },
+  ): Promise<void> {
+    const snapshots = this.#snapshots;
+    if (snapshots === undefined) return;
+    await allDone([snapshots.take(signal), sleep(MIN_PAUSE_MS, signal)]);
+    await inTime(allPaused, signal);
+    await this.#requireOnly(users, this.#images);
+    const staying = await this.#usersOf(this.#folders);
+    await resume?.(users.filter((id) => !staying.has(id)));
+    for (const volume of snapshots.unflushed) {
+      this.#options.log.info("a backup of a busy volume may lack its latest writes that were not synced", {
+        volume,
+      });
+    }
+  }
+
+  async #readSnapshot(image: VolumeSource): Promise<string> {
+    const { restic } = this.#options, snapshots = this.#snapshots!;
+    using scope = new AbortScope([this.#options.signal, snapshots.broken]);
+    const dir = await snapshots.open(image.volume);
+    // restic can read a broken snapshot without an error, and its errors do not name the cause.
+    return await backUpFiles({ ...image, dir }, { restic, signal: scope.signal }).finally(() =>
+      snapshots.verify()
+    );
+  }
+
+  /** Proposes the present time for the restore point, and waits for the proposals of the others. The latest counts. */
+  async #agreeOnTime(): Promise<void> {
+    const { nowMs, earliestMs = 0 } = this.#options;
+    this.#clockMs = nowMs();
+    const ownMs = Math.max(this.#clockMs, earliestMs);
+    const reports = await this.#barrier({ atMs: BigInt(ownMs) });
+    this.#atMs = Math.max(ownMs, ...reports.map(({ atMs }) => Number(atMs)));
+  }
+
+  #barrier(report?: Report) {
+    return untilAborted(this.#options.barrier(report), this.#options.signal);
+  }
+
+  /** Maps the id of each workload that uses these volumes to the name of one of them. */
+  async #usersOf(sources: readonly VolumeSource[]): Promise<Map<string, string>> {
+    const { manager } = this.#options;
+    const all = sources.length > 0 ? await manager.volumes() : [];
+    return new Map(sources.flatMap(({ volume }) => {
+      const owner = all.find(({ name }) => name === volume)?.usedBy;
+      const ids = [...manager.usersOf(volume).map(({ id }) => id), owner ?? []].flat();
+      return ids.map((id) => [id, volume] as const);
+    }));
+  }
+
+  /** Throws `precondition` if a workload that is not paused has one of the volumes, because the backup may then be inconsistent. */
+  async #requireOnly(paused: readonly string[], sources: readonly VolumeSource[]): Promise<void> {
+    for (const [id, name] of await this.#usersOf(sources)) {
+      if (paused.includes(id)) continue;
+      throw new RuntimeError(
+        "precondition",
+        `Cannot back up volume "${name}": a workload has started using it during the backup`,
+      );
+    }
+  }
 }
 
-function tooEarly(): never {
-  throw new RuntimeError("failed", "Cannot back up volumes: restic has compared the files before the pause");
+/** Returns a text that changes when a volume's data is replaced, or its file system is mounted again. */
+function mountOf({ id }: NodeVolume, records: BackupNode["volumeRecords"]): string {
+  const register = records.get(id);
+  return [bootId(), register?.copyId, register?.mirroring?.lineage?.mountId].join("/");
 }
 
-/**
- * Updates the inode change time (ctime) of files that have changed since `sinceMs`, so that restic reads them again. Without this,
- * restic could miss a second change with the same timestamp.
- */
-async function markChanged(
-  dir: string,
-  { sinceMs, signal, isLive = false }: {
-    sinceMs: number;
-    signal: AbortSignal;
-    /** Whether the workload runs, and may remove files meanwhile. */
-    isLive?: boolean;
-  },
-): Promise<void> {
-  const since = `@${((sinceMs - TIME_STEP_MS) / 1000).toFixed(3)}`;
-  // `-execdir` and `-h`, because a running workload could replace a part of a path by a symbolic link.
-  const touch = [isLive ? "-execdir" : "-exec", "touch", "-a", "-c", "-h", "--", "{}", "+"];
-  const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
-  const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // `-execdir` refuses a PATH with a relative directory
-  const { code, stderr } = await runCommand({
-    ...sandboxed({ program: "find", args }, { writable: [`${dir}/data`] }),
-    env,
-    signal,
-    timeoutMs: Infinity,
+/** Waits for the other participants to pause their workloads. Throws `timeout` after {@linkcode MAX_PAUSED_WAIT_MS}. */
+async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> {
+  using scope = new AbortScope([pause], { timeoutMs: MAX_PAUSED_WAIT_MS, ignoresStalls: true });
+  return await untilAborted(allPaused, scope.signal).catch((cause) => {
+    if (!scope.signal.aborted || pause.aborted) throw cause;
+    const reason = "another node has not paused its workloads in time";
+    throw new RuntimeError("timeout", `Cannot back up the volumes consistently: ${reason}`, { cause });
   });
-  if (code === 0 || (isLive && code === 1)) return;
-  throw new RuntimeError("failed", `Cannot run "find": ${stderr.trim().split("\n")[0]}`);
 }

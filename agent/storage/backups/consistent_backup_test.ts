@@ -1,109 +1,153 @@
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { openCLibrary } from "../../../runtime/deno/c_library.ts";
-import { backUpConsistently } from "./consistent_backup.ts";
-import type { RepositoryFiles } from "./repository.ts";
-import { RepositoryStore } from "./repository_store.ts";
-import { Restic } from "./restic.ts";
+import { basename } from "node:path";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { until } from "../../../tests/support/until.ts";
+import { MAX_PAUSE_MS } from "../../spec/limits.ts";
+import type { PauseWork, ResumingWork } from "../../workloads/pause.ts";
+import {
+  backUpConsistently,
+  type BackupRequest,
+  type ConsistentBackupOptions,
+  type VolumeBackup,
+} from "./consistent_backup.ts";
+import type { Report } from "./joint_run.ts";
+import type { ResticRun } from "./restic.ts";
 
-const REPOSITORY = "pg@0123456789abcdef";
-const signal = new AbortController().signal;
+const { signal } = new AbortController();
 
-Deno.test("a backup has the content of the moment in which its workload is paused", async () => {
-  const dir = await Deno.makeTempDir({ prefix: "hc-backup-" });
-  try {
-    const store = new RepositoryStore(`${dir}/backups`, { reserve: 0 });
-    const restic = new Restic(`${dir}/cache`);
-    const files = store.files(REPOSITORY);
-    const common = { repository: REPOSITORY, files, password: "secret", signal };
-    await Deno.mkdir(`${dir}/pg/data`, { recursive: true });
-    const counter = `${dir}/pg/data/counter`;
-    const write = (text: string) => Deno.writeTextFile(counter, text);
-    await write("0000");
-    await Deno.symlink("/etc/hostname", `${dir}/pg/data/link`);
-    using mapped = mapByte(`${dir}/pg/data/mapped`);
-    await restic.run(["init"], common);
+/** A node with the volumes `image` and `folder`, each with a workload of its name. `steps` has what it does, and `before` can delay that. */
+class Scene implements Disposable {
+  steps: string[] = [];
+  before: (step: string) => unknown = () => {};
+  nowMs = Date.now();
+  readonly broken = new AbortController();
+  readonly lineage = { mountId: "first" };
+  readonly #dir = Deno.makeTempDirSync({ prefix: "hc-backup-" });
 
-    // The counter rises by an equally long number at a time, until the pause.
-    let [count, isPaused] = [0, false];
-    const writer = (async () => {
-      while (!isPaused) {
-        await write(String(++count).padStart(4, "0"));
-        await new Promise((resolve) => setTimeout(resolve, 1));
-      }
-    })();
-    const { snapshots: [snapshot] } = await backUpConsistently([{
-      ...common,
-      volume: "pg",
-      dir: `${dir}/pg`,
-    }], {
-      restic,
-      nowMs: Date.now,
-      signal,
-      async whilePaused(work) {
-        isPaused = true;
-        await writer;
-        mapped.bytes[0] = 1;
-        await work(signal);
-        mapped.bytes[0] = 2;
-      },
-    });
-    const names = await Array.fromAsync(files.list("snapshots"), ({ name }) => name);
-    assert.deepEqual(names, [snapshot]);
-    await restic.restore(snapshot, { ...common, target: `${dir}/restored` });
-    assert.equal(await Deno.readTextFile(`${dir}/restored/data/counter`), String(count).padStart(4, "0"));
-    assert.equal(await Deno.readLink(`${dir}/restored/data/link`), "/etc/hostname");
+  /** Makes a backup. Only the disk has state from earlier ones, as after a restart of the agent. */
+  async backUp(names: string[], previous?: VolumeBackup): Promise<VolumeBackup[]> {
+    this.steps = [];
+    await Deno.mkdir(`${this.#dir}/folder/data`, { recursive: true });
+    const files = { async *list() {}, async remove() {} };
+    const requests = names.map((name) =>
+      fake<BackupRequest>({ volume: { id: name, name, path: `${this.#dir}/${name}/data` }, files, previous })
+    );
+    return (await backUpConsistently(requests, this.#options())).backups;
+  }
 
-    // The last write to the mapped page has not changed the file's times.
-    const source = { ...common, volume: "pg", dir: `${dir}/pg`, parent: snapshot };
-    const { snapshots: [next] } = await backUpConsistently([source], { restic, nowMs: Date.now, signal });
-    assert.equal((await restic.run(["dump", "--no-lock", next, "/data/mapped"], common)).output, "\x02");
+  [Symbol.dispose](): void {
+    Deno.removeSync(this.#dir, { recursive: true });
+  }
 
-    // The node with the repository loses its cable in the pause, which has no time limit here.
-    let isCut = false;
-    const silence = async (signal?: AbortSignal) => void (isCut && await once(signal!, "abort"));
-    const cable: RepositoryFiles = {
-      ...files,
-      async *list(type, signal) {
-        await silence(signal);
-        yield* files.list(type);
-      },
-      write: (file, content, signal) => silence(signal).then(() => files.write(file, content, signal)),
+  #options(): ConsistentBackupOptions {
+    const step = async (name: string) => {
+      await this.before(name);
+      this.steps.push(name);
     };
-    const whilePaused = (work: (signal: AbortSignal) => Promise<void>) => (isCut = true, work(signal));
-    await assert.rejects(
-      backUpConsistently([{ ...source, files: cable }], { restic, nowMs: Date.now, signal, whilePaused }),
-      /Cannot back up volume "pg": the node for its backups does not answer/,
-    );
+    const snapshots = {
+      take: () => step("take"),
+      open: () => Promise.resolve("/snapshot"),
+      broken: this.broken.signal,
+      verify: () => Promise.try(() => this.broken.signal.throwIfAborted()),
+      unflushed: [],
+      [Symbol.asyncDispose]: () => step("release"),
+    };
+    const mirrors = {
+      hasSnapshots: (name: string) => Promise.resolve(name === "image"),
+      prepareSnapshots: () => Promise.resolve(snapshots),
+    };
+    return fake<ConsistentBackupOptions>({
+      manager: {
+        volumes: () => Promise.resolve([]),
+        usersOf: (id: string) => [{ id }],
+        async whilePaused(ids: string[], work: ResumingWork, onIdle: PauseWork) {
+          await onIdle(signal);
+          await step(`pause ${ids}`);
+          await work(signal, (early) => step(`resume ${early}`)).finally(() => step("resume all"));
+        },
+      },
+      volumes: { copies: { mirrors }, confirm: () => Promise.resolve() },
+      volumeRecords: { get: () => ({ mirroring: { lineage: this.lineage } }) },
+      restic: {
+        forgetSnapshots: () => Promise.resolve(),
+        async run(args: readonly string[], { cwd, onSnapshotRead }: ResticRun) {
+          await onSnapshotRead?.("1");
+          await step(`read ${args.includes("--parent") ? "changes" : "all"} of ${basename(cwd!)}`);
+          return { isComplete: true, snapshots: ["1"] };
+        },
+      },
+      async barrier(report?: Report) {
+        if (report?.atMs !== undefined) await step("all nodes pause");
+        return [];
+      },
+      destination: "nodes",
+      nowMs: () => this.nowMs,
+      signal,
+      log: silentLog,
+    });
+  }
+}
 
-    for await (const file of files.list("data")) await files.remove(file);
-    await assert.rejects(
-      new Restic(`${dir}/other`).run(["restore", "--no-lock", "--target", `${dir}/again`, snapshot], common),
-      /Cannot run "restic restore"/,
-    );
-  } finally {
-    await Deno.remove(dir, { recursive: true });
+Deno.test("the user of an image waits for the other nodes' pause, but for no reading", async () => {
+  using at = new Scene();
+  at.before = (step) => {
+    if (step === "all nodes pause") return until("it has its snapshot", () => at.steps.includes("take"));
+    if (step === "read changes of folder") {
+      return until("it resumes", () => at.steps.includes("resume image"));
+    }
+  };
+  await at.backUp(["folder", "image"]);
+  assert.deepEqual(at.steps, [
+    "read all of folder",
+    "pause image,folder",
+    "take",
+    "all nodes pause",
+    "resume image",
+    "read changes of folder",
+    "resume all",
+    "read all of snapshot",
+    "release",
+  ]);
+});
+
+Deno.test("a broken snapshot fails the backup with its reason, whatever restic says", async () => {
+  for (const isNoticed of [false, true]) {
+    using at = new Scene();
+    at.before = (step) => {
+      if (step !== "read all of snapshot") return;
+      at.broken.abort(new Error("the disk is nearly full"));
+      if (isNoticed) throw new Error("input/output error");
+    };
+    await assert.rejects(at.backUp(["image"]), /the disk is nearly full/);
+    assert.equal(at.steps.at(-1), "release");
   }
 });
 
-/** Creates a file of one byte, and maps it into memory. */
-function mapByte(path: string): Disposable & { bytes: Uint8Array } {
-  const [O_RDWR, PROT_READ_WRITE, MAP_SHARED] = [2, 3, 1];
-  Deno.writeFileSync(path, new Uint8Array(1));
-  const libc = openCLibrary({
-    open: { parameters: ["buffer", "i32"], result: "i32" },
-    close: { parameters: ["i32"], result: "i32" },
-    mmap: { parameters: ["pointer", "usize", "i32", "i32", "i32", "i64"], result: "pointer" },
-    munmap: { parameters: ["pointer", "usize"], result: "i32" },
-  });
-  const fd = libc.symbols.open(new TextEncoder().encode(`${path}\0`), O_RDWR);
-  const address = libc.symbols.mmap(null, 1n, PROT_READ_WRITE, MAP_SHARED, fd, 0n)!;
-  libc.symbols.close(fd);
-  return {
-    bytes: new Uint8Array(Deno.UnsafePointerView.getArrayBuffer(address, 1)),
-    [Symbol.dispose]() {
-      libc.symbols.munmap(address, 1n);
-      libc.close();
-    },
+Deno.test("a backup trusts timestamps only within one mount", async () => {
+  using at = new Scene();
+  const [first] = await at.backUp(["image"]);
+  await at.backUp(["image"], first);
+  assert(at.steps.includes("read changes of snapshot"));
+  at.lineage.mountId = "after a crash";
+  await at.backUp(["image"], first);
+  assert(at.steps.includes("read all of snapshot"));
+});
+
+Deno.test("a folder that was too large for a pause gets none until its passes are short", async () => {
+  using at = new Scene();
+  const isPaused = () => at.steps.includes("pause image,folder");
+  let slowStep = /of folder/;
+  at.before = (step) => {
+    if (!slowStep.test(step)) return;
+    at.nowMs += MAX_PAUSE_MS;
+    if (isPaused()) throw new RuntimeError("timeout", "the pause is over");
   };
-}
+  for (const isFirst of [true, false]) {
+    await assert.rejects(at.backUp(["folder", "image"]), /run "hypercore volume set folder --snapshots"/);
+    assert.equal(isPaused(), isFirst);
+  }
+  slowStep = /all of folder/;
+  await at.backUp(["folder", "image"]);
+});

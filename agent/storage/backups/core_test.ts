@@ -86,6 +86,17 @@ Deno.test("rule 8: a node makes a limited number of backups at the same time", (
   assert.deepEqual(schedule.due(all, 60_000), all.slice(-1));
 });
 
+Deno.test("the backups of one application leave a turn to the others", () => {
+  const schedule = new BackupSchedule();
+  const all = ["shop", "shop", "blog"].map((application, i) => ({
+    id: `${i}`,
+    application,
+    everyMs: 60_000,
+  }));
+  for (const each of all) schedule.start(each, { newestMs: 0, nowMs: 1 });
+  assert.deepEqual(schedule.due(all, 60_000), [all[0], all[2]]);
+});
+
 Deno.test("a restore point is a time of which all volumes have a backup", () => {
   assert.deepEqual(commonTimes([[30, 10, 10, 40, 9], [9, 10, 20, 30], [50, 30, 10, 9]]), [9, 10, 30]);
   assert.deepEqual(commonTimes([[10], [20]]), []);

@@ -8,8 +8,8 @@ export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
  */
 export const MAX_CONCURRENT_BACKUPS = 2;
 /**
- * Maximum number of a node's volumes in one backup. Each needs its own restic process while the workloads are paused. With
- * more, the backup fails.
+ * Maximum number of a node's volumes in one backup. Each needs its own snapshot or restic process while the workloads are
+ * paused. With more, the backup fails.
  */
 export const MAX_RESTORE_POINT_VOLUMES = 32;
 /** Time without progress after which a restic process is killed, in milliseconds. */
@@ -24,6 +24,8 @@ export const MAX_PAUSED_SILENCE_MS = 3_000;
  * then fails.
  */
 export const MAX_PAUSED_WAIT_MS = 5_000;
+/** Time for which a restore or the removal of a node waits for a backup of its volumes, milliseconds. The backup is then canceled. */
+export const MAX_BACKUP_WAIT_MS = 30_000;
 
 /** Grace period before an unreachable node that stores backups is replaced, in milliseconds. */
 export const REPLACE_PLACE_MS = 3_600_000;

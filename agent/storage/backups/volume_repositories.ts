@@ -12,6 +12,7 @@ import type { BackupPlan } from "../../spec/backup_plan.ts";
 import type { ListedVolume } from "../../workloads/volume_provider.ts";
 import type { BackedUpVolume, BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
 import { hasMoreBackups, includesAll, newestBackup, wouldLoseBackups } from "./catalog.ts";
+import type { VolumeBackup } from "./consistent_backup.ts";
 import { PRUNE_MS, REPLACE_PLACE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
@@ -159,8 +160,7 @@ export class VolumeRepositories {
   /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its restore point. {@linkcode complete} must follow. */
   async add(
     open: OpenRepository,
-    { snapshot, atMs, volumes, signal }: {
-      snapshot: string;
+    { snapshot, mount, atMs, volumes, signal }: VolumeBackup & {
       atMs: number;
       volumes: readonly string[];
       signal: AbortSignal;
@@ -170,6 +170,7 @@ export class VolumeRepositories {
     const { repository, volume, places: [first] } = open;
     const added = create(BackupSchema, {
       snapshot,
+      mount,
       atMs: BigInt(atMs),
       volumes: [...volumes],
       workload: volume.workload,
@@ -212,6 +213,14 @@ export class VolumeRepositories {
       if (old !== undefined && hasMoreBackups(old, catalog, keep)) continue;
       await this.remove({ volume: volume.id, nodeId }, repository);
     }
+  }
+
+  /** Deletes the data of failed backups, at most once per {@linkcode PRUNE_MS}. {@linkcode complete} includes this. */
+  async prune(open: OpenRepository, signal: AbortSignal): Promise<void> {
+    const { repository, places: [{ nodeId }] } = open;
+    // Not `open.catalog`, which is empty if the node has not sent it.
+    const catalog = await this.#options.repositoryNodes.change(nodeId, { repository }, { signal });
+    await this.#prune(open, catalog, signal);
   }
 
   /**

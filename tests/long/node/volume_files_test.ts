@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { backUpConsistently } from "../../../agent/storage/backups/consistent_backup.ts";
+import { backUpFolders } from "../../../agent/storage/backups/folder_backup.ts";
 import { RepositoryStore } from "../../../agent/storage/backups/repository_store.ts";
 import { Restic } from "../../../agent/storage/backups/restic.ts";
 import { packFiles, unpackFiles } from "../../../runtime/volumes/file_tools.ts";
@@ -156,8 +156,10 @@ seeded("a restore has the files of the moment of its backup", [2], async (scene)
   let parent: string | undefined, paused: Tree = {};
   for (let backup = 1; backup <= 2; backup++) {
     await files.keepChanging();
-    [parent] = (await backUpConsistently([{ ...common, volume: "pg", dir, parent }], {
+    [parent] = await backUpFolders([{ ...common, volume: "pg", dir, parent }], {
       restic,
+      destination: "nodes",
+      isUsed: true,
       nowMs: Date.now,
       signal,
       async whilePaused(work) {
@@ -165,7 +167,7 @@ seeded("a restore has the files of the moment of its backup", [2], async (scene)
         await work(signal);
         await files.change(30);
       },
-    })).snapshots;
+    });
   }
   const copy = await created(scene, (target) => restic.restore(parent!, { ...common, target }));
   assertSameTree(keptBy(byRestic, copy), keptBy(byRestic, paused));

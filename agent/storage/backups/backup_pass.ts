@@ -1,0 +1,54 @@
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { RepositoryFiles } from "./repository.ts";
+import type { Restic } from "./restic.ts";
+
+/** A volume, and the repository for its backup. */
+export interface VolumeSource {
+  volume: string;
+  /** Parent of the volume's `data` directory. */
+  dir: string;
+  repository: string;
+  files: RepositoryFiles;
+  password: string;
+  /** Id of the parent snapshot: restic reads only the files that have changed since then. If absent, restic reads all files. */
+  parent?: string;
+  /** Tags of the snapshot. */
+  tags?: readonly string[];
+}
+
+/** Backs up one volume with `restic backup`. Returns the id of the snapshot. */
+export async function backUpFiles(
+  { volume, dir, parent, tags = [], ...source }: VolumeSource,
+  { restic, signal, isDraft = false, onParentRead }: {
+    restic: Pick<Restic, "run">;
+    signal: AbortSignal;
+    /** Whether to accept an incomplete snapshot. Files can disappear while restic reads them. */
+    isDraft?: boolean;
+    /** Awaited before restic gets the parent snapshot, and thus before it reads any file. */
+    onParentRead?: () => Promise<void>;
+  },
+): Promise<string> {
+  const args = [
+    "backup",
+    "--host",
+    "hypercore",
+    ...parent === undefined ? ["--force"] : ["--parent", parent],
+    ...tags.flatMap((tag) => ["--tag", tag]),
+    "data",
+  ];
+  const onSnapshotRead = async (name: string) => {
+    if (name === parent) await onParentRead?.();
+  };
+  const { isComplete, snapshots } = await restic.run(args, {
+    ...source,
+    cwd: dir,
+    access: { readable: [`${dir}/data`] },
+    signal,
+    onSnapshotRead,
+  });
+  const snapshot = snapshots.at(-1);
+  if (snapshot === undefined || !(isComplete || isDraft)) {
+    throw new RuntimeError("failed", `Cannot back up volume "${volume}": some of its files cannot be read`);
+  }
+  return snapshot;
+}

@@ -1,0 +1,245 @@
+import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { exists, ignoreMissing, syncFileSystem } from "../../../runtime/lib/files.ts";
+import { runCommand } from "../../../runtime/lib/command.ts";
+import { sandboxed } from "../../../runtime/volumes/sandbox.ts";
+import { adviseSnapshots } from "../../spec/advice.ts";
+import { MAX_PAUSE_MS } from "../../spec/limits.ts";
+import { backUpFiles, type VolumeSource } from "./backup_pass.ts";
+import { MAX_PAUSED_SILENCE_MS } from "./limits.ts";
+import type { Restic } from "./restic.ts";
+
+/** Coarsest expected resolution of file timestamps, in milliseconds. */
+const TIME_STEP_MS = 1_000;
+/** Interval at which the nodes with the repositories are probed while the workload is paused, milliseconds. */
+const PROBE_MS = 250;
+/** Duration of a draft after which the last pass is expected to fit into the pause, milliseconds. */
+const SHORT_PASS_MS = MAX_PAUSE_MS / 2;
+
+/** Where a backup goes. The speed of a pass depends on it. */
+export type Destination = "nodes" | "offsite";
+
+export interface FolderBackupOptions {
+  restic: Pick<Restic, "run" | "forgetSnapshots">;
+  destination: Destination;
+  /** Runs `work` while the workloads that use the volumes are paused. Throws `timeout` after `MAX_PAUSE_MS`. */
+  whilePaused: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
+  /** Whether there are workloads to pause. Otherwise the last pass has no time limit. */
+  isUsed: boolean;
+  /** Awaited before the last pass. */
+  onDrafted?: () => Promise<unknown>;
+  /** Milliseconds since the epoch. */
+  nowMs: () => number;
+  signal: AbortSignal;
+}
+
+/** The changes of a plain folder cannot be read within the longest pause. */
+export class PauseTooLong extends RuntimeError {
+  constructor(readonly volume: string, options?: ErrorOptions) {
+    const reason = `it is a plain folder, whose changes take too long to read in a pause (the limit is ${
+      MAX_PAUSE_MS / 1000
+    } s)`;
+    super(
+      "precondition",
+      `Cannot back up volume "${volume}": ${reason}; ${adviseSnapshots(volume)}`,
+      options,
+    );
+  }
+}
+
+/** A copy of a folder that was made while its workloads ran. */
+interface Draft extends VolumeSource {
+  /** Id of its snapshot. */
+  parent: string;
+  /** Time of its start, milliseconds since the epoch. */
+  beganMs: number;
+  tookMs: number;
+}
+
+/**
+ * Backs up plain folders as of one point in time, and returns the ids of the snapshots in their order. Drafts copy the folders while the
+ * workloads run. The last pass copies the changes since then while the workloads are paused.
+ *
+ * Throws {@linkcode PauseTooLong} if that pass takes too long. From then on it throws that without a pause, until a draft is short.
+ */
+export async function backUpFolders(
+  sources: readonly VolumeSource[],
+  options: FolderBackupOptions,
+): Promise<string[]> {
+  const { restic, destination, isUsed, signal } = options;
+  const drafts = await draftUntilShort(sources, options);
+  if (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
+    for (const draft of drafts.toSorted((a, b) => b.tookMs - a.tookMs)) {
+      if (await exists(overrunMark(draft, destination))) throw new PauseTooLong(draft.volume);
+    }
+  }
+  for (const { repository } of drafts) await restic.forgetSnapshots(repository);
+  await options.onDrafted?.();
+  const snapshots = await lastPass(drafts, options);
+  for (const draft of drafts) {
+    // Pages that were dirty in the pause can change again without new timestamps, so the next backup must read their files too.
+    await markChanged(draft.dir, { sinceMs: draft.beganMs, signal, isLive: true });
+    await removeDraft(draft, signal);
+    const mark = overrunMark(draft, destination);
+    if (await exists(mark)) await Deno.remove(mark);
+  }
+  return snapshots;
+}
+
+/** Repeats the drafts until they are short, or no longer halve. What changes during a long one may be too much for a pause. */
+async function draftUntilShort(
+  sources: readonly VolumeSource[],
+  options: FolderBackupOptions,
+): Promise<Draft[]> {
+  const { isUsed, signal } = options;
+  let drafts = await draftAll(sources, options);
+  while (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
+    const before = drafts;
+    for (const { dir, beganMs } of before) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
+    // Otherwise the marked files would count as changed during the next draft too.
+    await sleep(TIME_STEP_MS, signal);
+    drafts = await draftAll(before, options);
+    for (const draft of before) await removeDraft(draft, signal);
+    if (durationOf(drafts) > durationOf(before) / 2) break;
+  }
+  return drafts;
+}
+
+async function draftAll(
+  sources: readonly VolumeSource[],
+  { restic, nowMs, signal }: FolderBackupOptions,
+): Promise<Draft[]> {
+  const beganMs = nowMs(), drafts: Draft[] = [];
+  // Flushes dirty pages of memory-mapped files. Writes to a page that is already dirty do not update the file's timestamps, so
+  // restic would miss them.
+  for (const { dir } of sources) await syncFileSystem(`${dir}/data`, signal);
+  for (const source of sources) {
+    const startMs = nowMs();
+    const parent = await backUpFiles(source, { restic, signal, isDraft: true });
+    drafts.push({ ...source, parent, beganMs, tookMs: nowMs() - startMs });
+  }
+  return drafts;
+}
+
+/**
+ * Copies the changes since the drafts in a pause. To shorten it, restic starts before the pause. It blocks when it requests the snapshot
+ * of the draft, because the response is delayed until the workloads are paused.
+ */
+async function lastPass(drafts: readonly Draft[], options: FolderBackupOptions): Promise<string[]> {
+  const { restic, destination, whilePaused, nowMs } = options;
+  const failed = new AbortController();
+  using scope = new AbortScope([options.signal, failed.signal]);
+  const { signal } = scope;
+  const paused = Promise.withResolvers<void>();
+  paused.promise.catch(() => {}); // the passes report it
+  const unfinished = new Set(drafts.toSorted((a, b) => b.tookMs - a.tookMs));
+  const passes = drafts.map((draft) => {
+    const started = Promise.withResolvers<void>();
+    const onParentRead = () => {
+      started.resolve();
+      return paused.promise;
+    };
+    const done = backUpFiles(draft, { restic, signal, onParentRead }).then((snapshot) => {
+      unfinished.delete(draft);
+      return snapshot;
+    });
+    return { started: started.promise, done };
+  });
+  const all = Promise.all(passes.map(({ done }) => done));
+  all.catch(() => {}); // awaited below
+  let pausedAtMs = Infinity;
+  try {
+    // Fails if restic ends before it has requested the parent snapshot.
+    await Promise.all(passes.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
+    await whilePaused(async (pauseSignal) => {
+      using watch = watchRepositories(drafts);
+      using pause = new AbortScope([pauseSignal, watch.lost, signal]);
+      pausedAtMs = nowMs();
+      for (const { dir, beganMs } of drafts) {
+        await untilAborted(markChanged(dir, { sinceMs: beganMs, signal: pause.signal }), pause.signal);
+      }
+      paused.resolve();
+      await untilAborted(all, pause.signal);
+    });
+    return await all;
+  } catch (cause) {
+    // Whatever has ended the pause: the limit of another node may have been reached first.
+    const slow = nowMs() - pausedAtMs > SHORT_PASS_MS ? [...unfinished] : [];
+    paused.reject(cause);
+    failed.abort(cause);
+    await Promise.allSettled(passes.map(({ done }) => done));
+    for (const draft of slow) {
+      await Deno.writeTextFile(overrunMark(draft, destination), "").catch(ignoreMissing);
+    }
+    const isTimeout = cause instanceof RuntimeError && cause.code === "timeout";
+    throw isTimeout && slow.length > 0 ? new PauseTooLong(slow[0].volume, { cause }) : cause;
+  }
+}
+
+/** Returns the path of the file that exists if a folder's latest pause was too long. It is empty, so that it fits on a full disk. */
+function overrunMark({ dir }: VolumeSource, destination: Destination): string {
+  return `${dir}/pause-exceeded-${destination}`;
+}
+
+/** Returns the time that drafts have taken together, milliseconds. */
+function durationOf(drafts: readonly Draft[]): number {
+  return drafts.reduce((sum, { tookMs }) => sum + tookMs, 0);
+}
+
+function removeDraft({ files, parent }: Draft, signal: AbortSignal): Promise<void> {
+  return files.remove({ type: "snapshots", name: parent }, signal);
+}
+
+/**
+ * Probes the repositories until disposal. `lost` aborts if one fails or is silent for {@linkcode MAX_PAUSED_SILENCE_MS}. Restic would
+ * wait and retry, and keep the workload paused meanwhile.
+ */
+function watchRepositories(sources: readonly VolumeSource[]): Disposable & { lost: AbortSignal } {
+  const [lost, ended] = [new AbortController(), new AbortController()];
+  const probe = async ({ files }: VolumeSource) => {
+    for (;;) {
+      using scope = new AbortScope([ended.signal], { timeoutMs: MAX_PAUSED_SILENCE_MS, ignoresStalls: true });
+      await untilAborted(Array.fromAsync(files.list("config", scope.signal)), scope.signal);
+      await sleep(PROBE_MS, ended.signal);
+    }
+  };
+  for (const source of sources) {
+    probe(source).catch((cause) => {
+      const message = `Cannot back up volume "${source.volume}": the node for its backups does not answer`;
+      lost.abort(new RuntimeError("unavailable", message, { cause }));
+    });
+  }
+  return { lost: lost.signal, [Symbol.dispose]: () => ended.abort() };
+}
+
+function tooEarly(): never {
+  throw new RuntimeError("failed", "Cannot back up volumes: restic has compared the files before the pause");
+}
+
+/**
+ * Updates the inode change time (ctime) of files that have changed since `sinceMs`, so that restic reads them again. Without this,
+ * restic could miss a second change with the same timestamp.
+ */
+async function markChanged(
+  dir: string,
+  { sinceMs, signal, isLive = false }: {
+    sinceMs: number;
+    signal: AbortSignal;
+    /** Whether the workload runs, and may remove files meanwhile. */
+    isLive?: boolean;
+  },
+): Promise<void> {
+  const since = `@${((sinceMs - TIME_STEP_MS) / 1000).toFixed(3)}`;
+  // `-execdir` and `-h`, because a running workload could replace a part of a path by a symbolic link.
+  const touch = [isLive ? "-execdir" : "-exec", "touch", "-a", "-c", "-h", "--", "{}", "+"];
+  const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
+  const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // `-execdir` refuses a PATH with a relative directory
+  const { code, stderr } = await runCommand({
+    ...sandboxed({ program: "find", args }, { writable: [`${dir}/data`] }),
+    env,
+    signal,
+    timeoutMs: Infinity,
+  });
+  if (code === 0 || (isLive && code === 1)) return;
+  throw new RuntimeError("failed", `Cannot run "find": ${stderr.trim().split("\n")[0]}`);
+}
