@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import type { TestNode } from "./nodes.ts";
+import { MemoryImage } from "../../runtime/mirror/testing/memory_image.ts";
 
 /** Runs a command line, and returns all its output as one line. */
 async function cli({ running }: TestNode, line: string): Promise<string> {
@@ -17,9 +19,35 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
   const set = (count: number) => cli(holder, `volume set ${VOLUME} --min-copies ${count}`);
   await shop.commit(holder, "first");
 
-  await t.step("a restore keeps the minimum", async () => {
+  await t.step("a restore has the minimum before it stops the database, and keeps it", async () => {
+    const photo = `${holder.dataDir}/volumes/${VOLUME}/data/photo`, photoBytes = 4 << 20;
+    Deno.writeFileSync(photo, new Uint8Array(photoBytes).fill(1));
     await cli(holder, "backup shop");
-    await cli(holder, "restore shop");
+    Deno.removeSync(photo);
+    await shop.commit(holder, "replaced");
+
+    using stack = new DisposableStack();
+    const { prototype, prototype: { write } } = MemoryImage, written = { running: 0, stopped: 0 };
+    stack.defer(() => void (prototype.write = write));
+    prototype.write = function (blocks, data) {
+      written[shop.runsOn(holder) ? "running" : "stopped"] += data.length;
+      return write.call(this, blocks, data);
+    };
+    const others = shop.nodes.filter((node) => node !== holder).map((node) => shop.blocksOf(node));
+    for (const blocks of others) blocks.lacking = "no room";
+    assert.match(await cli(holder, "restore shop"), /only 1 of the 2 copies .*n.: no room.*--min-copies 1/);
+    assert.deepEqual(written, { running: 0, stopped: 0 });
+
+    for (const blocks of others) blocks.lacking = undefined;
+    const [, kept] = /kept as (\S+)/.exec(await cli(holder, "restore shop"))!;
+    assert(written.running > 2 * photoBytes && written.stopped < photoBytes / 2, JSON.stringify(written));
+    Deno.removeSync(photo);
+    assert.deepEqual(shop.rows(holder), ["first"]);
+    await until(
+      "the old image is a volume",
+      () => existsSync(`${holder.dataDir}/volumes/${kept}/data/replaced`),
+    );
+    await cli(holder, `volume remove ${kept}`);
     assert.match(await cli(holder, "volume list"), /restored as of.*writes need 2\): n. in sync, n. in sync/);
     assert.match(await cli(holder, "volume list"), /has the short path: its copies are in memory/);
   });

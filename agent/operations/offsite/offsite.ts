@@ -15,6 +15,7 @@ import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records
 import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
 import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
+import { wantsImage } from "../../storage/volumes/core/mirroring.ts";
 
 export interface OffsiteOptions {
   dataDir: string;
@@ -152,10 +153,14 @@ export class Offsite {
     await using repository = await this.#open(nameOrId, signal);
     const snapshots = await repository.list();
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
-    const { content, atMs } = await this.#openBackup(volume, { repository, snapshots, atMs: wantedMs });
+    const { content, atMs, isImage } = await this.#openBackup(volume, {
+      repository,
+      snapshots,
+      atMs: wantedMs,
+    });
     const isTaken = volumeRecords.holders(volume.name).length > 0;
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
-    await volumes.create(name, content);
+    await volumes.create(name, content, { isImage });
     return { name, atMs };
   }
 
@@ -204,11 +209,14 @@ export class Offsite {
     return saved;
   }
 
-  async #openBackup({ id, name }: BackedUpVolume, search: BackupSearch): Promise<Omit<Restore, "register">> {
+  async #openBackup(
+    { id, name }: BackedUpVolume,
+    search: BackupSearch,
+  ): Promise<Omit<Restore, "register"> & { isImage: boolean }> {
     const saved = await this.#findSaved({ id, name }, search), { repository } = search;
     const { snapshot, workload, target } = saved;
     const sizeBytes = await repository.sizeOf(snapshot);
-    const fill = async (dir: string) => {
+    const fill = async (dir: string, signal?: AbortSignal) => {
       await using again = await TargetRepository.open(repository.target, {
         dir: this.#options.dir,
         signal: repository.signal,
@@ -217,9 +225,13 @@ export class Offsite {
         kind: "restore",
         totalBytes: sizeBytes,
       });
-      await again.restore(snapshot, dir, { onProgress: operation.report });
+      await again.restore(snapshot, dir, { onProgress: operation.report, signal });
     };
-    return { atMs: Number(saved.atMs), content: { workload, target, sizeBytes, fill } };
+    return {
+      atMs: Number(saved.atMs),
+      isImage: wantsImage(saved.mirroring),
+      content: { workload, target, sizeBytes, fill },
+    };
   }
 
   /** Creates the repository of a target, or checks that this cluster may write to the existing one. */

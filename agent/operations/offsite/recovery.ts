@@ -133,7 +133,6 @@ export class Recovery {
       });
       const { mirrors } = this.#options.volumes.copies;
       outcome.warnings.push(...await mirrors?.fitMinCopies(Object.keys(outcome.volumesAtMs)) ?? []);
-      await mirrors?.convertRestored(Object.keys(outcome.volumesAtMs), { isReserved: false });
       return { outcome, applications: await this.#complete(run) };
     } catch (cause) {
       if (!hasChanged) throw cause;
@@ -156,13 +155,13 @@ export class Recovery {
         );}
       if (present.has(id)) continue;
       const sizeBytes = snapshot === "" ? 0 : await repository.sizeOf(snapshot);
-      const fill = async (dir: string) => {
+      const fill = async (dir: string, signal?: AbortSignal) => {
         onStep(`downloading volume ${name}`);
         using operation = this.#options.volumes.operations.begin(name, {
           kind: "restore",
           totalBytes: sizeBytes,
         });
-        await repository.restore(snapshot, dir, { onProgress: operation.report });
+        await repository.restore(snapshot, dir, { onProgress: operation.report, signal });
       };
       const content = snapshot === "" ? undefined : { workload, target, sizeBytes, fill };
       const settings = content && volume.mirroring;

@@ -67,7 +67,7 @@ export interface TargetRepositoryOptions {
   signal: AbortSignal;
 }
 
-type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "onStdout" | "timeoutMs">> & {
+type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "onStdout" | "timeoutMs" | "signal">> & {
   /** Confines restic: the only directory that it can change, besides its cache. */
   writable?: string;
   /** Path of a local repository that the command uses too. */
@@ -181,10 +181,10 @@ export class TargetRepository implements AsyncDisposable {
   async restore(
     snapshot: string,
     dir: string,
-    { onProgress }: { onProgress?: OnProgress } = {},
+    { onProgress, signal }: { onProgress?: OnProgress; signal?: AbortSignal } = {},
   ): Promise<void> {
     const watch = onProgress && watchRestore(onProgress);
-    await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir), watch });
+    await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir), watch, signal });
   }
 
   /** Restores a snapshot of {@linkcode writeFile} into the directory of the working directory that is named after it. */
@@ -196,11 +196,11 @@ export class TargetRepository implements AsyncDisposable {
 
   async #restore(
     snapshot: string,
-    { dir, writable, watch }: Run & { dir: string; writable: string },
+    { dir, writable, ...run }: Run & { dir: string; writable: string },
   ): Promise<void> {
     await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], {
       writable,
-      watch,
+      ...run,
     })
       .catch(
         (error) => {
@@ -267,10 +267,10 @@ export class TargetRepository implements AsyncDisposable {
     throw resticFailure(result.stderr, this.target);
   }
 
-  async #spawn(args: readonly string[], { env, writable, source, watch, ...run }: Run) {
+  async #spawn(args: readonly string[], { env, writable, source, watch, signal, ...run }: Run) {
     const { url, credentials, recoveryKey } = this.target;
     const hopeless = new AbortController();
-    using scope = new AbortScope([this.signal, hopeless.signal]);
+    using scope = new AbortScope([this.signal, signal, hopeless.signal]);
     const isSftp = parseTargetAddress(url).kind === "sftp";
     const ssh = isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [];
     const command = { program: "restic", args: ["--quiet", ...ssh, ...args] };

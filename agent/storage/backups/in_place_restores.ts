@@ -1,4 +1,4 @@
-import type { RestoreTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
+import type { JointReport, RestoreTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -7,44 +7,32 @@ import { retry } from "../../../runtime/lib/retry.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { Replacement, Replacements } from "../volumes/replacements.ts";
 import type { Restore } from "../volumes/restores.ts";
-import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { isRegister, plain, type VolumeRecords } from "../volumes/volume_records.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
 import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
 import type { Restorer } from "./restorer.ts";
+import type { Offer } from "../volumes/core/restore_steps.ts";
 
-/** First and longest delay before a holder asks the others again, or repeats a failed step, milliseconds. */
+/** First and longest delay before a holder repeats a failed step, milliseconds. */
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
 /** Time for which a step is retried before the client is told that the restore continues in the background, milliseconds. */
 const PATIENCE_MS = 60_000;
 /** Round after which the holders have all data, and stop the workloads. */
-const STAGED_ROUND = 2;
+const STAGED_ROUND = 4;
 
 export interface InPlaceRestoresOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "suspendUsers" | "resumeUsers" | "awaitUsers">;
   replacements: Replacements;
-  copies: { readonly mirrors?: Pick<MirroredVolumes, "convertRestored" | "awaitCopies"> };
+  copies: { readonly mirrors?: Pick<MirroredVolumes, "awaitCopies"> };
   volumeRecords: Pick<VolumeRecords, "get">;
   restorer: Pick<Restorer, "open">;
   backups: Pick<Backups, "whileLocked" | "restored">;
   connect: Connect;
-  /** Asks another node how far it is with a restore. */
-  askState: (nodeId: string, call: { id: string; signal: AbortSignal }) => Promise<RestoreState>;
-  isRevoked: (nodeId: string) => boolean;
   log: Log;
 }
-
-/**
- * State of a holder in the two-phase commit of a restore:
- *
- * - `staging`: it is copying the data, and may still abort
- * - `prepared`: it has the data on disk, has stopped the workloads, and has durably voted to commit
- * - `committed`: it has durably recorded that all holders were prepared
- * - `unknown`: it has aborted, or has finished and knows that no holder is still prepared
- */
-export type RestoreState = "staging" | "prepared" | "committed" | "unknown";
 
 export interface RestoredInPlace {
   /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
@@ -57,12 +45,11 @@ export interface RestoredInPlace {
  * Rolls volumes back to a restore point on the nodes that hold them: all, or none. Their workloads run while the data is copied, and
  * are then stopped until the holder knows the outcome, also across restarts of its agent.
  *
- * This is a two-phase commit: the restore is committed if all holders are prepared. They find that out by asking each other, so it
- * needs neither the client nor the node that began it.
+ * One joint step of all registers decides. A holder that loses contact with the others voids its offer unless that step was faster, so it
+ * waits only for a majority. A failover does the same for a holder that has died.
  */
 export class InPlaceRestores implements AsyncDisposable {
   readonly #options: InPlaceRestoresOptions;
-  readonly #states = new Map<string, RestoreState>();
   readonly #loaded = Promise.withResolvers<void>();
   readonly #running = new Set<Promise<unknown>>();
   readonly #closing = new AbortController();
@@ -74,18 +61,13 @@ export class InPlaceRestores implements AsyncDisposable {
   /** Reserves the volumes of an earlier agent's unfinished restores, before any can be mounted. Returns a function that resumes the restores. */
   async load(): Promise<() => void> {
     const { replacements } = this.#options;
-    const found: { replacement: Replacement; isPending: boolean }[] = [];
-    for (const { replacement, state } of await replacements.load()) {
-      this.#states.set(replacement.id, state);
-      const isPending = await replacements.isPending(replacement.id);
-      if (isPending) replacements.reserve(replacement);
-      found.push({ replacement, isPending });
-    }
+    const found = await replacements.load();
+    for (const replacement of found) replacements.reserve(replacement);
     this.#loaded.resolve();
     return () => {
-      for (const { replacement, isPending } of found) {
-        this.#options.backups.restored(replacement.volumes.map(({ name }) => name));
-        this.#track<unknown>(isPending ? this.#finish(replacement, () => {}) : this.#forget(replacement));
+      for (const replacement of found) {
+        // A sleeping workload may have mounted the old data.
+        this.#track(this.#retry(() => this.#suspend(replacement)).then(() => this.#finish(replacement)));
       }
     };
   }
@@ -102,7 +84,15 @@ export class InPlaceRestores implements AsyncDisposable {
     const tasks = new Map(Object.values(holders).map((nodeId) => [nodeId, { order }]));
     let mayCommit = false;
     const onRound = (round: number) => mayCommit = round >= STAGED_ROUND;
-    const reports = await runJointly(tasks, { connect: this.#options.connect, onRound, signal }).catch(
+    const run = async () => {
+      // Once workloads stop, the restore goes on without its client.
+      const canceled = new AbortController();
+      signal.throwIfAborted();
+      signal.addEventListener("abort", () => mayCommit || canceled.abort(signal.reason));
+      using scope = new AbortScope([canceled.signal, this.#closing.signal]);
+      return await runJointly(tasks, { connect: this.#options.connect, onRound, signal: scope.signal });
+    };
+    const reports = await untilAborted(this.#track(run()), signal).catch(
       (cause) => {
         if (!mayCommit || (cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
         const message = `Cannot follow the restore to its end (${reasonOf(cause)}): ` +
@@ -116,15 +106,9 @@ export class InPlaceRestores implements AsyncDisposable {
     };
   }
 
-  /** Does this node's part of a restore. Once it is prepared, that continues without the leading node. */
+  /** Does this node's part of a restore. Its workloads start again also without the leading node. */
   takePart(task: RestoreTask, participant: Participant): Promise<Report> {
     return this.#track(this.#takePart(task, participant));
-  }
-
-  /** Returns how far this node is with a restore. */
-  async stateOf(id: string, signal: AbortSignal): Promise<RestoreState> {
-    await untilAborted(this.#loaded.promise, signal);
-    return this.#states.get(id) ?? "unknown";
   }
 
   /** Leaves the volumes of undecided restores reserved. */
@@ -145,33 +129,49 @@ export class InPlaceRestores implements AsyncDisposable {
       throw new RuntimeError("precondition", `Cannot restore volume "${each.slice(0, 64)}": it was removed`);
     });
     const names = registers.map(({ name }) => name);
+    const barrier = (report?: Report) => untilAborted(participant.barrier(report), signal);
+    using kept = new DisposableStack();
     const work = async () => {
-      await untilAborted(participant.barrier(), signal);
+      await barrier();
       const restores: Restore[] = [];
       for (const register of registers) {
         restores.push({ register, ...await restorer.open(register, { atMs, isExact: true, signal }) });
       }
-      const replacement = { id, atMs, holders, volumes: await replacements.stage(id, restores) };
-      await untilAborted(participant.barrier(), signal);
-      await this.#prepare(replacement);
-      return replacement;
+      await replacements.check(restores);
+      await barrier();
+      const replacement = { id, atMs, volumes: await replacements.stage(restores, { id, kept, signal }) };
+      await barrier();
+      // The other holders may have copied for hours.
+      await replacements.recheck(replacement, signal);
+      await barrier();
+      return { replacement, offers: await this.#offer(replacement) };
     };
-    this.#states.set(id, "staging");
-    const replacement = await backups.whileLocked(names, { work, signal }).catch(async (error) => {
-      this.#states.delete(id);
-      await replacements.drop(id);
-      throw error;
-    });
+    const { replacement, offers } = await backups.whileLocked(names, { work, signal }).catch(
+      async (error) => {
+        await replacements.drop(id);
+        throw error;
+      },
+    );
+    let reason = "a volume has changed its node or its copies meanwhile";
+    const explain = (error: unknown) => void (reason = reasonOf(error));
+    await barrier({ offers }).then(async (reports) => {
+      // Only one, because concurrent joint steps undo each other.
+      if (nodeId === Object.values(holders).sort()[0]) {
+        await replacements.commit(offersIn(reports)).catch(explain);
+      }
+      await barrier();
+    }).catch(explain);
     const stalled = Promise.withResolvers<never>();
     const keptAs = await Promise.race([
       this.#track(this.#finish(replacement, stalled.reject)),
       stalled.promise,
     ]);
-    const taken = names.find((name) => !(name in keptAs));
-    if (taken !== undefined) {
-      const reason =
-        "another node has taken it meanwhile, while other volumes may be restored; repeat the restore";
-      throw new RuntimeError("precondition", `Cannot restore volume "${taken}": ${reason}`);
+    const left = names.find((name) => !(name in keptAs));
+    if (left !== undefined) {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot restore volume "${left}": ${reason}; repeat the restore`,
+      );
     }
     const problems = await Promise.all([
       manager.awaitUsers(names, signal),
@@ -180,65 +180,33 @@ export class InPlaceRestores implements AsyncDisposable {
     return { keptAs, problems: problems.flat() };
   }
 
-  /** Stops the workloads, and stores that. After a failure they start again. */
-  async #prepare(replacement: Replacement): Promise<void> {
+  /** Stops the workloads, and returns the offers of their volumes. After a failure they start again. */
+  async #offer(replacement: Replacement): Promise<Offer[]> {
     const { replacements } = this.#options;
     replacements.reserve(replacement);
     try {
       await this.#suspend(replacement);
-      await replacements.prepare(replacement);
+      return await replacements.offer(replacement);
     } catch (error) {
       await this.#retry(() => replacements.drop(replacement.id));
       await this.#resume(replacement);
       throw error;
     }
-    this.#states.set(replacement.id, "prepared");
   }
 
-  /**
-   * Follows the decision about a prepared restore, and starts the workloads again. Returns {@linkcode RestoredInPlace.keptAs}. Throws
-   * `precondition` after an abort.
-   */
+  /** Follows the decision of the registers, and starts the workloads again. Returns {@linkcode RestoredInPlace.keptAs}; empty after an abort. */
   async #finish(
     replacement: Replacement,
-    onStall: (error: unknown) => void,
+    onStall?: (error: unknown) => void,
   ): Promise<Record<string, string>> {
-    const { replacements, copies, backups } = this.#options;
-    const { id, volumes } = replacement;
-    const decide = async () => {
-      const decision = decideRestore(await this.#askOthers(replacement));
-      if (decision !== undefined) return decision;
-      throw new RuntimeError("unavailable", "Cannot commit the restore: another node is not ready");
-    };
-    if (this.#states.get(id) === "prepared" && await this.#retry(decide, onStall) === "abort") {
-      await this.#retry(() => replacements.drop(id));
-      this.#states.delete(id);
-      await this.#resume(replacement);
-      const reason = "another node could not take part, and nothing was changed";
-      throw new RuntimeError("precondition", `Cannot restore the volumes: ${reason}`);
-    }
-    const keptAs = {};
+    const { replacements, backups } = this.#options, keptAs = {};
     await this.#retry(async () => {
-      await replacements.commit(id);
-      this.#states.set(id, "committed");
-      // After a restart of the agent, a sleeping workload may have mounted the old data.
-      await this.#suspend(replacement);
-      await replacements.swap(replacement, keptAs);
+      await replacements.finish(replacement, keptAs);
+      await replacements.drop(replacement.id);
     }, onStall);
-    const names = volumes.map(({ name }) => name);
-    await copies.mirrors?.convertRestored(names, { isReserved: true });
-    backups.restored(names);
+    backups.restored(replacement.volumes.map(({ name }) => name));
     await this.#resume(replacement);
-    this.#track(this.#forget(replacement));
     return keptAs;
-  }
-
-  async #forget(replacement: Replacement): Promise<void> {
-    await this.#retry(async () => {
-      if (!mayForgetRestore(await this.#askOthers(replacement))) throw new Error("another node is not ready");
-      await this.#options.replacements.drop(replacement.id);
-    });
-    this.#states.delete(replacement.id);
   }
 
   #suspend({ volumes }: Replacement): Promise<void> {
@@ -251,24 +219,6 @@ export class InPlaceRestores implements AsyncDisposable {
   async #resume(replacement: Replacement): Promise<void> {
     this.#options.replacements.release(replacement);
     await this.#options.manager.resumeUsers(replacement.volumes.map(({ name }) => name));
-  }
-
-  /** Returns the states of the other holders. An unreachable one that has lost its volumes can never commit, and counts as aborted. */
-  #askOthers({ id, holders }: Replacement): Promise<(RestoreState | undefined)[]> {
-    const { nodeId: selfId, askState, isRevoked, volumeRecords } = this.#options;
-    const isLost = (nodeId: string) =>
-      isRevoked(nodeId) ||
-      Object.keys(holders).some((each) =>
-        holders[each] === nodeId && volumeRecords.get(each)?.holder !== nodeId
-      );
-    const others = [...new Set(Object.values(holders))].filter((nodeId) => nodeId !== selfId);
-    return Promise.all(
-      others.map((nodeId) =>
-        askState(nodeId, { id, signal: this.#closing.signal }).catch(() =>
-          isLost(nodeId) ? "unknown" as const : undefined
-        )
-      ),
-    );
   }
 
   /** Repeats `step` until it succeeds. Throws only if the agent stops. */
@@ -297,13 +247,10 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 }
 
-/** Returns the decision of a prepared holder; undefined if it must wait. `others` has undefined for those that do not answer. */
-function decideRestore(others: readonly (RestoreState | undefined)[]): "commit" | "abort" | undefined {
-  if (others.includes("committed") || others.every((state) => state === "prepared")) return "commit";
-  return others.includes("unknown") ? "abort" : undefined;
-}
-
-/** Reports whether a holder may forget a committed restore. A holder that is still prepared would mistake its `unknown` for an abort. */
-function mayForgetRestore(others: readonly (RestoreState | undefined)[]): boolean {
-  return others.every((state) => state === "committed" || state === "unknown");
+/** Returns the offers of all holders. Throws `invalid` for a malformed one. */
+function offersIn(reports: readonly JointReport[]): Offer[] {
+  return reports.flatMap(({ offers }) => offers.map(plain)).map(({ register, ...offer }) => {
+    if (isRegister(register)) return { ...offer, register };
+    throw new RuntimeError("invalid", "another node has sent a malformed register");
+  });
 }

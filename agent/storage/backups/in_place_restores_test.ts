@@ -8,12 +8,13 @@ import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { type Connect, takePart } from "./joint_run.ts";
 import { Restorer, type RestorerOptions } from "./restorer.ts";
+import { takeBack } from "../volumes/core/epochs.ts";
 
 const AT_MS = 1_000;
 /** Names of the volumes, by their holder. */
 const VOLUMES: Record<string, string[]> = { n1: ["db"], n2: ["files", "logs"] };
 /** The places at which a test can intervene, in the order of a restore. */
-const STEPS = ["fill", "suspend", "prepared", "committed", "set aside", "resume"] as const;
+const STEPS = ["fill", "suspend", "offered", "committed", "set aside", "resume"] as const;
 type Step = typeof STEPS[number];
 
 /** Two holders and a third voter. Their volumes have the text "new", and their backups "old". */
@@ -21,8 +22,7 @@ async function scene() {
   const at = await volumeScene();
   const nodes = new Map<string, VolumeNode & { inPlace: InPlaceRestores; killed: AbortController }>();
   const hooks: { on?: (nodeId: string, step: Step) => Promise<void> | void } = {};
-  const revoked = new Set<string>(), suspended = new Set<string>();
-  const unanswered: string[] = [];
+  const suspended = new Set<string>();
   const unreachable = (nodeId: string) => new RuntimeError("unavailable", `Cannot reach node "${nodeId}"`);
   const connect: Connect = async function* (nodeId, { orders, signal }) {
     const { inPlace, killed } = nodes.get(nodeId)!;
@@ -35,12 +35,15 @@ async function scene() {
   };
   const start = async (nodeId: string) => {
     const node = await at.open(nodeId);
-    const reach = async (step: Step) => await hooks.on?.(nodeId, step);
+    const killed = new AbortController();
+    const reach = async (step: Step) =>
+      await (killed.signal.aborted ? new Promise<void>(() => {}) : hooks.on?.(nodeId, step));
     const { store, volumes: { replacements } } = node;
-    const after = <A extends unknown[]>(step: Step, work: (...args: A) => Promise<void>) => (...args: A) =>
-      work(...args).then(() => reach(step));
-    replacements.prepare = after("prepared", replacements.prepare.bind(replacements));
-    replacements.commit = after("committed", replacements.commit.bind(replacements));
+    const after = <A extends unknown[], R>(step: Step, work: (...args: A) => Promise<R>) => (...args: A) =>
+      work(...args).then((result) => reach(step).then(() => result));
+    const finish = replacements.finish.bind(replacements);
+    replacements.offer = after("offered", replacements.offer.bind(replacements));
+    replacements.finish = (...args) => reach("committed").then(() => finish(...args));
     store.rename = after("set aside", store.rename.bind(store));
     const inPlace = new InPlaceRestores({
       nodeId,
@@ -60,14 +63,9 @@ async function scene() {
         restored() {},
       },
       connect,
-      askState: (other, { id, signal }) => {
-        if (!nodes.has(other)) unanswered.push(other);
-        return nodes.get(other)?.inPlace.stateOf(id, signal) ?? Promise.reject(unreachable(other));
-      },
-      isRevoked: (other) => revoked.has(other),
       log: silentLog,
     });
-    nodes.set(nodeId, { ...node, inPlace, killed: new AbortController() });
+    nodes.set(nodeId, { ...node, inPlace, killed });
     const proceed = await inPlace.load();
     await node.volumes.join(node.cluster);
     proceed();
@@ -79,6 +77,7 @@ async function scene() {
   const registers = () =>
     nodes.get("n3")!.registers.records.registers().filter(({ name }) => !name.includes("-"));
   await until("each volume has three voters", () => registers().every(({ voters }) => voters.length === 3));
+  const firstCopies = registers().map(({ copyId }) => copyId);
   const holders = Object.fromEntries(registers().map(({ id, holder }) => [id, holder]));
 
   /** Returns the texts that workloads on a node would get, with `-` for a volume that they cannot mount. */
@@ -94,8 +93,6 @@ async function scene() {
     away: at.away,
     nodes,
     hooks,
-    revoked,
-    unanswered,
     suspended,
     start,
     textsOn,
@@ -134,9 +131,9 @@ async function scene() {
         for (const { path } of await aside()) assert.equal(await Deno.readTextFile(`${path}/text`), "new");
         assert.deepEqual(
           registers().filter(({ holder }) => holder === nodeId).map((
-            { epoch, restoredAtMs },
-          ) => [epoch, restoredAtMs]),
-          names.map(() => text === "old" ? [2, AT_MS] : [1, 0]),
+            { copyId, restoredAtMs },
+          ) => [firstCopies.includes(copyId), restoredAtMs]),
+          names.map(() => text === "old" ? [false, AT_MS] : [true, 0]),
         );
       }
     },
@@ -165,6 +162,7 @@ Deno.test("a restore in place begins the next epoch, and keeps the replaced data
   assert.deepEqual(problems, []);
   assert.match(Object.values(keptAs).sort().join(), /^db-[0-9-]{15},files-[0-9-]{15},logs-[0-9-]{15}$/);
   await at.hasEnded("old");
+  assert.deepEqual(at.registers().map(({ epoch }) => epoch), [2, 2, 2]);
   assert(at.nodes.get("n1")!.notes.some((text) => text.startsWith('volume "db" is restored as of 1970')));
   assert.deepEqual(at.nodes.get("n1")!.evicted, []);
 });
@@ -173,7 +171,7 @@ Deno.test("all volumes are restored or none, at whichever step a holder dies", a
   for (const step of STEPS) {
     await t.step(step, async () => {
       await using at = await scene();
-      const isDecided = STEPS.indexOf(step) >= STEPS.indexOf("prepared");
+      const isDecided = STEPS.indexOf(step) >= STEPS.indexOf("committed");
       const killed = at.killAt("n2", step);
       await assert.rejects(
         at.restore(),
@@ -181,6 +179,8 @@ Deno.test("all volumes are restored or none, at whichever step a holder dies", a
       );
       await killed;
       if (isDecided) assert.notEqual(await at.textsOn("n1"), "new");
+      // The other holder does not wait for it.
+      await at.hasEnded(isDecided ? "old" : "new", ["n1"]);
       await at.start("n2");
       if (isDecided) assert.doesNotMatch(await at.textsOn("n2"), /new/);
       await at.hasEnded(isDecided ? "old" : "new");
@@ -223,15 +223,15 @@ Deno.test("a restore changes nothing if a holder cannot take part", async (t) =>
   });
 });
 
-Deno.test("a prepared holder waits for a silent one until that is revoked", async () => {
+Deno.test("no volume is restored if one begins another epoch after its offer", async () => {
   await using at = await scene();
-  const killed = at.killAt("n2", "suspend");
-  await assert.rejects(at.restore());
-  await killed;
-  await until("n1 has asked again", () => at.unanswered.length > 1);
-  assert.equal(await at.textsOn("n1"), "-");
-  at.revoked.add("n2");
-  await at.hasEnded("new", ["n1"]);
+  at.hooks.on = async (nodeId, step) => {
+    if (nodeId !== "n2" || step !== "offered") return;
+    const known = at.registers().find(({ name }) => name === "logs")!;
+    await at.nodes.get("n3")!.registers.change(known, takeBack(known));
+  };
+  await assert.rejects(at.restore(), /has changed its node or its copies meanwhile; repeat the restore$/);
+  await at.hasEnded("new");
 });
 
 Deno.test("a failover after a restore does not bring back the replaced data", async () => {

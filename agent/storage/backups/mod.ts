@@ -9,7 +9,6 @@ import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v
 import { type JointOrder, JointService } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { RestoreState } from "./in_place_restores.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -164,9 +163,6 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     restorer,
     backups,
     connect,
-    askState: async (to, { id, signal }) =>
-      (await network.client(JointService, to).readRestore({ id }, { signal })).state as RestoreState,
-    isRevoked: (id) => enrolled.isDenied(id),
     log,
   });
   addMetrics(options.registry, backups);
@@ -201,7 +197,6 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
       peerApi(JointService, {
         methods: {
           takePart: (orders, { signal }) => takePart(orders, { work, signal }),
-          readRestore: async ({ id }, { signal }) => ({ state: await inPlace.stateOf(id, signal) }),
         },
         recorded: { takePart: { fields: [], isSession: true } },
       }),

@@ -1,3 +1,4 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import { isReplaced } from "../volumes/core/epochs.ts";
@@ -10,6 +11,7 @@ import { commonTimes, newestBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import type { ReadableSnapshot, Restic } from "./restic.ts";
 import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
+import { wantsImage } from "../volumes/core/mirroring.ts";
 
 export interface RestorerOptions {
   repositories: Pick<VolumeRepositories, "catalogs">;
@@ -63,7 +65,7 @@ export class Restorer {
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
     if (register?.holder === "" && name === volume.name) {
       await volumes.restores.revive({ register, content, atMs, newestMs });
-    } else await volumes.create(name, content);
+    } else await volumes.create(name, content, { isImage: wantsImage(register?.mirroring) });
     return { name, atMs };
   }
 
@@ -111,12 +113,18 @@ export class Restorer {
     }
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const sizeBytes = await restic.sizeOf(snapshot, run);
-    const fill = async (dir: string) => {
+    const fill = async (dir: string, failed?: AbortSignal) => {
+      using scope = new AbortScope([signal, failed]);
       using operation = this.#options.volumes.operations.begin(volume.name, {
         kind: "restore",
         totalBytes: sizeBytes,
       });
-      await restic.restore(snapshot, { ...run, target: dir, onProgress: operation.report });
+      await restic.restore(snapshot, {
+        ...run,
+        target: dir,
+        onProgress: operation.report,
+        signal: scope.signal,
+      });
     };
     return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
   }

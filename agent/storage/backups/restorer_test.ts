@@ -25,8 +25,12 @@ Deno.test("a failover skips the data that earlier restores have replaced", async
   const register = () => registers.records.registers("pg")[0];
   const restore = async (atMs: number) => {
     const id = `${nowMs}`.padStart(16, "0");
-    const staged = await volumes.replacements.stage(id, [{ register: register(), content, atMs }]);
-    await volumes.replacements.swap({ id, atMs, holders: {}, volumes: staged }, {});
+    const { replacements } = volumes;
+    using kept = new DisposableStack();
+    const staged = await replacements.stage([{ register: register(), content, atMs }], { id, kept, signal });
+    const replacement = { id, atMs, volumes: staged };
+    await replacements.commit(await replacements.offer(replacement));
+    await replacements.finish(replacement, {});
   };
   nowMs = 25_000;
   await restore(10_000);

@@ -66,11 +66,6 @@ export class Conversions {
     if (this.#interrupting === 0) await this.#turn.run(() => this.#convert((work) => work()));
   }
 
-  /** Converts a volume that the caller has reserved, and whose workloads it has stopped. */
-  convertReserved(): Promise<void> {
-    return this.#turn.run(() => this.#convert((work) => work(), { isReserved: true }));
-  }
-
   /** Resolves once no {@linkcode convertUnused} is in progress, during which no process may start. */
   async settled(): Promise<void> {
     if (this.#interrupting === 0) await this.idle();
@@ -81,21 +76,13 @@ export class Conversions {
     return this.#turn.run(() => Promise.resolve(), signal);
   }
 
-  /** Converts an unused volume to a plain directory, regardless of its settings. */
-  flatten(): Promise<void> {
-    return this.#turn.run(async () => {
-      await this.#mount.open();
-      if (this.#mount.isOpen) await this.#toDirectory((work) => work());
-    });
-  }
-
-  async #convert(pause: Pause, { isReserved = false } = {}): Promise<void> {
+  async #convert(pause: Pause): Promise<void> {
     const mount = this.#mount;
     this.#failedGrowth = this.problem = undefined;
     await mount.open();
     if (!await this.isDue()) return;
     if (!hasImage(mount.value)) {
-      await this.#toCopy(pause, { isReserved }).catch((error) => {
+      await this.#toCopy(pause).catch((error) => {
         this.problem = reasonOf(error);
         throw error;
       });
@@ -117,10 +104,10 @@ export class Conversions {
     throw this.#failedGrowth;
   }
 
-  async #toCopy(pause: Pause, { isReserved }: { isReserved: boolean }): Promise<void> {
+  async #toCopy(pause: Pause): Promise<void> {
     const { files, store, directories, signal } = this.#context;
     const mount = this.#mount, { name, directory, primary } = mount;
-    const register = isReserved ? mount.value : (await directories.require(name)).register;
+    const { register } = await directories.require(name);
     const dir = directory.data;
     const copyFiles = async (isFinal: boolean) => {
       if (await exists(dir)) {

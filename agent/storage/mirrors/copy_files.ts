@@ -8,11 +8,14 @@ import type { BlockCopy, BlockStore } from "../../../runtime/mirror/contract.ts"
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { LimitUse } from "../../spec/limit_use.ts";
+import { randomId } from "../volumes/vote_store.ts";
 
 /** Directory of the files, beside the volumes. No valid name of a volume begins with a dot. */
 const DIR = ".mirrors";
 /** Name of a file: the ids of the volume and the copy, and the generation and epoch for which it was made. */
 const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
+/** Prefix of the ids under which the block store knows the images of {@linkcode CopyFiles.openDraft}. */
+const DRAFT = "new-";
 
 export interface CopyFilesOptions {
   blocks: BlockStore;
@@ -38,9 +41,10 @@ export class CopyFiles {
     this.#dir = `${options.store.dir}/${DIR}`;
   }
 
-  /** Finds the files on the disk. */
+  /** Finds the files on the disk, and unmounts the images that an earlier agent was filling. */
   static async open(options: CopyFilesOptions): Promise<CopyFiles> {
-    const files = new CopyFiles(options);
+    const files = new CopyFiles(options), { blocks } = options;
+    for (const id of await blocks.active()) if (id.startsWith(DRAFT)) await blocks.abort(id);
     for (const name of await exists(files.#dir) ? await readdir(files.#dir) : []) {
       const [, volumeId, id, generation, epoch] = FILE.exec(name) ?? [];
       if (id !== undefined) {
@@ -121,6 +125,34 @@ export class CopyFiles {
     return this.get(file.id);
   }
 
+  /** Returns the image in a volume's directory, which need not exist. Disposal ends its mount and daemons. */
+  openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
+    const { blocks } = this.#options, id = DRAFT + randomId().slice(DRAFT.length);
+    return { copy: blocks.copy(id, imageIn(dir)), [Symbol.asyncDispose]: () => blocks.abort(id) };
+  }
+
+  /** Makes the image in a volume's directory the file of a copy. Does nothing if there is none. */
+  adopt(file: VolumeCopy, dir: string): Promise<void> {
+    return this.lock.run(file.id, async () => {
+      if (!await exists(imageIn(dir)) || await this.has(file.id)) return;
+      await makeDirectory(this.#dir, { mode: 0o700 });
+      await Deno.rename(imageIn(dir), this.#path(file));
+      this.#files.set(file.id, file);
+      await allDone([syncDirectory(this.#dir), syncDirectory(dir)]);
+    });
+  }
+
+  /** Reverses {@linkcode adopt}, if the copy exists. Its daemons end. */
+  moveTo(id: string, dir: string): Promise<void> {
+    return this.lock.run(id, async () => {
+      if (!await this.has(id)) return;
+      await this.#options.blocks.abort(id);
+      await Deno.rename(this.#path(this.#files.get(id)!), imageIn(dir));
+      this.#files.delete(id);
+      await allDone([syncDirectory(dir), syncDirectory(this.#dir)]);
+    });
+  }
+
   /** Ends the export of a copy, after any call that was admitted before. */
   closeExport(id: string): Promise<void> {
     return this.lock.run(id, () => this.get(id).mirror.close());
@@ -161,6 +193,11 @@ export class CopyFiles {
     if (FILE.test(name)) return `${this.#dir}/${name}`;
     throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": the id is malformed`);
   }
+}
+
+/** Returns the path at which a volume's directory has its image for as long as no register lists that. */
+export function imageIn(dir: string): string {
+  return `${dir}/image`;
 }
 
 /** Returns the error for a copy that this node should have. */

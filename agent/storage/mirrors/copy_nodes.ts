@@ -117,18 +117,19 @@ export class CopyNodes {
     const chosen: Candidate[] = [], reasons: string[] = [];
     for (const candidate of candidates) {
       if (chosen.length >= count) break;
-      const reason = !this.canStore(candidate.id)
-        ? "it cannot write to its disk"
-        : await this.client(candidate.id).probe({ neededBytes }).then(
-          ({ refusal }) => refusal,
-          reasonOf,
-        );
+      const reason = await this.refusal(candidate.id, neededBytes);
       if (reason === "") chosen.push(candidate);
       else reasons.push(`${candidate.name}: ${reason}`);
     }
     if (chosen.length >= count) return chosen;
     const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;
     throw new RuntimeError("precondition", `too few other nodes can store a copy${why}`);
+  }
+
+  /** Returns why a node cannot store a new copy with this much data; empty if it can. */
+  async refusal(nodeId: string, neededBytes: number): Promise<string> {
+    if (!this.canStore(nodeId)) return "it cannot write to its disk";
+    return await this.client(nodeId).probe({ neededBytes }).then(({ refusal }) => refusal, reasonOf);
   }
 
   /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. */

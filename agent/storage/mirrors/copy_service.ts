@@ -7,7 +7,7 @@ import { MAX_CHECKSUM_BLOCKS, type Mirror } from "../../../runtime/mirror/contra
 import { encodeStamp } from "../../../runtime/mirror/stamp.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
-import { hasImage } from "../volumes/core/mirroring.ts";
+import { hasImage, stagedOf } from "../volumes/core/mirroring.ts";
 import { compareValues, type Register } from "../volumes/core/register.ts";
 import { isRegister, plain } from "../volumes/volume_records.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -78,7 +78,8 @@ export function copyService(
     }),
     async create(copy, call) {
       const value = await learn(copy);
-      if (value.holder !== callerOf(call).nodeId || !hasImage(value)) throw outdated(value);
+      const isWanted = hasImage(value) || stagedOf(value).some(({ id }) => id === copy.id);
+      if (value.holder !== callerOf(call).nodeId || !isWanted) throw outdated(value);
       const reason = await files.refusal(0);
       if (reason !== undefined) throw refusal(value.name, { action: "mirror", reason });
       await files.create(nextCopy(value, copy.id), { sizeBytes: value.mirroring!.sizeBytes, isBlank: true });

@@ -8,13 +8,17 @@ import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { hasDiverged } from "./core/lineage.ts";
 import { actionForFile } from "./core/steps.ts";
+import type { RestoredImages } from "./restored_images.ts";
 
 const UPKEEP_MS = 2_000;
 /** Free space of the disk, beyond its reserve, below which a node with copies warns. */
 const LOW_DISK_BYTES = 2 ** 30;
 
 /** Keeps the files of this node's copies in line with their registers, and warns before they fill the disk. Ends with the agent. */
-export async function keepFiles(context: MirrorContext, follow: (value: Register) => void): Promise<void> {
+export async function keepFiles(
+  context: MirrorContext,
+  { follow, images }: { follow: (value: Register) => void; images: RestoredImages },
+): Promise<void> {
   const { files, registers, note, signal, log } = context;
   let wasLow = false;
   const checkDisk = async () => {
@@ -34,6 +38,7 @@ export async function keepFiles(context: MirrorContext, follow: (value: Register
       follow(value);
       await settle(context, { file, value }).catch(report);
     }
+    await images.dropAbandoned().catch(report);
     await checkDisk().catch(report);
   }
 }
@@ -45,6 +50,8 @@ async function settle(
   const { files, nodes, store, directories, note } = context;
   // The holder's own file may be that of a conversion in progress.
   if (value.copyId === file.id) return;
+  // A restore is about to keep the image that it has replaced.
+  if (directories.reserved.has(value.name)) return;
   if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
   const action = await actionFor(context, { file, value });
   if (action === "keep") return;

@@ -140,7 +140,7 @@ export class HeldVolume {
   async open(options?: { isPromoted: boolean }): Promise<void> {
     const { mount } = this;
     await this.conversions.settled();
-    // A restore has left a plain directory, which no process may use.
+    // A restore on a node that could store no image has left a plain directory, which no process may use.
     const needsMirrors = () => minCopiesOf(mount.value) > 1 && !hasImage(mount.value);
     if (needsMirrors()) await this.conversions.convertUnused();
     if (needsMirrors()) {
@@ -274,6 +274,7 @@ export class HeldVolume {
   async #reopen(): Promise<void> {
     const { directories, files, nodes, nodeId } = this.#context;
     const { mount, mount: { name } } = this, failed = this.#failedMount;
+    if (directories.reserved.has(name)) return;
     if (failed && performance.now() < failed.retryAtMs && !nodes.canStore(nodeId)) throw failed.error;
     this.#failedMount = undefined;
     try {

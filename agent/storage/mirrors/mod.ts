@@ -41,6 +41,7 @@ import { VolumeGroups } from "./volume_groups.ts";
 import { prepareSnapshots } from "./volume_snapshots.ts";
 import { Witness } from "./witness.ts";
 import { reachOf } from "../volumes/core/node_reach.ts";
+import { RestoredImages } from "./restored_images.ts";
 
 /** Finds the copies on this node's disk. */
 export function openCopyFiles(
@@ -86,8 +87,9 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   const held = new HeldVolumes(context);
   const settings = new SettingsManager(context, { held, records });
   const takeovers = new Takeovers(context, held);
+  const images = new RestoredImages(context, held);
   const local = localMirrors(settings, held);
-  volumes.copies.mirrors = mirroredVolumes(context, { held, settings });
+  volumes.copies.mirrors = mirroredVolumes(context, { held, settings, images });
   registerMetrics(registry, { held, reach: () => reachOf(options.cluster.core.nodes()) });
   let upkeep: Promise<void> | undefined;
   return {
@@ -143,7 +145,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       registers.records.registers().forEach(follow);
       closing.signal.addEventListener("abort", registers.records.listen(follow));
       reportChanges(context);
-      upkeep = keepFiles(context, follow);
+      upkeep = keepFiles(context, { follow, images });
     },
     async shutDown() {
       await held.shutDown();
@@ -217,8 +219,8 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store, files, registers, log, signal: closing }: MirrorContext,
-  { held, settings }: { held: HeldVolumes; settings: SettingsManager },
+  { store, files, registers, signal: closing }: MirrorContext,
+  { held, settings, images }: { held: HeldVolumes; settings: SettingsManager; images: RestoredImages },
 ): MirroredVolumes {
   const holderOf = (name: string) => {
     const mount = held.find(name)?.mount;
@@ -242,15 +244,7 @@ function mirroredVolumes(
     },
     close: (name) => held.close(name),
     vacate: (name) => held.vacate(name),
-    flatten: async (name) => await held.find(name)?.conversions.flatten(),
-    async convertRestored(names, { isReserved }) {
-      for (const name of names) {
-        const conversions = held.find(name)?.conversions;
-        await (isReserved ? conversions?.convertReserved() : conversions?.convert())?.catch((error) =>
-          log.warn("cannot mirror a restored volume yet", { volume: name, reason: reasonOf(error) })
-        );
-      }
-    },
+    images,
     fitMinCopies: (names) => settings.fitMinCopies(names),
     async awaitCopies(names, signal) {
       const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));

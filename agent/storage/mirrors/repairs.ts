@@ -19,7 +19,7 @@ import type { MirroredGroup } from "./fit_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /** Rate limit of the data that a catch-up sends, and that a comparison reads. */
-const BYTES_PER_SECOND = 64 << 20;
+export const BYTES_PER_SECOND = 64 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
 const REPLACE_MS = 600_000;
 /** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */

@@ -198,7 +198,7 @@ export class SettingsManager {
       const others = nodes.candidates(name).filter(({ id }) => id !== nodeId);
       const fits = (count: number) =>
         nodes.choose(others, { count, neededBytes }).then(() => true, () => false);
-      const isPossible = await files.refusal(neededBytes) === undefined;
+      const isPossible = hasImage(known) || await files.refusal(neededBytes) === undefined;
       let count = isPossible ? minCopiesOf(known) : 1;
       while (!await fits(count - 1)) count--;
       if (count === minCopiesOf(known)) continue;

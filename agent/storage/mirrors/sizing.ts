@@ -1,7 +1,7 @@
 import { formatSize } from "../../../runtime/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, growsByItself, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, growsByItself, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { firstSize, isNearlyFull, nextSize } from "./core/growth.ts";
@@ -33,6 +33,8 @@ export class Sizing {
   async review({ sizeBytes, level }: CopyUsage): Promise<void> {
     const { files, note } = this.#context, mount = this.#mount, { value } = mount;
     if (!growsByItself(value) || level === undefined) return;
+    // The image that a restore has replaced stays as it is until a workload uses it.
+    if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
     // The disk of a missing copy may be full, and a growth would void its dirty bitmap.
     const mirrors = mirrorsInSync(value), state = await mount.copy.holder.fileSystem();
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);

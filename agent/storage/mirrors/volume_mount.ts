@@ -142,6 +142,7 @@ export class VolumeMount {
         await directory.mark();
       }
       if (!await directory.isMarkedAsMirrored()) return;
+      if (!await files.has(primary.copyId)) await this.#adoptImage();
       const found = await this.#find();
       if (found === "broken") throw this.#unavailable("its mount has failed");
       if (found === "unmounted") {
@@ -439,6 +440,12 @@ export class VolumeMount {
     for (const each of [this.fetching?.canceled, this.filling?.canceled]) {
       each?.abort(this.#unavailable("it was unmounted"));
     }
+  }
+
+  /** Completes a restore whose agent has ended between the change of the register and the move of the image. */
+  async #adoptImage(): Promise<void> {
+    const { store, files } = this.#context, copy = (await store.get(this.name))?.copy;
+    if (copy?.id === this.primary.copyId) await files.adopt(copy, store.path(this.name));
   }
 
   async #find(): Promise<HolderState["kind"]> {

@@ -1,5 +1,9 @@
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
+import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
+import type { MirrorCopy, Mirroring, Register } from "./core/register.ts";
+import type { DiskImage } from "./core/restore_steps.ts";
+import type { VolumeContent } from "./restores.ts";
 
 /** What a workload asks of its volumes. */
 export interface MirrorRequest {
@@ -8,6 +12,42 @@ export interface MirrorRequest {
   copies: number;
   /** Number of copies below which no write is confirmed; zero for no change. */
   minCopies: number;
+}
+
+/**
+ * What restores need for volumes that are disk images. Until a register lists an image, it lies in the directory of its volume (`dir`), and
+ * is renamed or deleted with that. Implemented in agent/storage/mirrors/restored_images.ts.
+ */
+export interface ImageRestores {
+  /** Returns why this node can store no image; undefined if it can. */
+  refusal(): Promise<string | undefined>;
+  /** Creates an image with this content, durably. Throws `precondition` if the disk fails or reaches its reserve meanwhile. */
+  write(
+    dir: string,
+    volume: { name: string; content: VolumeContent; mirroring: Mirroring },
+  ): Promise<DiskImage>;
+  /** Describes the image in a directory; undefined if it has none. */
+  inspect(dir: string): Promise<DiskImage | undefined>;
+  /** Throws `precondition` unless other nodes have room for `min_copies` of all these volumes, besides their present copies. */
+  checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void>;
+  /**
+   * Copies an image to new mirrors of a volume of this node, and returns those that are equal. They are deleted unless they are current
+   * when `kept` is disposed. Throws `precondition` if they are too few for `min_copies`.
+   */
+  stageMirrors(
+    dir: string,
+    options: { name: string; kept: DisposableStack; signal: AbortSignal },
+  ): Promise<MirrorCopy[]>;
+  /** Returns the mirrors that answer, and still have the image. Throws like {@linkcode stageMirrors}. */
+  confirmMirrors(name: string, image: DiskImage): Promise<MirrorCopy[]>;
+  /** Writes what the kernel has cached of a volume, if it is mounted. Throws `unavailable` if that makes no progress. */
+  flush(name: string, signal: AbortSignal): Promise<void>;
+  /** Unmounts a reserved volume whose workloads have stopped. Throws rather than lose a write. */
+  unmount(name: string): Promise<void>;
+  /** Makes the image in a directory, if there is one, the file of a copy that the register now lists. */
+  adopt(dir: string, copy: VolumeCopy): Promise<void>;
+  /** Reverses {@linkcode adopt} for a copy that the register no longer lists. Returns false if its data is missing. */
+  retire(volume: StoredVolume): Promise<boolean>;
 }
 
 /** What the volumes of a node need from its mirrors, by their names. Implemented by `mirroredVolumes` in agent/storage/mirrors/mod.ts. */
@@ -26,14 +66,7 @@ export interface MirroredVolumes {
   close(name: string): Promise<void>;
   /** Ends the mount of a volume that this node has lost. Throws `unavailable` while a move may still bring it back. */
   vacate(name: string): Promise<void>;
-  /** Converts a reserved, unused volume to a plain directory. Its settings stay. */
-  flatten(name: string): Promise<void>;
-  /**
-   * Converts restored volumes to disk images if their settings ask for copies, so that their workloads need no restart for that later.
-   * With `isReserved`, the caller has reserved them and stopped their workloads. Never throws: a volume that fails stays a plain
-   * directory, and is tried again in the background.
-   */
-  convertRestored(names: readonly string[], options: { isReserved: boolean }): Promise<void>;
+  readonly images: ImageRestores;
   /** Lowers `min_copies` of recovered volumes to the number of copies that this cluster can keep. Returns a warning for each change. */
   fitMinCopies(names: readonly string[]): Promise<string[]>;
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */

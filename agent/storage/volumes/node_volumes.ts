@@ -12,13 +12,13 @@ import {
 import { isAnonymous, isReplacedName } from "../../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
-import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
-import { restoreNotice, Restores, type VolumeContent } from "./restores.ts";
+import { createCopy, restoreNotice, Restores, type VolumeContent } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
@@ -26,6 +26,7 @@ import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { overriddenCopies } from "./core/mirroring.ts";
 import { VolumeOperations } from "./operations.ts";
+import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 
 /** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
 const REPLACED_KEPT_MS = 7 * 86_400_000;
@@ -233,23 +234,27 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /**
    * Creates a new volume with data. Throws `exhausted` if the disk has no space for it, because a full disk would fail the writes of all
-   * workloads. Throws `precondition` if a member already has a volume with this name.
+   * workloads. Throws `precondition` if a member already has a volume with this name. With `isImage` it becomes a disk image if this node
+   * can store one, so that mirrors need no conversion.
    */
-  async create(name: string, { sizeBytes = 0, fill, ...description }: VolumeContent): Promise<void> {
+  async create(name: string, content: VolumeContent, { isImage = false } = {}): Promise<void> {
+    const { sizeBytes = 0, workload, target } = content;
     const { store, nowMs } = this.#options;
     await this.#requireUnused(name);
     await this.#requireFree(sizeBytes, `create volume "${name}"`);
-    const volume = { ...description, name, createdAtMs: nowMs() };
-    await this.copies.lock.run(
-      name,
-      () =>
-        this.copies.register(volume, (copy) =>
-          store.create({ ...volume, copy }, async (dir) => {
-            await fill(dir);
-            // Checked again, because another node may have created a volume with this name in the meantime.
-            await this.#requireUnused(name);
-          })),
-    );
+    const volume = { workload, target, name, createdAtMs: nowMs() }, { copies } = this;
+    const write = async (copy: VolumeCopy) => {
+      await createCopy({ ...volume, copy }, {
+        store,
+        copies,
+        content,
+        mirroring: isImage ? SINGLE_IMAGE : undefined,
+        // Checked again, because another node may have created a volume with this name in the meantime.
+        whenFilled: () => this.#requireUnused(name),
+      });
+    };
+    await copies.lock.run(name, () => copies.register(volume, write));
+    if (isImage) await copies.mirrors?.open(name);
   }
 
   /**

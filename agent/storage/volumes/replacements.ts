@@ -1,10 +1,13 @@
+import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { directories, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { directories, readIfExists, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
-import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
-import type { Update } from "./core/register.ts";
-import { type Restore, restoreNotice } from "./restores.ts";
+import { nextCopy, takeBack } from "./core/epochs.ts";
+import { copiesOf, hasImage, wantsImage } from "./core/mirroring.ts";
+import type { Register } from "./core/register.ts";
+import { acceptOffer, type DiskImage, type Offer } from "./core/restore_steps.ts";
+import { createCopy, type Restore, restoreNotice } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 
@@ -16,10 +19,19 @@ export interface Replacement {
   id: string;
   /** Time of the backups, milliseconds since the epoch. */
   atMs: number;
-  /** All volumes of the restore, also those of other nodes: the id of each, with that of its holder. */
-  holders: Readonly<Record<string, string>>;
-  /** This node's volumes, with the ids of the old and the restored copy, and {@linkcode Restore.newestMs}. */
-  volumes: readonly { id: string; name: string; oldCopyId: string; copyId: string; newestMs: number }[];
+  volumes: readonly ReplacedVolume[];
+}
+
+/** A volume with the ids of its old and its restored copy. */
+interface ReplacedVolume {
+  id: string;
+  name: string;
+  oldCopyId: string;
+  copyId: string;
+  /** See {@linkcode Offer.untilMs}. No backup is made during a restore. */
+  untilMs: number;
+  /** Absent for a plain directory. */
+  image?: DiskImage;
 }
 
 export interface ReplacementsOptions {
@@ -39,45 +51,91 @@ export class Replacements {
     this.#options = options;
   }
 
-  /** Returns the restores that an earlier agent has prepared or committed. Deletes the data of all others. */
-  async load(): Promise<{ replacement: Replacement; state: "prepared" | "committed" }[]> {
+  /** Returns the restores that an earlier agent has offered. Deletes the data of all others. */
+  async load(): Promise<Replacement[]> {
     const found = [];
     for (const name of await directories(this.#options.store.dir)) {
       if (!name.startsWith(PREFIX)) continue;
-      const id = name.slice(PREFIX.length);
-      const stored = await this.#read(id, "committed") ?? await this.#read(id, "prepared");
-      if (stored === undefined) await this.drop(id);
-      else found.push(stored);
+      const id = name.slice(PREFIX.length), staged = this.#staged(id);
+      // Earlier versions renamed the file once the restore was decided.
+      const text = await readIfExists(this.#path(id)) ?? await readIfExists(`${staged.dir}/.committed.json`);
+      if (text === undefined || (await staged.list()).length === 0) await this.drop(id);
+      else found.push(JSON.parse(text));
     }
     return found;
   }
 
   /**
-   * Writes the new copies beside the volumes, which remain in use. Throws `unavailable` if the voters of one cannot store a change, and
-   * `precondition` if this node does not hold it.
+   * Throws `exhausted` or `precondition` unless this node and the mirrors have room for all these restores, and `unavailable` if the voters
+   * of a volume cannot store a change.
    */
-  async stage(id: string, restores: readonly Restore[]): Promise<Replacement["volumes"]> {
-    const { copies, requireFree, nowMs } = this.#options;
+  async check(restores: readonly Restore[]): Promise<void> {
+    const { copies, requireFree } = this.#options, images = copies.mirrors?.images;
+    const volumes = await allDone(restores.map(async ({ register, content }) => ({
+      register: await this.#confirm({ ...register, oldCopyId: register.copyId }),
+      dataBytes: content.sizeBytes ?? 0,
+    })));
+    const names = volumes.map(({ register }) => `"${register.name}"`).join(" and ");
+    await requireFree(
+      volumes.reduce((sum, { dataBytes }) => sum + dataBytes, 0),
+      `restore ${volumes.length === 1 ? "volume" : "volumes"} ${names}`,
+    );
+    for (const { register } of volumes.filter(({ register }) => hasImage(register))) {
+      if (!wantsImage(register.mirroring)) {
+        throw refusal(register.name, "it is being converted; try again afterwards");
+      }
+      const reason = await images?.refusal();
+      if (reason !== undefined) throw refusal(register.name, `its node cannot store a copy: ${reason}`);
+    }
+    await images?.checkRoom(volumes.filter(({ register }) => wantsImage(register.mirroring)));
+  }
+
+  /**
+   * Writes the new copies beside the volumes, which remain in use, and gives images their mirrors. Dispose of `kept` when the restore has
+   * ended. Throws like {@linkcode check}.
+   */
+  async stage(
+    restores: readonly Restore[],
+    { id, kept, signal }: { id: string; kept: DisposableStack; signal: AbortSignal },
+  ): Promise<ReplacedVolume[]> {
+    const { copies, requireFree, nowMs } = this.#options, store = this.#staged(id);
     const volumes = [];
     for (
-      const { register: known, newestMs = 0, content: { sizeBytes = 0, fill, ...description } } of restores
+      const { register, newestMs = 0, content, content: { sizeBytes = 0, workload, target } } of restores
     ) {
-      const register = await copies.cluster.registers.change(known, (current) => current);
-      const { name, holder, copyId: oldCopyId } = register;
-      const copy = nextCopy(register, randomId());
-      if (holder !== copies.holding(copy).holder) throw refusal(name, "it no longer belongs to this node");
+      const { name, copyId: oldCopyId, mirroring } = register, copy = nextCopy(register, randomId());
       await requireFree(sizeBytes, `restore volume "${name}"`);
-      await this.#staged(id).create({ ...description, name, copy, createdAtMs: nowMs() }, fill);
-      volumes.push({ id: register.id, name, oldCopyId, copyId: copy.id, newestMs });
+      const volume = { workload, target, name, copy, createdAtMs: nowMs() };
+      const image = await createCopy(volume, { store, copies, content, mirroring });
+      if (image) {
+        image.mirrors = await copies.mirrors!.images.stageMirrors(store.path(name), {
+          name,
+          kept,
+          signal,
+        });
+      }
+      const untilMs = Math.max(newestMs, nowMs());
+      volumes.push({ id: register.id, name, oldCopyId, copyId: copy.id, untilMs, image });
     }
     return volumes;
+  }
+
+  /** Does all that need not wait for the stop of the workloads. Forgets the new mirrors that have failed. Throws like {@linkcode check}. */
+  async recheck({ volumes }: Replacement, signal: AbortSignal): Promise<void> {
+    const images = this.#options.copies.mirrors?.images;
+    await allDone(volumes.map(async (volume) => {
+      const { name, image } = volume;
+      await this.#confirm(volume);
+      await images?.flush(name, signal);
+      if (image) image.mirrors = await images!.confirmMirrors(name, image);
+    }));
   }
 
   /** Keeps workloads from starting with the volumes, and moves and backups from taking them, until {@linkcode release}. */
   reserve({ volumes, atMs }: Replacement): void {
     const { reserved } = this.#options.copies;
     const busy = volumes.find(({ name }) => reserved.has(name));
-    if (busy !== undefined) throw refusal(busy.name, "an earlier restore of it has not ended");
+    if (busy !== undefined) throw refusal(busy.name, reserved.get(busy.name)!);
     for (const { name } of volumes) {
       reserved.set(name, `it is being restored as of ${new Date(atMs).toISOString()}`);
     }
@@ -92,62 +150,54 @@ export class Replacements {
   }
 
   /**
-   * Stores that this node will replace the volumes if all holders do. Throws `precondition` if one has left meanwhile, and `unavailable`
-   * without a majority of its voters.
+   * Unmounts the volumes, whose workloads have stopped, and returns their offers. Once another node may know these, only {@linkcode finish}
+   * makes the volumes usable again, also for the next agent. Throws like {@linkcode check}.
    */
-  async prepare(replacement: Replacement): Promise<void> {
-    const { store, copies: { cluster: { registers } } } = this.#options;
-    for (const { id, name, oldCopyId } of replacement.volumes) {
-      const { copyId } = await registers.change(registers.records.get(id)!, (current) => current);
-      if (copyId !== oldCopyId || (await store.get(name))?.isReleased) {
-        throw refusal(name, "it is being moved");
-      }
-    }
+  async offer(replacement: Replacement): Promise<Offer[]> {
+    const { store, copies, nowMs } = this.#options, { id, atMs, volumes } = replacement;
+    const offers = await allDone(volumes.map(async (volume) => {
+      const { name, copyId, image } = volume, untilMs = Math.max(volume.untilMs, nowMs());
+      await copies.mirrors?.images.unmount(name);
+      return { register: await this.#confirm(volume), copyId, atMs, untilMs, image };
+    }));
     await syncDirectory(store.dir);
-    await writeAtomically(this.#path(replacement.id, "prepared"), JSON.stringify(replacement));
+    await writeAtomically(this.#path(id), JSON.stringify(replacement));
+    return offers;
   }
 
-  /** Stores that all holders were prepared. Needs no free space. */
-  async commit(id: string): Promise<void> {
-    if (await this.#read(id, "prepared")) {
-      await Deno.rename(this.#path(id, "prepared"), this.#path(id, "committed"));
-    }
-    await syncDirectory(this.#staged(id).dir);
-  }
-
-  /** Reports whether a committed restore has yet to replace a volume. */
-  async isPending(id: string): Promise<boolean> {
-    return (await this.#staged(id).list()).length > 0;
+  /** Accepts the offers of all holders, or none. Throws `unavailable` without a majority, and may then still take effect. */
+  async commit(offers: readonly Offer[]): Promise<void> {
+    await this.#options.copies.cluster.registers.changeAll(
+      offers.map((offer) => ({ known: offer.register, update: acceptOffer(offer) })),
+    );
   }
 
   /**
-   * Makes each restored copy current, and keeps the old data under another name, which it adds to `keptAs` by volume name. The volumes
-   * must not be in use. Skips those that another node has taken over. Throws `unavailable` without a majority of the voters.
+   * Voids the offers unless they were accepted. If they were, it puts the restored copies in place, and keeps the old data under other
+   * names, which it adds to `keptAs` by volume name. Throws `unavailable` without a majority of the voters; repeat it then.
    */
-  async swap(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
-    const { store, copies, copies: { cluster }, nowMs } = this.#options;
-    const staged = this.#staged(replacement.id);
-    for (const { id, name, oldCopyId, copyId, newestMs } of replacement.volumes) {
-      if (await staged.get(name) === undefined) continue;
-      if ((await store.get(name))?.isMirrored) await copies.mirrors?.flatten(name);
-      await copies.lock.run(name, async () => {
-        const restoredAtMs = replacement.atMs;
-        const step: Update = (current) => {
-          const times = rewind(current, { atMs: restoredAtMs, untilMs: Math.max(newestMs, nowMs()) });
-          return replaceCopy(oldCopyId, { ...copies.holding({ id: copyId }), ...times })(current);
-        };
-        const known = cluster.registers.records.get(id);
-        if ((known && await cluster.registers.change(known, step))?.copyId !== copyId) {
-          return await staged.remove(name);
-        }
+  async finish(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
+    const { store, copies, copies: { cluster, cluster: { registers } } } = this.#options;
+    const staged = this.#staged(replacement.id), images = copies.mirrors?.images;
+    await allDone(replacement.volumes.map((volume) =>
+      copies.lock.run(volume.name, async () => {
+        const { id, name, oldCopyId } = volume;
+        const restored = await staged.get(name), known = registers.records.get(id);
+        if (restored === undefined || known === undefined) return;
+        if (
+          !isAccepted(volume, await registers.change(known, takeBack(copies.holding({ id: oldCopyId }))))
+        ) return;
         const old = await store.get(name);
-        keptAs[name] = old === undefined ? keptAs[name] ?? "" : await copies.setAside(old, "was replaced");
+        keptAs[name] ??= "";
+        if (old?.isMirrored && !await images!.retire(old)) await copies.discard(name);
+        else if (old !== undefined) keptAs[name] = await copies.setAside(old, "was replaced");
+        await images?.adopt(staged.path(name), restored.copy!);
         await Deno.rename(staged.path(name), store.path(name));
         await syncDirectory(store.dir);
         await syncDirectory(staged.dir);
-        cluster.note(restoreNotice({ name, restoredAtMs }));
-      });
-    }
+        cluster.note(restoreNotice({ name, restoredAtMs: replacement.atMs }));
+      })
+    ));
   }
 
   /** Forgets a restore. Its unused data is deleted in the background. */
@@ -164,20 +214,29 @@ export class Replacements {
     throw new RuntimeError("invalid", `Cannot use restore "${id.slice(0, 64)}": the id is malformed`);
   }
 
-  #path(id: string, state: string): string {
-    return `${this.#staged(id).dir}/.${state}.json`;
+  #path(id: string): string {
+    return `${this.#staged(id).dir}/.prepared.json`;
   }
 
-  async #read(id: string, state: "prepared" | "committed") {
-    try {
-      return {
-        replacement: JSON.parse(await Deno.readTextFile(this.#path(id, state))) as Replacement,
-        state,
-      };
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
+  /** Returns the current value of a register, which its voters have just stored again. Throws `precondition` if the volume leaves or has left. */
+  async #confirm(
+    { id, name, oldCopyId }: Pick<ReplacedVolume, "id" | "name" | "oldCopyId">,
+  ): Promise<Register> {
+    const { store, copies, copies: { cluster: { registers } } } = this.#options;
+    const known = registers.records.get(id),
+      value = known && await registers.change(known, (current) => current);
+    if (value?.copyId !== oldCopyId || value.holder !== copies.holding({ id: oldCopyId }).holder) {
+      throw refusal(name, "it no longer belongs to this node");
     }
+    if ((await store.get(name))?.isReleased) throw refusal(name, "it is being moved");
+    return value;
   }
+}
+
+/** Reports whether a register has the restored copy, or has continued with a mirror of it. Only this node has the old image then. */
+function isAccepted({ copyId, oldCopyId, untilMs, image }: ReplacedVolume, value: Register): boolean {
+  const hasOld = value.copyId === oldCopyId || copiesOf(value).some(({ id }) => id === oldCopyId);
+  return value.copyId === copyId || (image !== undefined && !hasOld && value.replacedUntilMs >= untilMs);
 }
 
 function refusal(name: string, reason: string): RuntimeError {

@@ -1,17 +1,18 @@
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { type Epoch, failOver, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
-import { PLAIN } from "./core/mirroring.ts";
+import { hasImage, PLAIN, wantsImage } from "./core/mirroring.ts";
 import type { Mirroring, Register, Update } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
+import { type DiskImage, withImage } from "./core/restore_steps.ts";
 
 /** The data of a volume that is about to be created. */
 export interface VolumeContent extends Pick<StoredVolume, "workload" | "target"> {
   /** Space that the data needs, if it is known. */
   sizeBytes?: number;
-  /** Writes the data to the subdirectory `data` of a directory, and syncs it. */
-  fill: (dir: string) => Promise<void>;
+  /** Writes the data to the subdirectory `data` of a directory. That may be a mount point already; `signal` aborts if its mount fails. */
+  fill: (dir: string, signal?: AbortSignal) => Promise<void>;
 }
 
 /** A backup from which to restore a volume. */
@@ -105,9 +106,11 @@ export class Restores {
     const copy = { id: randomId(), volumeId: id, ...next };
     const createdAtMs = nowMs();
     await copies.lock.run(name, async () => {
+      const mirroring = first.mirroring && { ...PLAIN, ...first.mirroring };
+      let image: DiskImage | undefined;
       if (content === undefined) await this.recover(others, whenCopied);
       else {
-        const { sizeBytes = 0, fill, ...description } = content;
+        const { sizeBytes = 0, workload, target } = content;
         try {
           await requireFree(sizeBytes, `recover volume "${name}"`);
         } catch (error) {
@@ -116,14 +119,20 @@ export class Restores {
           return await this.recover(others, whenCopied);
         }
         // Nested, so that each directory stays a draft until all are complete.
-        await store.create({ ...description, name, copy, createdAtMs }, async (dir) => {
-          await fill(dir);
-          await this.recover(others, whenCopied);
-        });
+        const whenFilled = () => this.recover(others, whenCopied);
+        const volume = { workload, target, name, copy, createdAtMs };
+        image = await createCopy(volume, { store, copies, content, mirroring, whenFilled });
       }
-      const value = firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]);
-      if (first.mirroring !== undefined) value.mirroring = { ...PLAIN, ...first.mirroring };
-      await registers.create({ ...value, ...next, founder: randomId(), restoredAtMs, hasOldCopies: true });
+      const value = {
+        ...firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]),
+        ...next,
+        ...mirroring && { mirroring },
+        founder: randomId(),
+        restoredAtMs,
+        hasOldCopies: true,
+      };
+      await registers.create(image === undefined ? value : withImage(value, image));
+      await copies.mirrors?.images.adopt(store.path(name), copy);
       if (content !== undefined) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
     });
   }
@@ -156,8 +165,10 @@ export class Restores {
     await copies.lockAll(names, async () => {
       // Block mounts first: a proposal that times out can still commit later, and would discard what was written meanwhile.
       for (const name of names) await store.mark(name, "released", true);
+      for (const name of names) await copies.mirrors?.close(name);
+      const stored = await Promise.all(names.map((name) => store.get(name)));
       await registers.changeAll(
-        befores.map(({ id, generation, epoch, keptSpans, ...before }) => {
+        befores.map(({ id, generation, epoch, keptSpans, ...before }, i) => {
           const { holder, holderName, copyId, restoredAtMs, replacedAfterMs, replacedUntilMs } = before;
           const to = {
             holder,
@@ -168,14 +179,23 @@ export class Restores {
             replacedUntilMs,
             keptSpans,
           };
-          return {
-            known: registers.records.get(id)!,
-            update: takeOver({ generation, epoch: epoch + 1 }, to),
+          const known = registers.records.get(id)!;
+          const update: Update = (current) => {
+            // A restored image is mounted before any process starts, which begins further epochs.
+            const isUnchanged = hasImage(current) && current.mirroring!.sinceEpoch === epoch + 1 &&
+              current.copyId === stored[i]?.copy?.id;
+            const next = takeOver({ generation, epoch: isUnchanged ? current.epoch : epoch + 1 }, to)(
+              current,
+            );
+            return next && hasImage(befores[i]) ? { ...next, mirroring: before.mirroring } : next;
           };
+          return { known, update };
         }),
       );
-      for (const { id, name, copyId } of befores) {
-        if (registers.records.get(id)?.copyId === copyId && !isUsed()) await copies.discard(name);
+      for (const [i, { id, name, copyId }] of befores.entries()) {
+        if (registers.records.get(id)?.copyId !== copyId) continue;
+        if (stored[i]?.isMirrored) await copies.mirrors?.images.retire(stored[i]);
+        if (!isUsed()) await copies.discard(name);
       }
     }).finally(() =>
       names.forEach((name, i) => this.#starts.get(name) === starts[i] && this.#starts.delete(name))
@@ -206,23 +226,27 @@ export class Restores {
     const names = restores.map(({ register }) => register.name);
     for (const name of names) await copies.settle(name);
     const work = async () => {
-      const volumes: StoredVolume[] = [];
-      for (const { register, content: { sizeBytes = 0, fill, ...description } } of restores) {
-        const { name } = register;
+      const volumes: StoredVolume[] = [], images: (DiskImage | undefined)[] = [];
+      for (const { register, content, content: { sizeBytes = 0, workload, target } } of restores) {
+        const { name, mirroring } = register;
         await requireFree(sizeBytes, `create volume "${name}"`);
-        const volume = { ...description, name, copy: nextCopy(register, randomId()), createdAtMs: nowMs() };
-        await store.create({ ...volume, isProvisional: true }, fill);
+        const volume = { workload, target, name, copy: nextCopy(register, randomId()), createdAtMs: nowMs() };
+        images.push(
+          await createCopy({ ...volume, isProvisional: true }, { store, copies, content, mirroring }),
+        );
         this.#starts.set(name, { count: 0 });
         volumes.push(volume);
       }
       await check();
       await change(restores.map(({ register, atMs, newestMs = 0 }, i) => ({
         known: register,
-        update: (current) =>
-          step(register, {
+        update(current) {
+          const next = step(register, {
             ...copies.holding(volumes[i].copy!),
             ...rewind(current, { atMs, untilMs: Math.max(newestMs, nowMs()) }),
-          })(current),
+          })(current);
+          return next && images[i] ? withImage(next, images[i]) : next;
+        },
       })));
       for (const [i, { atMs }] of restores.entries()) {
         const volume = volumes[i];
@@ -233,6 +257,7 @@ export class Restores {
           );
         }
         await store.put(volume);
+        await copies.mirrors?.images.adopt(store.path(volume.name), volume.copy!);
         copies.cluster.note(restoreNotice({ name: volume.name, restoredAtMs: atMs }));
       }
     };
@@ -244,6 +269,29 @@ export class Restores {
     }
     await Promise.all(names.map((name) => copies.require(name)));
   }
+}
+
+/**
+ * Creates the directory of a copy atomically. The content goes straight into a disk image if `mirroring` asks for one and this node can store
+ * it; that is returned. If `whenFilled` throws, nothing is left.
+ */
+export async function createCopy(
+  volume: StoredVolume,
+  { store, copies, content, mirroring = PLAIN, whenFilled }: Pick<RestoresOptions, "store" | "copies"> & {
+    content: VolumeContent;
+    mirroring?: Mirroring;
+    whenFilled?: () => Promise<void>;
+  },
+): Promise<DiskImage | undefined> {
+  const images = copies.mirrors?.images;
+  const isImage = images !== undefined && wantsImage(mirroring) && await images.refusal() === undefined;
+  let image: DiskImage | undefined;
+  await store.create(volume, async (dir) => {
+    if (isImage) image = await images.write(dir, { name: volume.name, content, mirroring });
+    else await content.fill(dir);
+    await whenFilled?.();
+  }, { isSynced: isImage });
+  return image;
 }
 
 /** Returns the message for a volume that was restored from a backup. */

@@ -21,6 +21,7 @@ import { type Electorate, nextVoters, wantedVoters } from "./core/voter_choice.t
 import type { MirroredVolumes } from "./mirrored_volumes.ts";
 import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
+import { withImage } from "./core/restore_steps.ts";
 
 /** Interval of register maintenance, and of retries for copies that could not be reconciled, milliseconds. */
 const UPKEEP_MS = 2_000;
@@ -219,7 +220,7 @@ export class VolumeCopies implements AsyncDisposable {
     return [...new Set(names)].sort().reduceRight((inner, name) => () => this.lock.run(name, inner), work)();
   }
 
-  /** Registers a new volume. `write` must store its directory with the given identity. The caller holds the lock of the name. */
+  /** Registers a new volume. `write` must store its directory with the given identity, and with files or an image. The caller holds the lock of the name. */
   async register(
     { name, createdAtMs }: Pick<StoredVolume, "name" | "createdAtMs">,
     write: (copy: VolumeCopy) => Promise<void>,
@@ -229,9 +230,10 @@ export class VolumeCopies implements AsyncDisposable {
     await write(copy);
     const voters = wantedVoters([], this.#member!.upkeep.electorate());
     this.#asked.set(copy.volumeId, Promise.resolve());
-    await registers.create(
-      firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters),
-    );
+    const value = firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters);
+    const dir = this.#options.store.path(name), image = await this.mirrors?.images.inspect(dir);
+    await registers.create(image === undefined ? value : withImage(value, image));
+    if (image !== undefined) await this.mirrors?.images.adopt(dir, copy);
   }
 
   /** Runs {@linkcode settle} in the background, and retries until it succeeds. */

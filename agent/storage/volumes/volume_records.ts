@@ -3,7 +3,7 @@ import { RegisterValueSchema } from "../../../proto/gen/hypercore/v1/register_pb
 import { isOfSlot, isVolumeName, slotPrefix } from "../../../runtime/volumes/names.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import { copiesOf } from "./core/mirroring.ts";
+import { copiesOf, stagedOf } from "./core/mirroring.ts";
 import { compareValues, type JointStep, type Register } from "./core/register.ts";
 import type { VoteStore } from "./vote_store.ts";
 
@@ -112,7 +112,7 @@ export function isRegister(value: Register | undefined): value is Register {
   return value !== undefined && ID.test(value.id) && isVolumeName(value.name) &&
     value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
     [value.mirroring?.sizeBytes ?? 0, value.mirroring?.limitBytes ?? 0].every(Number.isSafeInteger) &&
-    copiesOf(value).every(({ id }) => ID.test(id)) &&
+    [...copiesOf(value), ...stagedOf(value)].every(({ id }) => ID.test(id)) &&
     (value.joint === undefined || isJointStep(value.joint, value.id));
 }
 

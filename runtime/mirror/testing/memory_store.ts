@@ -1,6 +1,6 @@
-import { writeFile } from "node:fs/promises";
+import { existsSync, readFileSync } from "node:fs";
 import { RuntimeError } from "../../lib/errors.ts";
-import { exists } from "../../lib/files.ts";
+import { exists, writeAtomically } from "../../lib/files.ts";
 import { checkedId } from "../context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
 import { type Exports, MemoryHolder } from "./memory_holder.ts";
@@ -11,7 +11,7 @@ import { MemoryMirror } from "./memory_mirror.ts";
  * A {@linkcode BlockStore} for tests, which needs neither root nor any program. It passes the same suite as the real one
  * (`store_contract.ts`), and catches up through the same calls of its peers, but always by checksums.
  *
- * The blocks are in memory; a copy's file is an empty placeholder. `bind` unpacks the files into an ordinary directory, and what a
+ * The blocks are in memory; a copy's file has only the key of its image, so it can be renamed. `bind` unpacks the files into an ordinary directory, and what a
  * test writes there reaches the copies only with `flush`, which thus stands for the workload's `fsync`.
  */
 export class MemoryBlockStore implements BlockStore {
@@ -23,6 +23,8 @@ export class MemoryBlockStore implements BlockStore {
   reaches = (_other: MemoryBlockStore, _key: string) => true;
   /** See {@linkcode Exports.stepMs}. Applies to the copies that are first used afterwards. */
   stepMs: number | undefined;
+  /** The images on the disk, by the id of the copy that has created each. */
+  protected images = new Map<string, MemoryImage>();
   readonly #network: Set<MemoryBlockStore>;
   readonly #copies = new Map<string, MemoryCopy>();
 
@@ -37,7 +39,7 @@ export class MemoryBlockStore implements BlockStore {
     const copy = this.#copies.get(checkedId(id)) ??
       new MemoryCopy(
         { connect: (key) => this.#connect(key), stepMs: this.stepMs },
-        (key) => this.#hasHeartbeat(key),
+        { id, images: this.images, hasHeartbeat: (key) => this.#hasHeartbeat(key) },
       );
     this.#copies.set(id, copy);
     copy.path = image;
@@ -81,28 +83,40 @@ export class MemoryCopy implements BlockCopy {
   path = "";
   readonly holder: MemoryHolder;
   readonly mirror: MemoryMirror;
-  #image: MemoryImage | undefined;
+  readonly #images: Map<string, MemoryImage>;
+  #key: string;
 
-  constructor(exports: Exports, hasHeartbeat: (key: string) => boolean) {
+  constructor(
+    exports: Exports,
+    { id, images, hasHeartbeat }: {
+      id: string;
+      images: Map<string, MemoryImage>;
+      hasHeartbeat: (key: string) => boolean;
+    },
+  ) {
+    this.#key = id;
+    this.#images = images;
     this.mirror = new MemoryMirror(this, hasHeartbeat);
     this.holder = new MemoryHolder(this, exports);
   }
 
   get image(): MemoryImage {
-    if (this.#image !== undefined) return this.#image;
+    if (!this.#images.has(this.#key) && existsSync(this.path)) this.#key = readFileSync(this.path, "utf8");
+    const image = this.#images.get(this.#key);
+    if (image !== undefined) return image;
     throw new RuntimeError("not-found", `Cannot use "${this.path}": it does not exist`);
   }
 
   set image(image: MemoryImage) {
-    this.#image = image;
+    this.#images.set(this.#key, image);
   }
 
   async create({ sizeBytes }: { sizeBytes: number }): Promise<void> {
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
     }
-    this.#image = new MemoryImage(sizeBytes);
-    await writeFile(this.path, "");
+    this.image = new MemoryImage(sizeBytes);
+    await writeAtomically(this.path, this.#key);
   }
 
   usage(): Promise<CopyUsage> {

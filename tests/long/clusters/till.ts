@@ -72,12 +72,13 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
   await mayStop();
   await n1.run();
   await cluster.isWhole();
-  await cluster.until("both services run with the restored data", async () => {
+  await cluster.until("both services run with their former data", async () => {
     const { status, services } = JSON.parse(await n2.ok("apps", "till", "--json"));
-    return status === "running" && services.every((each: { restoredAt?: object }) => each.restoredAt) &&
+    return status === "running" && services.every((each: { restoredAt?: object }) => !each.restoredAt) &&
       (await n3.cli(["exec", "till/client", "test", "-s", "/tmp/found"])).code === 0;
   });
-  await isAtRestorePoint();
+  const [rows, found] = (await n3.ok("exec", "till/client", "cat", "/tmp/found")).split(" ").map(Number);
+  assert(found > after && rows >= found, `${rows} rows and ${found} lines, but ${after} at the backup`);
 
   await sellsMore(after);
   await mayStop();

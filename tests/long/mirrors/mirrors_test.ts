@@ -253,6 +253,45 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
   });
 });
 
+Deno.test("a restore writes new images beside the services, and renames the old", async (t) => {
+  await using cluster = await Scene.start();
+  const scene = new Scene(cluster, { workload: "app/a", volume: NAME }), [n1] = cluster.agents;
+  await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
+  await n1.ok("deploy", "--yes", "-p", "app", "-f", `${n1.dir}/compose.yaml`, "--copies", "2");
+  await n1.ok("volume", "set", NAME, "--min-copies", "2");
+  const [holder, mirror] = await scene.inSync(2, NAME), dir = `${holder.dataDir}/volumes`;
+  const inodes = () => filesOf(holder).map((path) => Deno.statSync(path).ino);
+  const isFilling = () => Deno.readTextFileSync(`/proc/${holder.pid}/mountinfo`).includes(`${dir}/.re`);
+  await scene.sh(
+    "cd /data; dd if=/dev/urandom of=big bs=1M count=128; md5sum big >sum; chown 7 .; chmod 750 .",
+  );
+
+  await scene.step(t, "a killed agent leaves the data as it is, and nothing else", async () => {
+    await n1.ok("backup", "app");
+    const interrupted = mirror.cli(["restore", "app"]);
+    await cluster.until("a new image is mounted", isFilling);
+    await holder.end("SIGKILL");
+    assert.equal((await interrupted).code, 1);
+    await holder.run();
+    await cluster.isWhole();
+    await cluster.until("nothing is left", () => !readdirSync(dir).some((name) => name.startsWith(".re")));
+    assert(!isFilling());
+  });
+  await scene.step(t, "the mirrors are equal, and the old image is a volume", async () => {
+    await n1.ok("backup", "app");
+    await scene.sh("echo later >>/data/lines; rm /data/big");
+    const before = inodes(), oldMirrors = filesOf(mirror);
+    const { volumes } = JSON.parse(await n1.ok("restore", "app", "--json"));
+    await scene.sh("cd /data && md5sum -c sum && [ $(stat -c %u:%a .) = 7:750 ]");
+    await n1.ok("volume", "compare", NAME);
+    assert(new Set(before).isSubsetOf(new Set(inodes())));
+    const { keptAs } = volumes.find(({ name }: { name: string }) => name === NAME);
+    await n1.spawn(IMAGE, "--name", "undo", "--mem", "32", "--cpu", "0.1", "--volume", `${keptAs}:/data`);
+    assert.match(await n1.ok("exec", "undo", "cat", "/data/lines"), /later/);
+    await cluster.until("the old mirrors are deleted", () => !oldMirrors.some(existsSync));
+  });
+});
+
 Deno.test("a group of mirrored volumes is updated, restored, drained and failed over", async (t) => {
   await using cluster = await Scene.start();
   const scene = new Scene(cluster, { workload: "app/a", volume: NAME }), [n1] = cluster.agents;

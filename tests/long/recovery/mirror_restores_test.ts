@@ -1,11 +1,15 @@
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { TargetRepository } from "../../../agent/operations/offsite/target_repository.ts";
 import { runCli } from "../../../cli/testing/run_cli.ts";
 import { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
 import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { until } from "../../support/until.ts";
 import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
-import { startNodes, type TestNode } from "../../cluster/nodes.ts";
+import { startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
+import { MemoryHolder } from "../../../runtime/mirror/testing/memory_holder.ts";
+import { isSingleImage } from "../../../agent/storage/volumes/core/mirroring.ts";
+import { removeAll } from "../../../runtime/lib/files.ts";
 
 /** Runs a command line that must succeed, and returns its output as JSON. */
 async function cli({ running }: TestNode, line: string, stdin = "") {
@@ -21,6 +25,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   await shop.commit(holder, "1 saved");
 
   await using stack = new AsyncDisposableStack();
+  const { copyFiles } = MemoryHolder.prototype;
+  stack.defer(() => void (MemoryHolder.prototype.copyFiles = copyFiles));
+  MemoryHolder.prototype.copyFiles = () => assert.fail("restored files are copied a second time");
   const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const { recoveryKey } = await cli(holder, `offsite set ${target}`);
   await cli(holder, `volume set ${VOLUME} --min-copies 2`);
@@ -54,7 +61,8 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
 
   await t.step("it is recovered without its settings, on a machine that cannot mirror", async () => {
     const { prototype, prototype: { readCluster } } = TargetRepository;
-    stack.defer(() => void (prototype.readCluster = readCluster));
+    using stubs = new DisposableStack();
+    stubs.defer(() => void (prototype.readCluster = readCluster));
     prototype.readCluster = async function (id) {
       const saved = await readCluster.call(this, id);
       assert.equal(saved.volumes[0].mirroring?.wanted, 2);
@@ -64,6 +72,18 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     const bare = await start("bare", { lacking: "QEMU is missing" });
     assert.match(await recover(bare), /has only 1 of 2 copies.* QEMU is missing$/);
     assert.equal(bare.running.volumeRecords.registers(VOLUME)[0].mirroring?.wanted, 2);
+  });
+
+  await t.step("a backup becomes a new volume that needs no conversion for its mirrors", async () => {
+    await cli(holder, "backup shop");
+    for (const source of ["volume", "offsite"]) {
+      const name = `from-${source}`;
+      await cli(holder, `${source} restore ${VOLUME} --as ${name}`);
+      assert(isSingleImage(holder.running.volumeRecords.registers(name)[0]));
+      assert(existsSync(`${holder.dataDir}/volumes/${name}/data/1 saved`));
+      await cli(holder, `volume set ${name} --copies 2`);
+      await cli(holder, `volume remove ${name}`);
+    }
   });
 
   await t.step("it survives the death of its node right after a restore", async () => {
@@ -78,5 +98,18 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
       () => shop.nodes.find((node) => node !== holder && shop.runsOn(node)),
     );
     assert.deepEqual(shop.rows(next), ["1 saved", "2 after the restore"]);
+  });
+
+  await t.step("`node lost` restores it into an image when all its copies are gone", async () => {
+    await using lost = new MirroredShop();
+    const { holder, mirror, voter } = await lost.start();
+    await lost.commit(holder, "saved");
+    await cli(holder, `offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
+    await cli(holder, "offsite backup");
+    await untilRecordsAgree(lost.nodes);
+    for (const node of [holder, mirror]) lost.fail(node);
+    await cli(voter, `node lost ${holder.name} ${mirror.name} --yes`);
+    await until("it runs", () => lost.runsOn(voter));
+    assert.deepEqual([lost.inSync(voter), lost.rows(voter)], [[voter.name], ["saved"]]);
   });
 });

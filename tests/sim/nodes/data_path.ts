@@ -38,13 +38,12 @@ export class DataPath extends MemoryBlockStore {
   override stepMs = STEP_MS;
   readonly #host: Host;
   readonly #network: Set<MemoryBlockStore>;
-  readonly #images: Map<string, MemoryImage>;
   readonly #copies = new Map<string, Flow & { copy: MemoryCopy }>();
   /** The last round trip of each connection to an export, by its key. */
   readonly #trips = new Map<string, { isAnswered: boolean; untilMs: number; timeoutMs: number }>();
   #diskAnsweredMs = scheduler.nowMs;
 
-  /** `images` are those on the machine's disk, by the ids of their copies. */
+  /** `images` are those on the machine's disk. */
   constructor(
     host: Host,
     { network, images }: { network: Set<MemoryBlockStore>; images: Map<string, MemoryImage> },
@@ -52,7 +51,7 @@ export class DataPath extends MemoryBlockStore {
     super(network);
     this.#host = host;
     this.#network = network;
-    this.#images = images;
+    this.images = images;
     host.kernel!.run(() => setInterval(() => this.#sample(), SAMPLE_MS));
     host.kernel!.resources.add(() => network.delete(this));
   }
@@ -86,7 +85,6 @@ export class DataPath extends MemoryBlockStore {
       abort: (id) => this.abort(id),
       copy: (id, path) => {
         const copy = this.copy(id, path);
-        if (this.#images.has(id)) copy.image = this.#images.get(id)!;
         this.#copies.getOrInsert(id, { copy, receivedMs: -Infinity, heartbeatMs: -Infinity });
         return copies.getOrInsertComputed(id, () => this.#copyFor(id, { agent, died: died.signal }));
       },
@@ -123,10 +121,7 @@ export class DataPath extends MemoryBlockStore {
       });
     return {
       usage: () => copy.usage(),
-      create: async (options) => {
-        await copy.create(options);
-        this.#images.set(id, copy.image);
-      },
+      create: (options) => copy.create(options),
       holder: adapt(holder, {
         around: (call) => outside(call as () => Promise<unknown>),
         own: {
@@ -171,7 +166,7 @@ export class DataPath extends MemoryBlockStore {
   /** Asserts that a mount begins with equal copies. Its first write would hide a difference, because all files are in one block. */
   async #checkEqual({ image }: MemoryCopy, peers: readonly Peer[]): Promise<void> {
     const mirrors = [...this.#network].flatMap((store) =>
-      peers.flatMap(({ id }) => (store as DataPath).#images.get(id) ?? [])
+      peers.flatMap(({ id }) => (store as DataPath).#copies.get(id)?.copy.image ?? [])
     );
     const [own, ...others] = await Promise.all([image, ...mirrors].map((each) => each.read([0])));
     assert(others.every((other) => other.equals(own)), `${this.#host.name} mounts copies that differ`);
@@ -205,7 +200,7 @@ export class DataPath extends MemoryBlockStore {
   async #sample(): Promise<void> {
     const { nowMs } = scheduler, { hangs } = this.#host.disk, isFrozen = hangs || this.#refusesWrites;
     if (!hangs) this.#diskAnsweredMs = nowMs;
-    for (const image of this.#images.values()) image.isFrozen = isFrozen;
+    for (const image of this.images.values()) image.isFrozen = isFrozen;
     for (const flow of isFrozen ? [] : this.#copies.values()) {
       const { holder, mirror } = flow.copy, state = await holder.check();
       if (await mirror.idleMs() === 0) flow.receivedMs = nowMs;

@@ -17,6 +17,8 @@ export const NO_WAIT_MS = 2_000;
 
 /** The number of rows that each run of the database has written, by the number of the run. */
 type Table = Record<number, number>;
+/** Key under which a restored table has the time of its backup. No run has that number. */
+export const RESTORE_KEY = 0;
 
 /** What the client has seen since {@linkcode Database.observe}. */
 export interface Observations {
@@ -35,7 +37,7 @@ export class Database {
   interruptedMs = 0;
   readonly #machines: readonly Machine[];
   readonly #minCopies: number;
-  readonly #confirmed: Table = {};
+  #confirmed: Table = {};
   readonly #runs: Process[] = [];
   #confirmedMs = 0;
   #changedMs = 0;
@@ -44,6 +46,11 @@ export class Database {
   constructor(machines: readonly Machine[], { minCopies }: { minCopies: number }) {
     this.#machines = machines;
     this.#minCopies = minCopies;
+  }
+
+  /** Time of the latest backup with which it has started; zero for none. */
+  get restoredAtMs(): number {
+    return this.#confirmed[RESTORE_KEY] ?? 0;
   }
 
   /** Time since the last confirmed write. */
@@ -68,6 +75,8 @@ export class Database {
     const process = Process.current, run = this.#begin(process), mount = machine.disk.find(DIR);
     if (mount === undefined) return;
     const table: Table = existsSync(TABLE) ? JSON.parse(readFileSync(TABLE, "utf8")) : {};
+    // From now on, the replaced data counts as a loss.
+    if (table[RESTORE_KEY] > this.restoredAtMs) this.#confirmed = { ...table };
     for (const [earlier, rows] of Object.entries(this.#confirmed)) {
       const lost = rows - (table[Number(earlier)] ?? 0);
       assert(lost <= 0, `${lost} confirmed writes are missing on ${machine.name}`);

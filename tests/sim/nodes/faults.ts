@@ -8,6 +8,7 @@ import { OF_FITNESS } from "./fitness_faults.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import type { Roles, World, WorldOptions } from "./world.ts";
+import { interruptRestores } from "./interrupted_restores.ts";
 
 /** Longest waits of a client: for a planned restart, for a failover or a dropped mirror, and on a bad link or disk; milliseconds. */
 const [PLANNED_MS, BRIEF_MS, AILING_MS] = [10_000, 25_000, 50_000];
@@ -305,6 +306,7 @@ const OPERATIONS = {
   },
   "moves of the database are interrupted": { maxWaitMs: Infinity, story: interruptDatabaseMoves },
   "moves of a web server are interrupted": { maxWaitMs: Infinity, story: interruptWebMoves },
+  "restores are interrupted": { maxWaitMs: Infinity, story: interruptRestores },
   "the holder shuts down": {
     ...PLANNED,
     // After the hand-over it is the mirror, whose loss ends the database again.

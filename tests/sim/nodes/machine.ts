@@ -19,6 +19,7 @@ import { Host, MTU } from "./os/host.ts";
 import { type Process, scheduler } from "./os/scheduler.ts";
 import { record, seconds } from "./timeline.ts";
 import { Watchdog } from "./watchdog.ts";
+import type { NodeBackups } from "../../../agent/storage/backups/mod.ts";
 
 export const DATA_DIR = "/var/lib/hypercore";
 const GOSSIP_PORT = 7_946;
@@ -133,6 +134,12 @@ export class Machine extends Host {
     this.#agent!.process.run(() =>
       takeovers.relieve({ holder: holder.#identity.nodeId, witness: this.#identity.nodeId })
     );
+  }
+
+  /** Runs `work` in its agent. */
+  withBackups<T>(work: (backups: NodeBackups) => T): T {
+    const { process, node } = this.#agent!;
+    return process.run(() => work(node!.features.find((feature) => "inPlace" in feature) as NodeBackups));
   }
 
   /** Makes its link lose a share of the packets, from 0 to 1. */

@@ -15,6 +15,7 @@ import {
   mirrorsInSync,
   NO_LIMIT,
   PLAIN,
+  stagedOf,
 } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
@@ -105,6 +106,12 @@ export function endMirroring(primary: Primary): Update {
 export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Update {
   const add = withCopies(known, (copies) => [...copies, { ...copy, isInSync: false }]);
   return (current) => isSameEpoch(current, known) ? add(current) : undefined;
+}
+
+/** Changes the mirrors of the image that a restore is preparing. The new epoch lets the nodes of removed ones delete their files. */
+export function setStaged(primary: Primary, change: (staged: MirrorCopy[]) => MirrorCopy[]): Update {
+  return (current) =>
+    amend(primary, { staged: change(stagedOf(current)) })({ ...current, epoch: current.epoch + 1 });
 }
 
 /** Removes a mirror. Its node then deletes the file. Refused if `minCopies` needs it. */
@@ -217,7 +224,7 @@ export function giveBack(nodes: { from: string; to: string }): Update {
 /** Reports whether the node `caller` may read and write a mirror, by the latest value that the mirror's node knows. */
 export function admits(value: Register, { caller, copyId }: { caller: string; copyId: string }): boolean {
   return value.holder === caller && value.copyId !== copyId &&
-    copiesOf(value).some(({ id }) => id === copyId);
+    lists(value, copyId);
 }
 
 /**
@@ -229,10 +236,14 @@ export function actionForFile(
   value: Register,
 ): "keep" | "delete" | "set-aside" {
   const isPending = (value.generation - file.generation || value.epoch - file.epoch) < 0;
-  if (isPending || copiesOf(value).some(({ id }) => id === file.id)) return "keep";
+  if (isPending || lists(value, file.id)) return "keep";
   const isContinued = file.generation === value.generation &&
     file.epoch >= (value.mirroring?.sinceEpoch ?? Infinity);
   return isContinued ? "delete" : "set-aside";
+}
+
+function lists(value: Register, copyId: string): boolean {
+  return [...copiesOf(value), ...stagedOf(value)].some(({ id }) => id === copyId);
 }
 
 function withCopies(primary: Primary, change: (copies: MirrorCopy[]) => MirrorCopy[]): Update {

@@ -94,19 +94,11 @@ export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Hol
       : undefined;
 }
 
-/** Aborts a move: the holder can use its released copy again, and the destination's {@linkcode handOver} will be refused. */
+/** Aborts a move or a restore: the holder can use its copy again, and a {@linkcode handOver} or `acceptOffer` will be refused. */
 export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">): Update {
   return (current) =>
     current.holder === holder && current.copyId === copyId
       ? { ...current, epoch: current.epoch + 1 }
-      : undefined;
-}
-
-/** Switches the holder from the copy `oldCopyId` to a restored one. Its workloads must have stopped. */
-export function replaceCopy(oldCopyId: string, to: Holding & Rewind): Update {
-  return (current) =>
-    current.holder === to.holder && current.copyId === oldCopyId
-      ? { ...current, ...to, epoch: current.epoch + 1 }
       : undefined;
 }
 
@@ -141,7 +133,9 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
 /** Returns the mirror state after a takeover. The mirrors are kept only if the holder's copy is the same, and just its node id has changed. */
 function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pick<Register, "mirroring"> {
   if (mirroring === undefined) return {};
-  if (to.copyId !== copyId) return { mirroring: { ...mirroring, copies: [], sinceEpoch: epoch + 1 } };
+  if (to.copyId !== copyId) {
+    return { mirroring: { ...mirroring, copies: [], staged: [], sinceEpoch: epoch + 1 } };
+  }
   const copies = mirroring.copies.map((copy) =>
     copy.id === copyId ? { ...copy, nodeId: to.holder, nodeName: to.holderName } : copy
   );
@@ -177,7 +171,7 @@ export function remove(after: Epoch, by: string): Update {
     const consented = {
       hasOldCopies,
       priorLeaseMs,
-      ...(mirroring && { mirroring: { ...mirroring, copies: [] } }),
+      ...(mirroring && { mirroring: { ...mirroring, copies: [], staged: [] } }),
     };
     return next && { ...next, leaseMs: 0, ...(holder === by && consented) };
   };

@@ -32,6 +32,11 @@ export function copiesOf(register: Register | undefined): MirrorCopy[] {
   return register?.mirroring?.copies ?? [];
 }
 
+/** Returns the mirrors of the image that a restore is preparing. */
+export function stagedOf(register: Register): MirrorCopy[] {
+  return register.mirroring?.staged ?? [];
+}
+
 /** Reports whether a volume's data is in a disk image, with or without mirrors, and not in a plain directory. */
 export function hasImage(register: Register | undefined): boolean {
   return copiesOf(register).length > 0;

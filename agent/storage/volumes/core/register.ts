@@ -90,6 +90,8 @@ export interface Mirroring {
   limitBytes?: number;
   /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
   copies: MirrorCopy[];
+  /** Mirrors of the image that a restore is preparing. They count for nothing until that replaces the `copies`. */
+  staged?: MirrorCopy[];
   /** Whether it is unmounted, and the copies in sync are equal. Otherwise they can differ in writes that were never confirmed. */
   isClean: boolean;
   /** Copies that were made before this epoch may have confirmed writes that the volume lacks. */

@@ -4,13 +4,15 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { RegisterCopy, RegisterStamp, RegisterValue } from "./register_pb.ts";
+import { file_hypercore_v1_register } from "./register_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/joint.proto.
  */
 export const file_hypercore_v1_joint: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSLIAQoKSm9pbnRPcmRlchIqCgZiYWNrdXAYASABKAsyGC5oeXBlcmNvcmUudjEuQmFja3VwVGFza0gAEiwKB3Jlc3RvcmUYAiABKAsyGS5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2tIABIpCgVyb3VuZBgDIAEoCzIYLmh5cGVyY29yZS52MS5Kb2ludFJvdW5kSAASLAoHb2Zmc2l0ZRgEIAEoCzIZLmh5cGVyY29yZS52MS5PZmZzaXRlVGFza0gAQgcKBW9yZGVyIrwBCgpCYWNrdXBUYXNrEjQKBmNvcGllcxgBIAMoCzIkLmh5cGVyY29yZS52MS5CYWNrdXBUYXNrLkNvcGllc0VudHJ5EgwKBGtlZXAYAiABKA0SEAoIaXNfd2hvbGUYAyABKAgSEgoKaGFzX290aGVycxgEIAEoCBIVCg1yZXRyeV9zZWNvbmRzGAUgASgNGi0KC0NvcGllc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEikQEKC1Jlc3RvcmVUYXNrEgoKAmlkGAEgASgJEg0KBWF0X21zGAIgASgDEjcKB2hvbGRlcnMYAyADKAsyJi5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2suSG9sZGVyc0VudHJ5Gi4KDEhvbGRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIi0KC09mZnNpdGVUYXNrEg0KBWxhYmVsGAEgASgJEg8KB3ZvbHVtZXMYAiADKAkiOAoKSm9pbnRSb3VuZBIqCgdyZXBvcnRzGAEgAygLMhkuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0IucBCgtKb2ludFJlcG9ydBIPCgdpc19sYXN0GAEgASgIEg8KB3ZvbHVtZXMYAiADKAkSEAoIY2xvY2tfbXMYAyABKAMSDQoFYXRfbXMYBCABKAMSDQoFdGltZXMYBSADKAMSDQoFbm9kZXMYBiADKAkSNgoHa2VwdF9hcxgHIAMoCzIlLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydC5LZXB0QXNFbnRyeRIQCghwcm9ibGVtcxgIIAMoCRotCgtLZXB0QXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIiAKElJlYWRSZXN0b3JlUmVxdWVzdBIKCgJpZBgBIAEoCSIkChNSZWFkUmVzdG9yZVJlc3BvbnNlEg0KBXN0YXRlGAEgASgJMqcBCgxKb2ludFNlcnZpY2USQwoIVGFrZVBhcnQSGC5oeXBlcmNvcmUudjEuSm9pbnRPcmRlchoZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCgBMAESUgoLUmVhZFJlc3RvcmUSIC5oeXBlcmNvcmUudjEuUmVhZFJlc3RvcmVSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlYWRSZXN0b3JlUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSLIAQoKSm9pbnRPcmRlchIqCgZiYWNrdXAYASABKAsyGC5oeXBlcmNvcmUudjEuQmFja3VwVGFza0gAEiwKB3Jlc3RvcmUYAiABKAsyGS5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2tIABIpCgVyb3VuZBgDIAEoCzIYLmh5cGVyY29yZS52MS5Kb2ludFJvdW5kSAASLAoHb2Zmc2l0ZRgEIAEoCzIZLmh5cGVyY29yZS52MS5PZmZzaXRlVGFza0gAQgcKBW9yZGVyIrwBCgpCYWNrdXBUYXNrEjQKBmNvcGllcxgBIAMoCzIkLmh5cGVyY29yZS52MS5CYWNrdXBUYXNrLkNvcGllc0VudHJ5EgwKBGtlZXAYAiABKA0SEAoIaXNfd2hvbGUYAyABKAgSEgoKaGFzX290aGVycxgEIAEoCBIVCg1yZXRyeV9zZWNvbmRzGAUgASgNGi0KC0NvcGllc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEikQEKC1Jlc3RvcmVUYXNrEgoKAmlkGAEgASgJEg0KBWF0X21zGAIgASgDEjcKB2hvbGRlcnMYAyADKAsyJi5oeXBlcmNvcmUudjEuUmVzdG9yZVRhc2suSG9sZGVyc0VudHJ5Gi4KDEhvbGRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIi0KC09mZnNpdGVUYXNrEg0KBWxhYmVsGAEgASgJEg8KB3ZvbHVtZXMYAiADKAkiOAoKSm9pbnRSb3VuZBIqCgdyZXBvcnRzGAEgAygLMhkuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0IpMCCgtKb2ludFJlcG9ydBIPCgdpc19sYXN0GAEgASgIEg8KB3ZvbHVtZXMYAiADKAkSEAoIY2xvY2tfbXMYAyABKAMSDQoFYXRfbXMYBCABKAMSDQoFdGltZXMYBSADKAMSDQoFbm9kZXMYBiADKAkSNgoHa2VwdF9hcxgHIAMoCzIlLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydC5LZXB0QXNFbnRyeRIQCghwcm9ibGVtcxgIIAMoCRIqCgZvZmZlcnMYFCADKAsyGi5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZmVyGi0KC0tlcHRBc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEilgIKDFJlc3RvcmVPZmZlchItCghyZWdpc3RlchgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEg8KB2NvcHlfaWQYAiABKAkSDQoFYXRfbXMYAyABKAESEAoIdW50aWxfbXMYBCABKAESLwoFaW1hZ2UYBSABKAsyIC5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZmVyLkltYWdlGnQKBUltYWdlEhIKCnNpemVfYnl0ZXMYASABKAESKgoFc3RhbXAYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJTdGFtcBIrCgdtaXJyb3JzGAMgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQ29weTJTCgxKb2ludFNlcnZpY2USQwoIVGFrZVBhcnQSGC5oeXBlcmNvcmUudjEuSm9pbnRPcmRlchoZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCgBMAFiBnByb3RvMw", [file_hypercore_v1_register]);
 
 /**
  * The first order is a task, all later ones are rounds.
@@ -237,6 +239,13 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
    * @generated from field: repeated string problems = 8;
    */
   problems: string[];
+
+  /**
+   * Restore: one for each volume, once its workloads have stopped.
+   *
+   * @generated from field: repeated hypercore.v1.RestoreOffer offers = 20;
+   */
+  offers: RestoreOffer[];
 };
 
 /**
@@ -247,40 +256,70 @@ export const JointReportSchema: GenMessage<JointReport> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 5);
 
 /**
- * @generated from message hypercore.v1.ReadRestoreRequest
+ * See `Offer` in agent/storage/volumes/core/restore_steps.ts.
+ *
+ * @generated from message hypercore.v1.RestoreOffer
  */
-export type ReadRestoreRequest = Message<"hypercore.v1.ReadRestoreRequest"> & {
+export type RestoreOffer = Message<"hypercore.v1.RestoreOffer"> & {
   /**
-   * @generated from field: string id = 1;
+   * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
-  id: string;
+  register?: RegisterValue | undefined;
+
+  /**
+   * @generated from field: string copy_id = 2;
+   */
+  copyId: string;
+
+  /**
+   * @generated from field: double at_ms = 3;
+   */
+  atMs: number;
+
+  /**
+   * @generated from field: double until_ms = 4;
+   */
+  untilMs: number;
+
+  /**
+   * @generated from field: hypercore.v1.RestoreOffer.Image image = 5;
+   */
+  image?: RestoreOffer_Image | undefined;
 };
 
 /**
- * Describes the message hypercore.v1.ReadRestoreRequest.
- * Use `create(ReadRestoreRequestSchema)` to create a new message.
+ * Describes the message hypercore.v1.RestoreOffer.
+ * Use `create(RestoreOfferSchema)` to create a new message.
  */
-export const ReadRestoreRequestSchema: GenMessage<ReadRestoreRequest> = /*@__PURE__*/
+export const RestoreOfferSchema: GenMessage<RestoreOffer> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 6);
 
 /**
- * @generated from message hypercore.v1.ReadRestoreResponse
+ * @generated from message hypercore.v1.RestoreOffer.Image
  */
-export type ReadRestoreResponse = Message<"hypercore.v1.ReadRestoreResponse"> & {
+export type RestoreOffer_Image = Message<"hypercore.v1.RestoreOffer.Image"> & {
   /**
-   * "staging", "prepared", "committed" or "unknown".
-   *
-   * @generated from field: string state = 1;
+   * @generated from field: double size_bytes = 1;
    */
-  state: string;
+  sizeBytes: number;
+
+  /**
+   * @generated from field: hypercore.v1.RegisterStamp stamp = 2;
+   */
+  stamp?: RegisterStamp | undefined;
+
+  /**
+   * @generated from field: repeated hypercore.v1.RegisterCopy mirrors = 3;
+   */
+  mirrors: RegisterCopy[];
 };
 
 /**
- * Describes the message hypercore.v1.ReadRestoreResponse.
- * Use `create(ReadRestoreResponseSchema)` to create a new message.
+ * Describes the message hypercore.v1.RestoreOffer.Image.
+ * Use `create(RestoreOffer_ImageSchema)` to create a new message.
  */
-export const ReadRestoreResponseSchema: GenMessage<ReadRestoreResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 7);
+export const RestoreOffer_ImageSchema: GenMessage<RestoreOffer_Image> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_joint, 6, 0);
 
 /**
  * Consistent backups and restores of volumes on several nodes, for nodes only. Implemented in agent/storage/backups/mod.ts.
@@ -297,16 +336,6 @@ export const JointService: GenService<{
     methodKind: "bidi_streaming";
     input: typeof JointOrderSchema;
     output: typeof JointReportSchema;
-  },
-  /**
-   * Returns how far the callee is with a restore; see agent/storage/backups/in_place_restores.ts.
-   *
-   * @generated from rpc hypercore.v1.JointService.ReadRestore
-   */
-  readRestore: {
-    methodKind: "unary";
-    input: typeof ReadRestoreRequestSchema;
-    output: typeof ReadRestoreResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_joint, 0);

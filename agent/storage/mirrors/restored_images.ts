@@ -1,0 +1,256 @@
+import { formatSize } from "../../../runtime/disk_level.ts";
+import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { exists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
+import type { Holder } from "../../../runtime/mirror/contract.ts";
+import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
+import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
+import { copiesOf, growsByItself, minCopiesOf, stagedOf } from "../volumes/core/mirroring.ts";
+import type { MirrorCopy, Mirroring, Register } from "../volumes/core/register.ts";
+import type { DiskImage } from "../volumes/core/restore_steps.ts";
+import type { ImageRestores } from "../volumes/mirrored_volumes.ts";
+import type { VolumeContent } from "../volumes/restores.ts";
+import { randomId } from "../volumes/vote_store.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { imageIn } from "./copy_files.ts";
+import { firstSize } from "./core/growth.ts";
+import { leastSize } from "./core/mirror_settings.ts";
+import { setStaged } from "./core/steps.ts";
+import type { HeldVolumes } from "./held_volumes.ts";
+import { askAge } from "./mirror_ages.ts";
+import { BYTES_PER_SECOND } from "./repairs.ts";
+import { VolumeDirectory } from "./volume_directory.ts";
+
+/** Interval of the checks of an image that is being filled, and the time for which each waits for its daemons; milliseconds. */
+const [WATCH_MS, ANSWER_MS] = [500, 30_000];
+
+/** Implements {@linkcode ImageRestores}, which describes the methods. */
+export class RestoredImages implements ImageRestores {
+  readonly #context: MirrorContext;
+  readonly #held: HeldVolumes;
+  /** Ids of the staged mirrors that a restore of this agent still needs. */
+  readonly #needed = new Set<string>();
+
+  constructor(context: MirrorContext, held: HeldVolumes) {
+    this.#context = context;
+    this.#held = held;
+  }
+
+  refusal(): Promise<string | undefined> {
+    return this.#context.files.refusal(0);
+  }
+
+  async write(
+    dir: string,
+    { name, content, mirroring }: { name: string; content: VolumeContent; mirroring: Mirroring },
+  ): Promise<DiskImage> {
+    const { files } = this.#context, dataBytes = content.sizeBytes ?? 0;
+    // A volume that this node holds keeps its size, and thus its inodes. Any other must fit this disk.
+    const sizeBytes = growsByItself({ mirroring }) && this.#held.find(name) === undefined
+      ? firstSize(dataBytes, [await files.freeBytes(), mirroring.sizeBytes || Infinity])
+      : Math.max(mirroring.sizeBytes, leastSize(dataBytes));
+    await using draft = files.openDraft(dir);
+    const { copy, copy: { holder } } = draft;
+    await copy.create({ sizeBytes });
+    await this.#watched(holder, {
+      name,
+      async work(signal) {
+        // An epoch before the volume's history, so that the mirrors of an abandoned image do not count as diverged.
+        await holder.mount([], { mountId: randomId(), epoch: 0 });
+        await holder.bind(`${dir}/data`);
+        await content.fill(dir, signal);
+        await holder.flush(signal);
+      },
+    });
+    if (!await holder.unmount()) {
+      throw refusal(name, { action: "restore", reason: "its new disk image cannot be unmounted; try again" });
+    }
+    await writeAtomically(`${dir}/mirrored`, "");
+    return { sizeBytes, stamp: (await copy.mirror.inspect()).stamp, mirrors: [] };
+  }
+
+  async inspect(dir: string): Promise<DiskImage | undefined> {
+    if (!await exists(imageIn(dir))) return undefined;
+    const { copy } = this.#context.files.openDraft(dir);
+    const [{ sizeBytes }, { stamp }] = await allDone([copy.usage(), copy.mirror.inspect()]);
+    return { sizeBytes, stamp, mirrors: [] };
+  }
+
+  async checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void> {
+    const takenBytes = new Map<string, number>();
+    for (const { register, dataBytes } of volumes) {
+      for (const { nodeId } of await this.#chooseMirrors(register, { dataBytes, takenBytes })) {
+        takenBytes.set(nodeId, (takenBytes.get(nodeId) ?? 0) + dataBytes);
+      }
+    }
+  }
+
+  async stageMirrors(
+    dir: string,
+    { name, kept, signal }: { name: string; kept: DisposableStack; signal: AbortSignal },
+  ): Promise<MirrorCopy[]> {
+    const { files, nodes, operations, log } = this.#context, mount = this.#mountOf(name);
+    await using draft = files.openDraft(dir);
+    const { allocatedBytes: dataBytes } = await draft.copy.usage();
+    const chosen = await this.#chooseMirrors(mount.value, { dataBytes });
+    if (chosen.length === 0) return [];
+    for (const { id } of chosen) {
+      this.#needed.add(id);
+      kept.defer(() => this.#needed.delete(id));
+    }
+    const register = await mount.change(setStaged(mount.primary, () => chosen));
+    const equal: MirrorCopy[] = [], reasons: string[] = [];
+    for (const mirror of chosen) {
+      using operation = operations.begin(name, {
+        kind: "catch-up",
+        node: mirror.nodeName,
+        totalBytes: dataBytes,
+      });
+      try {
+        await nodes.client(mirror.nodeId).create({ id: mirror.id, register }, { signal });
+        await draft.copy.holder.catchUp(mount.peer(mirror), {
+          bytesPerSecond: BYTES_PER_SECOND,
+          isOutdated: true,
+          dataBytes,
+          onProgress: operation.report,
+          signal,
+        });
+        equal.push(mirror);
+      } catch (error) {
+        signal.throwIfAborted();
+        log.warn("cannot mirror a restored image", { volume: name, reason: reasonOf(error) });
+        reasons.push(`${mirror.nodeName}: ${reasonOf(error)}`);
+      }
+    }
+    return requireEnough(equal, { register: mount.value, reasons });
+  }
+
+  async confirmMirrors(name: string, { mirrors, stamp }: DiskImage): Promise<MirrorCopy[]> {
+    const { value } = this.#mountOf(name), equal: MirrorCopy[] = [], reasons: string[] = [];
+    for (const mirror of mirrors) {
+      const age = await askAge(this.#context, { mirror, value, shouldRetry: false });
+      if (typeof age !== "string" && isSameStamp(age.stamp, stamp)) equal.push(mirror);
+      else {reasons.push(
+          `${mirror.nodeName}: ${age === "silent" ? "it does not answer" : "it has lost its copy"}`,
+        );}
+    }
+    return requireEnough(equal, { register: value, reasons });
+  }
+
+  async flush(name: string, signal?: AbortSignal): Promise<void> {
+    await this.#held.find(name)?.mount.flush(signal);
+  }
+
+  async unmount(name: string): Promise<void> {
+    await this.flush(name);
+    await this.#held.find(name)?.mount.close();
+  }
+
+  adopt(dir: string, copy: VolumeCopy): Promise<void> {
+    return this.#context.files.adopt(copy, dir);
+  }
+
+  async retire({ name, copy }: StoredVolume): Promise<boolean> {
+    const { files, store } = this.#context, directory = new VolumeDirectory(name, this.#context);
+    if (copy !== undefined) await files.moveTo(copy.id, store.path(name));
+    await directory.dropMountPoint();
+    if (await exists(imageIn(store.path(name)))) return true;
+    // An interrupted conversion leaves plain files.
+    if (!await directory.hasPlainFiles()) return false;
+    await directory.unmark();
+    return true;
+  }
+
+  /** Removes the staged mirrors of failed restores, also those of an earlier agent or holder. Their nodes then delete the files. */
+  async dropAbandoned(): Promise<void> {
+    const isNeeded = ({ id }: MirrorCopy) => this.#needed.has(id);
+    for (const { mount } of this.#held.list()) {
+      // A new epoch would void the offer of a restore.
+      if (stagedOf(mount.value).every(isNeeded) || this.#context.directories.reserved.has(mount.name)) {
+        continue;
+      }
+      await mount.change(setStaged(mount.primary, (staged) => staged.filter(isNeeded)));
+    }
+  }
+
+  #mountOf(name: string) {
+    const mount = this.#held.find(name)?.mount;
+    if (mount !== undefined) return mount;
+    throw refusal(name, { action: "restore", reason: "it no longer belongs to this node" });
+  }
+
+  /**
+   * Returns new copies on the nodes of the present mirrors, which also have the rest of the group, as far as these have room. Other nodes
+   * are used only to reach `min_copies`. `takenBytes` has the room that other volumes will need, by node id.
+   */
+  async #chooseMirrors(
+    register: Register,
+    { dataBytes, takenBytes }: { dataBytes: number; takenBytes?: ReadonlyMap<string, number> },
+  ): Promise<MirrorCopy[]> {
+    const { nodes, groups, nodeId: selfId } = this.#context, { key, members } = groups.of(register.name);
+    const groupNodes = copiesOf(register).map(({ nodeId }) => nodeId);
+    const candidates = nodes.candidates(key, { members, groupNodes }).filter(({ id }) => id !== selfId)
+      .sort((a, b) => Number(b.hasGroup) - Number(a.hasGroup) || Number(b.isEligible) - Number(a.isEligible));
+    const chosen: MirrorCopy[] = [], reasons: string[] = [];
+    for (const { id: nodeId, name: nodeName, hasGroup } of candidates) {
+      if (chosen.length + 1 >= (hasGroup ? register.mirroring!.wanted : minCopiesOf(register))) break;
+      const reason = await nodes.refusal(nodeId, dataBytes + (takenBytes?.get(nodeId) ?? 0));
+      if (reason === "") chosen.push({ id: randomId(), nodeId, nodeName, isInSync: false });
+      else if (reasons.length < register.mirroring!.wanted) reasons.push(`${nodeName}: ${reason}`);
+    }
+    return requireEnough(chosen, { register, reasons });
+  }
+
+  /** Runs `work` on a new image. Ends it if the disk fails or reaches its reserve, which the running workloads need. */
+  async #watched(
+    holder: Holder,
+    { name, work }: { name: string; work: (signal: AbortSignal) => Promise<void> },
+  ): Promise<void> {
+    const done = new AbortController(), failed = new AbortController();
+    using scope = new AbortScope([failed.signal, this.#context.signal]);
+    const watch = async () => {
+      while (await nextTick(WATCH_MS, done.signal)) {
+        const reason = await this.#problemOf(holder).catch(reasonOf);
+        if (reason === undefined) continue;
+        failed.abort(refusal(name, { action: "restore", reason }));
+        // A process that waits for a write ends only with the mount.
+        return await holder.abort();
+      }
+    };
+    await allDone([watch(), work(scope.signal).finally(() => done.abort())])
+      .finally(() => failed.signal.throwIfAborted());
+  }
+
+  async #problemOf(holder: Holder): Promise<string | undefined> {
+    const { roomBytes, reserveBytes } = await this.#context.files.room();
+    const full = `the disk of its node has no room beyond its reserve of ${
+      formatSize(reserveBytes)
+    }; free space there`;
+    if (roomBytes <= 0) return full;
+    const state = await holder.check(ANSWER_MS);
+    if (["unmounted", "changing", "serving"].includes(state.kind)) return undefined;
+    if (state.kind === "disk-failed") {
+      return state.isFull ? full : `the disk of its node fails: ${state.reason}`;
+    }
+    return state.kind === "disk-hangs"
+      ? "the disk of its node hangs"
+      : "the mount of its new disk image has failed; try again";
+  }
+}
+
+/** Returns `mirrors`. Throws `precondition` with the `reasons` of the other nodes if they are too few for `min_copies`. */
+function requireEnough(
+  mirrors: MirrorCopy[],
+  { register, reasons }: { register: Register; reasons: readonly string[] },
+): MirrorCopy[] {
+  const { name } = register, count = mirrors.length + 1, minCopies = minCopiesOf(register);
+  if (count >= minCopies) return mirrors;
+  const why = reasons.join("; ") || "no other node is reachable";
+  throw refusal(name, {
+    action: "restore",
+    reason:
+      `the restored data gets only ${count} of the ${minCopies} copies that min_copies requires (${why}); ` +
+      `mend that, add a node, or run "hypercore volume set ${name} --min-copies ${count}"`,
+  });
+}
