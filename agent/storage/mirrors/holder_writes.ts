@@ -3,7 +3,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { MirrorReport } from "../../cluster/state/core/contract.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
-import { hasLiveMajority, type Register } from "../volumes/core/register.ts";
+import { hasLiveMajority, type MirrorCopy, type Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 
 /** Timeout of the question to a mirror's node, milliseconds. */
@@ -53,6 +53,21 @@ export function idleTimes(
   return Promise.all(
     ids.map(async (id) => await files.has(id) ? await files.get(id).mirror.idleMs() : Infinity),
   );
+}
+
+/** Returns a live mirror in sync whose export is open, if that of this node has ended. Only such a copy can be mounted without a comparison. */
+export async function findReadierMirror(
+  context: MirrorContext,
+  value: Register,
+): Promise<MirrorCopy | undefined> {
+  const mirrors = mirrorsInSync(value).filter(({ nodeId }) => context.nodes.canStore(nodeId));
+  const own = mirrors.find(({ nodeId }) => nodeId === context.nodeId);
+  const isOpen = async ({ id, nodeId }: MirrorCopy) =>
+    (await askNode(context, { nodeId, ids: [id] })).some(Number.isFinite);
+  if (own === undefined || mirrors.length === 1 || value.mirroring!.isClean || await isOpen(own)) {
+    return undefined;
+  }
+  for (const mirror of mirrors) if (await isOpen(mirror)) return mirror;
 }
 
 async function askNode(

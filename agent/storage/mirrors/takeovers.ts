@@ -14,10 +14,12 @@ import { isOutdated } from "./core/lineage.ts";
 import { giveBack, promote, promoteUnchanged } from "./core/steps.ts";
 import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
-import { askMirrors } from "./holder_writes.ts";
+import { askMirrors, findReadierMirror } from "./holder_writes.ts";
 
 /** Interval at which a queued takeover asks for its turn, milliseconds. */
 const POLL_MS = 50;
+/** Time for which a takeover is left to a mirror that needs no comparison, milliseconds. Its node may be unable to run the workload. */
+const DEFER_MS = 10_000;
 
 /** The mirrored volumes of a move to this node. */
 export interface Switch {
@@ -32,6 +34,8 @@ export class Takeovers {
   readonly #held: HeldVolumes;
   /** Monotonic times until which volumes may be taken from reachable nodes, by node id, in milliseconds. */
   readonly #blamedUntilMs = new Map<string, number>();
+  /** Monotonic times at which {@linkcode DEFER_MS} ends, by the ids of the volumes that this node has left to others in that epoch. */
+  readonly #deferred = new Map<string, { epoch: number; untilMs: number }>();
 
   constructor(context: MirrorContext, held: HeldVolumes) {
     this.#context = context;
@@ -73,8 +77,24 @@ export class Takeovers {
         reason: `node "${kept.holderName}" still has it, and is reachable`,
       });
     }
+    await allDone(lost.map((value) => this.#deferIfInterrupted(value)));
     await this.take(lost);
     return lost.length > 0;
+  }
+
+  /** Throws `precondition` at first if this node would have to compare its copy with another mirror, which could take over at once. */
+  async #deferIfInterrupted(value: Register): Promise<void> {
+    const readier = await findReadierMirror(this.#context, value);
+    if (readier === undefined) return;
+    for (const [id, { epoch }] of this.#deferred) {
+      if (this.#context.registers.records.get(id)?.epoch !== epoch) this.#deferred.delete(id);
+    }
+    const { id, name, epoch } = value, nowMs = performance.now();
+    if (nowMs >= this.#deferred.getOrInsert(id, { epoch, untilMs: nowMs + DEFER_MS }).untilMs) return;
+    throw refusal(name, {
+      action: "take over",
+      reason: `this node's copy may lack the latest writes, and node "${readier.nodeName}" has them`,
+    });
   }
 
   /** Begins to take over the workloads of a holder that a witness of their volumes blames, as far as this node has copies in sync. */

@@ -135,21 +135,30 @@ const WITH_MUCH_DATA = {
     ...FAILOVER,
     keeps: ["mirror", "third"],
     appliesTo: ({ copies, minCopies }) => minCopies < copies,
-    story(world, { holder }) {
-      addMuchData(world);
+    story: (world, { holder }) => rebootWithMuchData(world, [holder]),
+  },
+  "the holder's comparison ends during the failover": {
+    ...FAILOVER,
+    maxStarts: 2,
+    async story(world, { holder }) {
+      holder.disk.hasMuchData = true;
       holder.powerOff();
       holder.start();
+      await world.pass(1_500, 3_000);
+      holder.disk.hasMuchData = false;
     },
+  },
+  "the holder and a mirror of much data reboot at once": {
+    ...FAILOVER,
+    maxWaitMs: AILING_MS,
+    appliesTo: ({ minCopies }) => minCopies === 1,
+    story: (world, { holder, mirror }) => rebootWithMuchData(world, [holder, mirror]),
   },
   "all machines with much data reboot at once": {
     ...FAILOVER,
     maxWaitMs: AILING_MS,
     appliesTo: ({ minCopies }) => minCopies === 1,
-    story(world) {
-      addMuchData(world);
-      for (const machine of world.machines) machine.powerOff();
-      for (const machine of world.machines) machine.start();
-    },
+    story: (world) => rebootWithMuchData(world, world.machines),
   },
 } satisfies Record<string, Fault>;
 
@@ -395,6 +404,12 @@ export const FAULTS = {
 };
 
 export type FaultName = keyof typeof FAULTS;
+
+function rebootWithMuchData(world: World, machines: readonly Machine[]): void {
+  addMuchData(world);
+  for (const machine of machines) machine.powerOff();
+  for (const machine of machines) machine.start();
+}
 
 function addMuchData({ machines }: World): void {
   for (const { disk } of machines) disk.hasMuchData = true;
