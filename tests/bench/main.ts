@@ -10,6 +10,7 @@ import { policyBench } from "./policy.ts";
 import { hopBench } from "./hop.ts";
 import { imageBench } from "./image.ts";
 import { joinBench } from "./join.ts";
+import { largeBench } from "./large/mod.ts";
 import { loadBench } from "./load.ts";
 import { mirrorBench } from "./mirror.ts";
 import { moveBench } from "./move.ts";
@@ -18,7 +19,6 @@ import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench, proxyChangeBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
-import { resyncBench } from "./failover/resync.ts";
 import { densityBench } from "./scale/density.ts";
 import { nodesBench } from "./scale/nodes.ts";
 import { sleepBench } from "./sleep.ts";
@@ -56,7 +56,7 @@ const BENCHES = {
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
   groups: { title: "Twelve volumes, and a move whose target dies", run: groupsBench },
-  resync: { title: "Return of a copy", run: resyncBench },
+  large: { title: "Backups, restores and copies of much data", run: largeBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
   entry: { title: "The floating address, beside keepalived", run: entryBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },

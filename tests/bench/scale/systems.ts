@@ -121,7 +121,7 @@ export class Hypercore extends System {
     return isWhole(this.agents);
   }
 
-  protected async command(...words: string[]): Promise<string> {
+  async command(...words: string[]): Promise<string> {
     const [agent] = this.agents, [program, args] = invocation(words, [], this.options.bundle);
     const request = { program, args, env: agent.cliEnv(), timeoutMs: PATIENCE_MS };
     const { code, stdout, stderr } = await agent.host.runCommand(request);

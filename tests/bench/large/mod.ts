@@ -1,0 +1,103 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { MixedBuilds } from "../../faults/mixed_builds.ts";
+import { type Figures, measureEach, report } from "../scale/figures.ts";
+import { machineFacts } from "../support/agent.ts";
+import { setting } from "../support/setting.ts";
+import { median } from "../support/stats.ts";
+import { Site } from "./site.ts";
+
+/** The commit of 0.2.0. */
+const RELEASE = "0a14ecf8";
+/** Time for which the database writes before a failover, and as a control of its waits; milliseconds. */
+const SETTLE_MS = 10_000;
+
+const BACKUP = "longest wait of a commit during a backup, s";
+const RESTART = "`restart`, s";
+const RESTORE = "`restore`, s";
+const RESTORE_ALONE = "`restore` without the database's recovery, s";
+const CATCH_UP = "catch-up of scattered blocks, CPU s per GiB";
+const COPY_RATE = "new copy at 20 ms, MiB/s";
+const COPY_CPU = "new copy, CPU s per GiB";
+const failoverWith = (copies: number) => `failover with ${copies} copies, s`;
+
+/**
+ * Measures the outages of PostgreSQL under pgbench, and the cost of copies: with 512 MiB and 20,000 files, beside 0.2.0, and once with
+ * eight times as much. $SYSTEMS selects among `earlier`, `small` and `large`. Needs about 30 GiB of disk. Returns Markdown.
+ */
+export async function largeBench(): Promise<string> {
+  const facts = machineFacts(), rounds = setting("HYPERCORE_ROUNDS", 3);
+  await using builds = await MixedBuilds.create({ from: RELEASE, isEarlier: [true, false] });
+  const atSmallSize = async (bundle: string) => {
+    await using site = await Site.create(bundle, 1);
+    return { ...await medians(rounds, () => copies(site)), ...await medians(rounds, () => outages(site)) };
+  };
+  const results = await measureEach({
+    earlier: () => atSmallSize(builds.bundleOf(0)),
+    small: () => atSmallSize(builds.bundleOf(1)),
+    large: async () => {
+      await using site = await Site.create(builds.bundleOf(1), 8);
+      return { ...await medians(1, () => outages(site)), ...await failovers(site) };
+    },
+  });
+  const { earlier = {}, small = {}, large = {} } = results;
+  const tables = report(results, [
+    { title: "backup ÷ 0.2.0", of: small[BACKUP], by: earlier[BACKUP], atMost: 0.2 },
+    { title: "backup, large ÷ small", of: large[BACKUP], by: small[BACKUP], atMost: 1.5 },
+    { title: "or else: backup, large ÷ one second", of: large[BACKUP], by: 1, atMost: 1 },
+    { title: "restore ÷ 0.2.0", of: small[RESTORE], by: earlier[RESTORE], atMost: 0.2 },
+    { title: "or else: restore ÷ restart", of: small[RESTORE], by: small[RESTART], atMost: 2 },
+    { title: "restore, large ÷ small", of: large[RESTORE_ALONE], by: small[RESTORE_ALONE], atMost: 1.5 },
+    { title: "CPU of a catch-up ÷ 0.2.0", of: small[CATCH_UP], by: earlier[CATCH_UP], atMost: 0.25 },
+    { title: "CPU of a new copy ÷ 0.2.0", of: small[COPY_CPU], by: earlier[COPY_CPU], atMost: 0.25 },
+    { title: "time of a new copy ÷ 0.2.0", of: earlier[COPY_RATE], by: small[COPY_RATE], atMost: 0.2 },
+    { title: "failover, 3 copies ÷ 2", of: large[failoverWith(3)], by: large[failoverWith(2)], atMost: 1.5 },
+  ]);
+  return `${facts}; medians of ${rounds} at the small size\n\n${tables}`;
+}
+
+async function medians(rounds: number, measure: () => Promise<Figures>): Promise<Figures> {
+  const all: Figures[] = [];
+  while (all.length < rounds) {
+    all.push(await measure());
+    console.error(all.at(-1));
+  }
+  return Object.fromEntries(Object.keys(all[0]).map((name) => [name, median(all.map((each) => each[name]))]));
+}
+
+async function copies(site: Site): Promise<Figures> {
+  const copy = await site.newCopy(20), catchUp = await site.catchUp();
+  return {
+    [COPY_RATE]: copy.mibPerSecond,
+    [COPY_CPU]: copy.cpuSecondsPerGib,
+    [CATCH_UP]: catchUp.cpuSecondsPerGib,
+  };
+}
+
+async function outages(site: Site): Promise<Figures> {
+  await site.untilInSync(2);
+  await using clients = site.startClients();
+  const during = (command: string) => clients.waitDuring(() => site.command(command, "site"));
+  const control = await clients.waitDuring(() => delay(SETTLE_MS));
+  const backup = await during("backup"), restart = await during("restart"), restore = await during("restore");
+  return {
+    "longest wait of a commit with nothing under way, s": control.whole,
+    [BACKUP]: backup.whole,
+    [RESTART]: restart.whole,
+    [RESTORE]: restore.whole,
+    [RESTORE_ALONE]: restore.untilStart,
+  };
+}
+
+/** Three copies have `min_copies: 2`. The survivors of their failover are the two copies of the next one. */
+async function failovers(site: Site): Promise<Figures> {
+  await using clients = site.startClients();
+  const figures: Figures = {};
+  for (const count of [3, 2]) {
+    await site.setCopies(count, "--min-copies", `${count - 1}`);
+    await site.revive();
+    const [holder] = await site.untilInSync(count);
+    await delay(SETTLE_MS);
+    figures[failoverWith(count)] = (await clients.waitDuring(() => site.kill(holder))).whole;
+  }
+  return figures;
+}
