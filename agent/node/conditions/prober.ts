@@ -3,18 +3,17 @@ import { CONDITION_FAILURE_MS, CONDITION_PROBE_MS } from "../../cluster/state/co
 
 /** Interval at which {@linkcode Prober.tick} must be called, milliseconds. Time is counted in ticks, so a stall of the agent is none. */
 export const TICK_MS = 1_000;
-/** Interval of a probe that passes, milliseconds. One that fails is repeated at each tick. */
-const PROBE_MS = CONDITION_PROBE_MS;
-/**
- * Times without a pass after which a part is in doubt, is restarted, and fails; milliseconds. The first and {@linkcode PROBE_MS} are
- * less than the last, so if all nodes get the same trouble, each doubts itself before any reports a condition.
- */
+/** Times without a pass after which a part is in doubt, is restarted, and fails; milliseconds. */
 const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, CONDITION_FAILURE_MS];
+/** Longest interval with which nodes that all get the same trouble doubt themselves before any reports a condition, milliseconds. */
+export const MAX_PROBE_MS = FAILURE_MS - DOUBT_MS - TICK_MS;
 /** Factor by which a part that is merely slow gets more time. */
 const SLOW_FACTOR = 4;
 
 /** A test of one part of a node. */
 export interface Probe {
+  /** Its interval while it passes, milliseconds; {@linkcode CONDITION_PROBE_MS} by default. One that fails is repeated at each tick. */
+  intervalMs?: number;
   /** Resolves if the part works, and throws if it does not. It may take any time. */
   run(): Promise<unknown>;
   /** Reports whether the part shows signs of work while its answer is late. That is assumed by default. */
@@ -36,14 +35,16 @@ interface Wait {
 /** Repeats a probe, one attempt at a time, and tells a part that fails from one that is slow. */
 export class Prober {
   readonly #probe: Probe;
+  readonly #intervalMs: number;
   #wait: Wait | undefined;
   #isRunning = false;
   /** Whether the latest pass has ended a failure. */
   #hasJustRecovered = false;
-  #untilDueMs = PROBE_MS;
+  #untilDueMs: number;
 
   constructor(probe: Probe) {
     this.#probe = probe;
+    this.#untilDueMs = this.#intervalMs = probe.intervalMs ?? CONDITION_PROBE_MS;
   }
 
   /** Whether the part fails, may turn out to, or has just recovered. Nodes that shared its trouble then get time to recover too. */
@@ -77,11 +78,11 @@ export class Prober {
   async #attempt(): Promise<void> {
     const wait = this.#wait ??= { totalMs: 0, weightedMs: 0 };
     this.#isRunning = true;
-    this.#untilDueMs = PROBE_MS;
+    this.#untilDueMs = this.#intervalMs;
     try {
       await this.#probe.run();
       this.#hasJustRecovered = this.failure !== undefined;
-      if (this.#hasJustRecovered) this.#untilDueMs = PROBE_MS;
+      if (this.#hasJustRecovered) this.#untilDueMs = this.#intervalMs;
       this.#wait = undefined;
     } catch (error) {
       wait.error = reasonOf(error);

@@ -2,7 +2,7 @@ import type { RuntimeProcesses } from "../../../runtime/container/runtime_proces
 import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 import type { HostPort } from "../../config.ts";
-import type { Probe } from "./prober.ts";
+import { MAX_PROBE_MS, type Probe } from "./prober.ts";
 
 /** Name of the file in the data directory that the probe of the disk overwrites. */
 const PROBE_FILE = "disk-probe";
@@ -33,6 +33,8 @@ export function runtimeProbe(
 ): Probe {
   let hasAnswered = false;
   return {
+    // Waking an idle containerd costs more than all other probes together.
+    intervalMs: MAX_PROBE_MS,
     async run() {
       hasAnswered = false;
       await processes.ping();
