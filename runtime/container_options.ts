@@ -17,8 +17,10 @@ export interface VolumeMount extends MountPoint {
   subpath?: string;
   /** Whether it stays empty instead of being filled with the image's files. */
   isNoCopy?: boolean;
-  /** Its least size, if it is mirrored. */
+  /** Its least size, if it is a disk image. */
   sizeBytes?: number;
+  /** Whether it should be a disk image even without mirrors. */
+  hasSnapshots?: boolean;
 }
 
 /** Mount of a directory, file or socket of the host. The path `source` must not contain symbolic links. */

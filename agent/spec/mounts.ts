@@ -29,7 +29,12 @@ export const VOLUME_SIZE_RULE = `a volume has a size of ${MIN_COPY_BYTES / 2 ** 
 /** Fields of a mount in a spawn request. */
 export type MountFields =
   & Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes">
-  & Partial<Pick<Mount, "pinned" | "subpath" | "noCopy" | "createSource" | "propagation" | "tmpfsOptions">>;
+  & Partial<
+    Pick<
+      Mount,
+      "pinned" | "subpath" | "noCopy" | "createSource" | "propagation" | "tmpfsOptions" | "snapshots"
+    >
+  >;
 
 /** Options of a tmpfs besides `ro` and a size in bytes. */
 const TMPFS_OPTION =
@@ -47,6 +52,7 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     targets.add(target);
     if (type !== "tmpfs" && mount.tmpfsOptions?.length) throw new Error("only a tmpfs has a mode");
     if (type === "bind" && mount.sizeBytes !== 0n) throw new Error("only a tmpfs or a volume has a size");
+    if (type !== "volume" && mount.snapshots) throw new Error("only a volume has snapshots");
     if (type !== "bind" && mount.pinned !== undefined) {
       throw new Error("only a bind mount has the option pinned");
     }
@@ -70,7 +76,7 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
 }
 
 function volumeMount(
-  { source: name, target, readOnly, subpath, noCopy, sizeBytes }: MountFields,
+  { source: name, target, readOnly, subpath, noCopy, sizeBytes, snapshots }: MountFields,
 ): ContainerMount {
   if (!isVolumeName(name)) throw new Error(`"${name}" is not a valid volume name: ${VOLUME_NAME_RULE}`);
   if (!isVolumeSize(sizeBytes)) throw new Error(VOLUME_SIZE_RULE);
@@ -83,6 +89,7 @@ function volumeMount(
     target,
     isReadOnly: readOnly,
     ...sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) },
+    ...snapshots && { hasSnapshots: true },
     ...subpath && { subpath },
     ...noCopy && { isNoCopy: true },
   };

@@ -2,7 +2,7 @@ import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import { groupsOf } from "../../agent/spec/service_groups.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseCopies, parseVolumeSize } from "../parse/mounts.ts";
-import { entriesOf, entryOf, invalid, parsedBy, type Value } from "./value.ts";
+import { booleanOf, entriesOf, entryOf, invalid, parsedBy, type Value } from "./value.ts";
 
 /** Reads `x-hypercore` of a volume's definition into the template whose last mount is that volume. */
 export function readVolumeCopies(definition: Value, template: VmSpawnRequest): void {
@@ -12,7 +12,8 @@ export function readVolumeCopies(definition: Value, template: VmSpawnRequest): v
     } else if (key === "min_copies") {
       template.volumeMinCopies = Math.max(template.volumeMinCopies, parsedBy(value, parseCopies));
     } else if (key === "size") template.mounts.at(-1)!.sizeBytes = parsedBy(value, parseVolumeSize);
-    else throw invalid(value, "a volume has only the settings copies, min_copies and size");
+    else if (key === "snapshots") template.mounts.at(-1)!.snapshots = booleanOf(value);
+    else throw invalid(value, "a volume has only the settings copies, min_copies, size and snapshots");
   }
 }
 

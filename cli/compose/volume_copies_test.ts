@@ -23,7 +23,10 @@ Deno.test("impossible copies and sizes are refused", async () => {
   assert.match(await errorOf(compose("copies: 4")), /copies.*1 to 3/);
   assert.match(await errorOf(compose("copies: 2, min_copies: 3")), /min_copies must not exceed .* 2/);
   assert.match(await errorOf(compose("size: 9t")), /16 MiB to 8 TiB/);
-  assert.match(await errorOf(compose("replicas: 2")), /only the settings copies, min_copies and size/);
+  assert.match(
+    await errorOf(compose("replicas: 2")),
+    /only the settings copies, min_copies, size and snapshots/,
+  );
   assert.throws(() => parseVolume("pg:/pg:copies=0"), /1 to 3/);
   assert.throws(() => parseVolume("pg:/pg:copies=3,min_copies=4"), /1 to 3/);
   assert.throws(() => parseVolume("pg:/pg:ro,size=1m"), /16 MiB to 8 TiB/);

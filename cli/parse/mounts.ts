@@ -29,13 +29,14 @@ export function parseVolume(text: string): MountFields & { copies?: number; minC
   const bind = source.startsWith("/") && { type: "bind", createSource: true };
   const { own = [], others = [] } = Object.groupBy(
     options.split(","),
-    (each) => !bind && /^(copies|min_copies|size)=/.test(each) ? "own" : "others",
+    (each) => !bind && /^((copies|min_copies|size)=|snapshots=true$)/.test(each) ? "own" : "others",
   );
-  const { copies, min_copies: minCopies, size } = Object.fromEntries(own.map(parsePair));
+  const { copies, min_copies: minCopies, size, snapshots } = Object.fromEntries(own.map(parsePair));
   const sizeBytes = size === undefined ? 0n : parseVolumeSize(size);
   const mount = checked({ ...NONE, ...bind, source, target, sizeBytes, ...parseVolumeOptions(others) });
   return {
     ...mount,
+    ...(snapshots !== undefined && { snapshots: true }),
     ...(copies !== undefined && { copies: parseCopies(copies) }),
     ...(minCopies !== undefined && { minCopies: parseCopies(minCopies) }),
   };

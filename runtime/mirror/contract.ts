@@ -160,14 +160,8 @@ export interface Holder {
   prepareSnapshot(signal: AbortSignal): Promise<Snapshot>;
   /** Lets the files take at most this much of a larger file system, until the unmount. Writes nothing to the volume. */
   limit(limitBytes: number): Promise<void>;
-  /**
-   * Makes the mounted volume's files equal to a directory's (`in`), or the reverse (`out`), durably. Call it while the workload runs,
-   * and with `isFinal` after its stop, which copies only the changes. Throws `exhausted` if they do not fit.
-   */
-  copyFiles(
-    direction: "in" | "out",
-    options: { dir: string; isFinal: boolean; signal: AbortSignal },
-  ): Promise<void>;
+  /** Returns a copy of a directory's files into the mounted volume (`in`), or the reverse (`out`). Only the first outlasts a clean unmount. */
+  copyFiles(direction: "in" | "out", dir: string): FileCopy;
   /**
    * Writes what the kernel has cached of the volume to all served copies, however long that takes. Throws `timeout` if it makes no
    * progress. The volume stays in use, and {@linkcode serve} can drop a peer meanwhile. Does nothing without a mount.
@@ -199,6 +193,14 @@ export interface Snapshot extends AsyncDisposable {
   readonly broken: AbortSignal;
   /** Throws the reason of {@linkcode broken} unless all reads so far were right. */
   verify(): Promise<void>;
+}
+
+/** Makes one tree of files equal to another; see `LiveCopy`. The methods throw `exhausted` if the files do not fit. */
+export interface FileCopy extends Disposable {
+  /** Copies while the workload runs. Optional. */
+  prepare(signal: AbortSignal): Promise<void>;
+  /** Copies the rest after its stop, durably. */
+  finish(signal: AbortSignal): Promise<void>;
 }
 
 /** Result of {@linkcode Holder.check}. Peers are given by their ids. */

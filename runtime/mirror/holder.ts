@@ -2,14 +2,15 @@ import { Mutex } from "async-mutex";
 import { type DiskLevel, formatSize } from "../disk_level.ts";
 import { AbortScope, allDone, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { makeDirectory, syncFileSystem } from "../lib/files.ts";
+import { makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { whileProgressing } from "../lib/progress.ts";
-import type { FileReceiver } from "../volumes/rsync.ts";
+import { LiveCopy } from "../volumes/live_copy.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
 import {
   type DataPath,
+  type FileCopy,
   type FileSystemState,
   type Holder,
   type HolderState,
@@ -24,7 +25,6 @@ import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
-import { localReceiver } from "./local_files.ts";
 import { catchUp, compare, equalize, fetchDifferences } from "./resync/passes.ts";
 import { describePath, SLOW_IMAGE, slowPeer } from "./path/choice.ts";
 import { checkDaemon } from "./path/daemon_check.ts";
@@ -64,8 +64,6 @@ export class HolderStack implements Holder {
   readonly #turn = new Mutex();
   /** Keeps two calls from advancing the bitmap of one peer. */
   readonly #bitmaps = new KeyedLock();
-  /** Receivers of unfinished conversions, by direction and directory. */
-  readonly #receivers = new Map<string, FileReceiver>();
   /** Aborts all calls at the unmount. */
   #calls = new AbortController();
   #changes = { begun: 0, ended: 0 };
@@ -263,19 +261,25 @@ export class HolderStack implements Holder {
     await this.#fileSystem.limit(limitBytes);
   }
 
-  async copyFiles(...[direction, { dir, isFinal, signal }]: Parameters<Holder["copyFiles"]>): Promise<void> {
-    this.#requireMount("copy the files of");
-    using scope = new AbortScope([signal, this.#calls.signal]);
-    if (direction === "out") await makeDirectory(dir);
-    const key = `${direction} ${dir}`, files = await this.#fileSystem.files(scope.signal);
-    const receiver = this.#receivers.get(key) ??
-      (direction === "in" ? localReceiver(dir, files) : localReceiver(files, dir));
-    this.#receivers.delete(key);
-    await receiver.receive({ isFinal, signal: scope.signal });
-    if (isFinal) return;
-    // Otherwise the final pass would write all of it back, while the workload is stopped.
-    await syncFileSystem(direction === "in" ? files : dir, scope.signal);
-    this.#receivers.set(key, receiver);
+  copyFiles(direction: "in" | "out", dir: string): FileCopy {
+    let copy: LiveCopy | undefined;
+    // A new mount of the source would hide changes from the copy.
+    const source = direction === "out" ? this.#calls.signal : undefined;
+    const pass = (name: "prepare" | "finish") => async (signal: AbortSignal) => {
+      this.#requireMount("copy the files of");
+      using scope = new AbortScope([signal, source, this.#calls.signal]);
+      if (direction === "out") await makeDirectory(dir);
+      const files = await this.#fileSystem.files(scope.signal);
+      copy ??= direction === "in"
+        ? new LiveCopy(dir, { target: files })
+        : new LiveCopy(files, { target: dir });
+      await copy[name](scope.signal);
+    };
+    return {
+      prepare: pass("prepare"),
+      finish: pass("finish"),
+      [Symbol.dispose]: () => copy?.[Symbol.dispose](),
+    };
   }
 
   async flush(signal?: AbortSignal): Promise<void> {
@@ -464,7 +468,6 @@ export class HolderStack implements Holder {
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
   async #remove(): Promise<void> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
-    this.#receivers.clear();
     this.#queue = { rate: new WriteRate(), isLong: false };
     this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");

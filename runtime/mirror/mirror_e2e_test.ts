@@ -188,10 +188,11 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     const put = (text: string) =>
       run(["sh", "-c", `mkdir -p $0 && echo ${text} >$0/f && touch -d @1 $0/f && chown -R 70 $0`, dir]);
     await put("one");
-    await holder.copyFiles("in", { dir, isFinal: false, signal });
+    using copy = holder.copyFiles("in", dir);
+    await copy.prepare(signal);
     await put("two");
-    await holder.copyFiles("in", { dir, isFinal: true, signal });
-    await holder.copyFiles("out", { dir: out, isFinal: true, signal });
+    await copy.finish(signal);
+    await holder.copyFiles("out", out).finish(signal);
     await run(["diff", "-r", dir, out]);
     assert.equal((await Deno.stat(out)).uid, 70);
     await run([
@@ -201,7 +202,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
       `${a.site.dir}/mirrors/${a.id}/root/filler`,
     ]);
     await random(`${dir}/large`, 4);
-    await assert.rejects(holder.copyFiles("in", { dir, isFinal: false, signal }), { code: "exhausted" });
+    await assert.rejects(holder.copyFiles("in", dir).prepare(signal), { code: "exhausted" });
   });
 
   await t.step("it can be mounted with mapped ids", async () => {

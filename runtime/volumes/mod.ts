@@ -33,7 +33,7 @@ export const TAKEN_FROM_FILE = "taken-from";
 const REMOVED = ".removed-";
 
 /** A flag of a copy. It is stored as an empty file, so that it can be set on a full disk. */
-export type VolumeMark = "released" | "leased" | "mirrored";
+export type VolumeMark = "released" | "leased" | "mirrored" | "single";
 
 /** Identity of a node's copy of a volume. */
 export interface VolumeCopy {
@@ -64,8 +64,10 @@ export interface StoredVolume {
   isReleased?: boolean;
   /** Whether this node has proposed that the volume be held under a lease. */
   isLeased?: boolean;
-  /** Whether its data is, or may be, in a mirrored copy. That is mounted at its data path. */
+  /** Whether its data is, or may be, in a disk image. That is mounted at its data path. */
   isMirrored?: boolean;
+  /** Whether that image is meant to have no mirrors. */
+  isSingle?: boolean;
 }
 
 /**
@@ -210,6 +212,7 @@ export class VolumeStore {
       ...(isProvisional === true && { isProvisional }),
       ...(isReleased && { isReleased }),
       ...(isLeased && { isLeased }),
+      ...(files.includes("single") && { isSingle: true }),
       ...(isMirrored && { isMirrored }),
       ...(isCopy(copy) && { copy }),
       name,

@@ -6,10 +6,13 @@ import { ForeignTrees } from "../files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { COMPLETE } from "../lib/tar_options.ts";
+import type { FileCopy } from "../mirror/contract.ts";
 import { FileHelper } from "./file_helper.ts";
+import { LiveCopy } from "./live_copy.ts";
 import { mountsAt } from "./mount_table.ts";
 import { isWithin } from "./names.ts";
 import { allowedFolder, follow, resolveSources } from "./node_paths.ts";
+import { contentsPattern } from "./rsync.ts";
 import { openedPath } from "./sandbox.ts";
 
 const NETWORK_FILE_SYSTEM = /^(nfs4?|cifs|smb3|9p|ceph|lustre|fuse\..+)$/;
@@ -85,13 +88,7 @@ export class NodeSources implements Disposable {
    * changed since the user agreed, and `failed` if files change meanwhile.
    */
   async *pack(source: NodeSource, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-    using tree = await this.#open(source);
-    if (tree.realPath !== source.path) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot read "${source.path.slice(0, 256)}": it leads to "${tree.realPath}" now; deploy again`,
-      );
-    }
+    using tree = await this.#openExactly(source);
     const selection = [
       "--directory",
       tree.directory,
@@ -106,6 +103,29 @@ export class NodeSources implements Disposable {
     await tar.end();
   }
 
+  /** Returns a {@linkcode LiveCopy} of a folder to the directory `target`. Throws `precondition` like {@linkcode pack}. */
+  async copy(source: NodeSource, target: string): Promise<FileCopy> {
+    using opening = new DisposableStack();
+    const { name, access: { opened } } = opening.use(await this.#openExactly(source));
+    const refusal = (reason: string) =>
+      new RuntimeError("precondition", `Cannot read "${source.path.slice(0, 256)}": ${reason}; deploy again`);
+    if (name !== ".") throw refusal("it is no folder");
+    const copy = opening.use(new LiveCopy(opened, { target, excluded: source.excluded })),
+      stack = opening.move();
+    return {
+      prepare: (signal) => copy.prepare(signal),
+      finish: async (signal) => {
+        using present = await this.#openExactly(source);
+        const [was, is] = await Promise.all(
+          [opened, present.access.opened].map(({ path }) => Deno.stat(path)),
+        );
+        if (was.dev !== is.dev || was.ino !== is.ino) throw refusal("it was replaced meanwhile");
+        await copy.finish(signal);
+      },
+      [Symbol.dispose]: () => stack.dispose(),
+    };
+  }
+
   [Symbol.dispose](): void {
     this.#trees[Symbol.dispose]();
   }
@@ -117,6 +137,16 @@ export class NodeSources implements Disposable {
     if (info === undefined) return "absent";
     if (info.isDirectory) return await isEmptyDirectory(path) ? "empty" : "folder";
     return info.isFile ? "file" : "other";
+  }
+
+  async #openExactly(source: NodeSource) {
+    const tree = await this.#open(source);
+    if (tree.realPath === source.path) return tree;
+    tree[Symbol.dispose]();
+    throw new RuntimeError(
+      "precondition",
+      `Cannot read "${source.path.slice(0, 256)}": it leads to "${tree.realPath}" now; deploy again`,
+    );
   }
 
   /** Opens a folder, or the folder of a file, without following links: a workload may replace any part of the path by one. */
@@ -134,7 +164,7 @@ export class NodeSources implements Disposable {
       directory: openedPath(opened),
       name: kind === "file" ? `./${posix.basename(realPath)}` : ".",
       // The folders themselves stay, as mount points.
-      exclusions: excluded.map((each) => `--exclude=./${each.replace(/[\\*?[]/g, "\\$&")}/*`),
+      exclusions: excluded.map((each) => `--exclude=./${contentsPattern(each)}`),
       [Symbol.dispose]: () => opened[Symbol.dispose](),
     };
   }

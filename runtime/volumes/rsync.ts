@@ -4,6 +4,7 @@ import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { FileHelper } from "./file_helper.ts";
+import type { Access } from "./sandbox.ts";
 
 /** Options that sender and receiver must share. Each transferred file is verified by its digest. */
 const COMMON = ["--checksum-choice=xxh128", "--numeric-ids", "--inplace"];
@@ -12,18 +13,17 @@ const COMMON = ["--checksum-choice=xxh128", "--numeric-ids", "--inplace"];
  * through a remote shell.
  */
 const SENDER = ["--server", "--sender", "-lHogDtpXrSe.LsfxCIvu", ...COMMON];
-/** With incremental recursion, rsync may never finish if a file with several names is deleted during the pass. */
-const RECEIVER = [
-  "--blocking-io",
+/** Options that keep all metadata. With incremental recursion, rsync may never finish if a file with several names is deleted during the pass. */
+export const EXACT_COPY = [
   "-aHXS",
   // ACLs are copied as the attributes that they are. With `--acls` of rsync 3.5.0, the group of a new sticky directory can lose its permissions.
   "--filter=+x system.posix_acl_*",
   "--filter=-x system.*",
   "--no-inc-recursive",
-  "--delete",
   "--modify-window=-1",
   ...COMMON,
 ];
+const RECEIVER = ["--blocking-io", "--delete", ...EXACT_COPY];
 
 /**
  * Command that the receiving rsync starts instead of a remote shell. It relays rsync's data through descriptors 3 and 4, the
@@ -32,15 +32,17 @@ const RECEIVER = [
 const RELAY = "sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3'";
 const RECEIVE = /* sh */ 'exec 3<&0 4>&1 </dev/null >/dev/null; exec rsync "$@"';
 
+/** Exit code of rsync if it has copied all files but those that were deleted meanwhile. */
+export const VANISHED = 24;
 /**
  * Exit codes of rsync if files changed during the transfer: some could not be read (23), or have vanished (24). If those had several
  * names, rsync copies all other files and then reports a protocol error (2).
  */
-const CHANGED = [2, 23, 24];
+export const CHANGED = [2, 23, VANISHED];
 /** Exit code of the receiving rsync if the sender's has ended early. That also happens, rarely, while files change. */
-const BROKEN_OFF = 12;
+export const BROKEN_OFF = 12;
 /** Number of attempts of a pass that breaks off while the workload runs. */
-const LIVE_ATTEMPTS = 3;
+export const LIVE_ATTEMPTS = 3;
 /** Timeout of `rsync --version`, milliseconds. */
 const VERSION_MS = 60_000;
 
@@ -176,15 +178,22 @@ const NEVER = "@0.123456789";
  * - `special` for each FIFO, socket and device;
  * - at the end `complete`, or `incomplete` if some directories could not be read.
  */
-async function* listChanges(
+export async function* listChanges(
   path: string,
-  { sinceMs, signal }: { sinceMs: number; signal: AbortSignal },
+  { sinceMs, excluded = [], access = { readable: [path] }, signal }: {
+    sinceMs: number;
+    excluded?: readonly string[];
+    access?: Access;
+    signal: AbortSignal;
+  },
 ): AsyncGenerator<Uint8Array> {
   const directories = ["-type", "d", "-printf", "d %i %C@ %T@ %P\\0"];
   const files = sinceMs === 0 ? [] : ["-o", "-newerct", `@${sinceMs / 1_000}`, "-printf", "f %P\\0"];
   const specials = ["-type", "b,c,p,s", "-printf", "special\\0", ","];
-  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...specials, ...directories, ...files];
-  await using find = new FileHelper("find", args, { readable: [path], signal });
+  const pruned = excluded.flatMap((each) => ["-path", contentsPattern(`${path}/${each}`), "-prune", "-o"]);
+  const listed = ["(", ...specials, ...directories, ...files, ")"];
+  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...pruned, ...listed];
+  await using find = new FileHelper("find", args, { ...access, signal });
   yield* find.output;
   yield Buffer.from(await find.end({ accepted: [1] }) === 0 ? "complete\0" : "incomplete\0");
 }
@@ -221,6 +230,11 @@ export class ChangedFiles {
   /** Time from which the sender must list changes, milliseconds since the epoch by its clock; zero in the first pass. */
   get sinceMs(): number {
     return this.#last === undefined ? 0 : this.#last.senderMs - 2 * TIME_STEP_MS;
+  }
+
+  /** Whether the latest list has covered all directories. */
+  get isComplete(): boolean {
+    return this.#hasAllDirectories;
   }
 
   /** Whether the pass that {@linkcode distrust} has prepared may create directories, FIFOs, sockets or devices. */
@@ -362,6 +376,12 @@ async function runOn(
   await xargs.end();
 }
 
-function parentOf(path: string): string {
+/** Returns the wildcard pattern that matches what is in a folder, but not the folder itself. */
+export function contentsPattern(folder: string): string {
+  return `${folder.replace(/[\\*?[]/g, "\\$&")}/*`;
+}
+
+/** Returns a path without its last component; empty for the root. */
+export function parentOf(path: string): string {
   return path.slice(0, Math.max(0, path.lastIndexOf("/")));
 }

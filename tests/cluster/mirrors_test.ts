@@ -31,7 +31,7 @@ Deno.test("copies without enough nodes or their package are refused, and change 
   await assert.rejects(mirrors.set({ name: "pg", copies: 2 }), /qemu-storage-daemon is missing/);
   await assert.rejects(
     mirrors.set({ name: "pg", sizeBytes: 1n << 30n }),
-    /only a mirrored volume has a size/,
+    /a plain folder has no size/,
   );
   assert.deepEqual(await wanted(), [0]);
 });

@@ -139,7 +139,10 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
         `${srv}/uploads/films`,
       ]);
       assert.match(out, /^! copies .*uploads of n2 \(web, thumbs; .*B\) .*\n.* no longer written/m);
-      assert.match(err, /web\.1: stopped on n2\n(.*\n)*copying /);
+      assert.match(
+        err,
+        /copying .*uploads (.*\n)*.*web\.1: stopped on n2\n(.*\n)*copying the last changes in .*uploads /,
+      );
       assert.deepEqual(mountsOf("web"), ["/up volume", "/up/films bind", "/state.db volume state.db"]);
       assert.deepEqual(mountsOf("thumbs"), ["/in volume images"]);
       const uploads = dataOf("uploads");

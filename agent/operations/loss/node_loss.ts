@@ -28,12 +28,7 @@ import type { Placer } from "../../scheduling/placement/placer.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { abandon, remove } from "../../storage/volumes/core/epochs.ts";
-import {
-  isInSyncOn,
-  isMirrored,
-  loweredWarning,
-  mirrorsInSync,
-} from "../../storage/volumes/core/mirroring.ts";
+import { hasImage, isInSyncOn, loweredWarning, mirrorsInSync } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { noMajority, type Registers } from "../../storage/volumes/registers.ts";
@@ -359,7 +354,7 @@ export class NodeLoss {
     // Its record is gone if it was removed meanwhile.
     if (known === undefined) return false;
     const after = await registers.change(known, update);
-    if (after.holder === register.holder && isMirrored(after)) {
+    if (after.holder === register.holder && hasImage(after)) {
       throw refusal(
         "precondition",
         after.holderName,

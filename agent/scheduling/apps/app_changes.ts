@@ -74,6 +74,7 @@ import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
+import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
@@ -110,6 +111,8 @@ export interface ChangeOptions extends OnBehalf {
   scope?: Scope;
   /** Only for a deployment. */
   takeOver?: TakeOver;
+  /** Whether it is only a dry run if it has `Change.conversions`. These can take hours, so they run without the lock. */
+  convertsFirst?: boolean;
 }
 
 interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
@@ -126,6 +129,7 @@ interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
 export interface Change {
   plan: Plan;
   revision: string;
+  conversions?: EarlyConversion[];
 }
 
 /**
@@ -515,6 +519,10 @@ export class AppChanges {
       const growth = store.growthOf(name, { key, value: revision }, contents);
       using room = await this.#options.garbage.reserve(name, growth, options);
       plan.warnings.push(...room.warnings);
+      const conversions = options.convertsFirst
+        ? new AppCopies(name, this.#options).conversions(revision)
+        : [];
+      if (conversions.length > 0) return { plan, revision: key, conversions };
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
       await store.putHostnames(name, inherited);

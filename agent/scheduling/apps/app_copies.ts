@@ -1,15 +1,18 @@
+import { create } from "@bufbuild/protobuf";
+import { ConvertVolumesRequestSchema } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { ownerByName, slotId } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
+import { hasImage, minCopiesOf, overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppsView } from "./core/apps_core.ts";
 import { copiesOfVolumes, declaredCopies, type Undeclared, withCopies } from "./core/copies.ts";
 import { lackOfMirrorPorts } from "./core/mirror_ports.ts";
 import { desiredReplicas, slotIdOf } from "./core/situation.ts";
+import type { EarlyConversion } from "./early_conversions.ts";
 
 const STARTED = ["running", "sleeping", "stopped", "completed"];
 
@@ -100,6 +103,43 @@ export class AppCopies {
         ...this.#lackOfPorts(revision),
       ],
     };
+  }
+
+  /** Returns the requests of a revision's new replicas for which volumes in use must be copied: into a disk image, or to a needed mirror. */
+  conversions(revision: AppRevision): EarlyConversion[] {
+    const { core, volumeRecords } = this.#options, instances = core.replicas(this.#application);
+    const used = instances.filter(({ isLive }) => isLive).flatMap(({ workload }) =>
+      requestedVolumes(workload.sourceRequest!)
+    );
+    const added = desiredReplicas(revision).filter(({ id }) =>
+      !instances.some(({ workload }) => workload.id === id)
+    );
+    return added.flatMap((replica) => {
+      const template = replica.release.service!.template!,
+        { volumeCopies: copies, volumeMinCopies: minCopies } = template;
+      const snapshots = template.mounts.some((mount) => mount.snapshots);
+      const names = [
+        ...requestedVolumes(template),
+        ...volumeRecords.declaredBy(slotIdOf(this.#application, replica)),
+      ];
+      const registers = this.#registers(names.filter((name) => used.includes(name)));
+      const due = registers.find((register) => {
+        const { wanted, requested, requestedMin } = register.mirroring ?? PLAIN;
+        // The deployment may still fail, so no volume loses a copy yet.
+        if (copies > 0 && copies < wanted) return false;
+        return (!hasImage(register) && (snapshots || (copies > 1 && copies !== requested))) ||
+          (minCopies > minCopiesOf(register) && minCopies !== requestedMin);
+      });
+      if (due === undefined) return [];
+      const mounts = registers.map(({ name }, index) => {
+        const sizeBytes = template.mounts.find(({ source }) => source === name)?.sizeBytes;
+        return { type: "volume", source: name, target: `/${index}`, sizeBytes, snapshots };
+      });
+      return {
+        nodeId: due.holder,
+        request: create(ConvertVolumesRequestSchema, { mounts, copies, minCopies }),
+      };
+    });
   }
 
   /** Returns a warning if the mirrors of the volumes that a revision names would not all get a port. */

@@ -14,6 +14,7 @@ import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
+import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import type { OriginCopies } from "./origins/origin_copies.ts";
@@ -52,23 +53,29 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
   };
   return {
     async *deploy(
-      { application, dryRun, pullPolicy, backup, copies, services, recreated, takeOver },
+      { application, dryRun, onlyConverts, pullPolicy, backup, copies, services, recreated, takeOver },
       context,
     ) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
-      const change = await changes.deploy(application, {
+      const isDryRun = dryRun || onlyConverts;
+      const asked = {
         ...optionsOf(context),
-        isDryRun: dryRun,
+        isDryRun,
         only: services,
         recreated,
         takeOver,
         pullPolicy,
         backup,
         copies,
-      });
-      if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
+      };
+      let change = await changes.deploy(application, { ...asked, convertsFirst: !dryRun });
+      if (change.conversions !== undefined) {
+        await convertEarly(change.conversions, { ...options.copies, signal: context.signal });
+        if (!isDryRun) change = await changes.deploy(application, asked);
+      }
+      if (isDryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
       else yield* follow(application.name, change, context, services);
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),

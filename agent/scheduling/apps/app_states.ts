@@ -19,7 +19,7 @@ import { pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";
-import { copiesOf, mirrorState } from "../../storage/volumes/core/mirroring.ts";
+import { copiesOf, isMirrored, mirrorState } from "../../storage/volumes/core/mirroring.ts";
 import { type NodeReach, reachOf } from "../../storage/volumes/core/node_reach.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { publishedUrl } from "../../workloads/routes.ts";
@@ -142,7 +142,7 @@ export class AppStates {
   /** Describes the copies of a mirrored volume; empty for another one. */
   #copiesOf(volumeId: string, reach: NodeReach): string {
     const register = this.#options.volumeRecords.get(volumeId);
-    if (register === undefined) return "";
+    if (register === undefined || !isMirrored(register)) return "";
     return copiesOf(register)
       .map((copy) => `${copy.nodeName} ${mirrorState(copy, { register, reach })}`)
       .join(", ");

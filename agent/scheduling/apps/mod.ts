@@ -347,7 +347,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...ORIGIN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        ...all("free", "dryRun services recreated copies"),
+        ...all("free", "dryRun onlyConverts services recreated copies"),
         pullPolicy: "free",
         takeOver: "refused",
       }),

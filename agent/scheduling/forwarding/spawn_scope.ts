@@ -79,7 +79,7 @@ export const SPAWN_FIELDS: FieldRules = [
     },
     ...all(
       "free",
-      "type target readOnly sizeBytes pinned subpath noCopy createSource propagation tmpfsOptions",
+      "type target readOnly sizeBytes snapshots pinned subpath noCopy createSource propagation tmpfsOptions",
     ),
   }),
   rules(api.PublishedPortSchema, {

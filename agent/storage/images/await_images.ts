@@ -6,7 +6,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { failoverOf } from "../../spec/failover.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { copiesOf } from "../volumes/core/mirroring.ts";
+import { copiesOf, isSingleImage } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
@@ -37,7 +37,9 @@ export async function awaitImages(
     const request = workload.sourceRequest;
     if (!isLive || !request?.imageDigest) return [];
     const { imageRef, imageDigest } = request;
-    const copies = requestedVolumes(request).flatMap((name) => volumeRecords.registers(name)).flatMap(
+    const copies = requestedVolumes(request).flatMap((name) => volumeRecords.registers(name)).filter((each) =>
+      !isSingleImage(each)
+    ).flatMap(
       copiesOf,
     );
     // The published state may not tell yet that the volumes are mirrored.

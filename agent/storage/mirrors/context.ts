@@ -33,7 +33,7 @@ export interface MirrorContext {
   catchUps: CatchUpOrder;
   manager: Pick<
     WorkloadManager,
-    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers"
+    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "awaitUsers"
   >;
   apps: ServiceDependencies;
   takeoverQueue: TakeoverQueue;

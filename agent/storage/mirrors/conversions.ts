@@ -1,19 +1,26 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory } from "../../../runtime/lib/files.ts";
+import { guarded } from "../../../runtime/lib/guard.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
-import { hasImage } from "../volumes/core/mirroring.ts";
+import { hasImage, wantsImage } from "../volumes/core/mirroring.ts";
+import { ROOM_CHECK_MS } from "../volumes/folder_copies.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { beginMirroring, endMirroring } from "./core/steps.ts";
+import { amend, beginMirroring, endMirroring } from "./core/steps.ts";
 import type { Sizing } from "./sizing.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /** Runs `work` while the volume's workloads are stopped. */
 type Pause = (work: () => Promise<void>) => Promise<void>;
 
+/** The pause of a volume that no process has. */
+const UNUSED: Pause = (work) => work();
+/** Interval at which a conversion checks that its new image still takes writes, milliseconds. */
+const FLUSH_CHECK_MS = 5_000;
+
 /**
- * Converts a volume between a plain directory and a mirrored disk image, and grows it, as its register specifies. Files are copied
+ * Converts a volume between a plain directory and a disk image, and grows it, as its register specifies. Files are copied
  * while the workloads run, and the last changes while they are stopped. One change of the register then commits the conversion.
  */
 export class Conversions {
@@ -26,6 +33,7 @@ export class Conversions {
   /** Number of running {@linkcode convert} calls. They wait for starting workloads, so a start must not wait for them. */
   #interrupting = 0;
   #failedGrowth: Error | undefined;
+  #expectedBytes = 0;
 
   constructor(context: MirrorContext, { mount, sizing }: { mount: VolumeMount; sizing: Sizing }) {
     this.#sizing = sizing;
@@ -36,8 +44,8 @@ export class Conversions {
   /** Reports whether the volume must be converted or resized. */
   async isDue(): Promise<boolean> {
     const mount = this.#mount, { value } = mount;
-    const { wanted = 1, sizeBytes = 0 } = value.mirroring ?? {};
-    if (hasImage(value) !== wanted > 1) return true;
+    const { sizeBytes = 0 } = value.mirroring ?? {};
+    if (hasImage(value) !== wantsImage(value.mirroring)) return true;
     if (!mount.isOpen) return false;
     // The image grows before its file system, so its size does not show that a resize is complete.
     const state = await mount.copy.holder.fileSystem();
@@ -61,9 +69,10 @@ export class Conversions {
     }
   }
 
-  /** Converts a volume before its only workload starts, unless {@linkcode convert} is already running. */
-  async convertUnused(): Promise<void> {
-    if (this.#interrupting === 0) await this.#turn.run(() => this.#convert((work) => work()));
+  /** Converts a volume before its only workload starts, unless {@linkcode convert} is already running. An empty one gets room for `expectedBytes`. */
+  async convertUnused(expectedBytes = 0): Promise<void> {
+    this.#expectedBytes = expectedBytes;
+    if (this.#interrupting === 0) await this.#turn.run(() => this.#convert(UNUSED));
   }
 
   /** Resolves once no {@linkcode convertUnused} is in progress, during which no process may start. */
@@ -86,7 +95,7 @@ export class Conversions {
         this.problem = reasonOf(error);
         throw error;
       });
-    } else if (mount.value.mirroring!.wanted === 1) await this.#toDirectory(pause);
+    } else if (!wantsImage(mount.value.mirroring)) await this.#toDirectory(pause);
     else await this.#grow(pause);
   }
 
@@ -109,22 +118,12 @@ export class Conversions {
     const mount = this.#mount, { name, directory, primary } = mount;
     const { register } = await directories.require(name);
     const dir = directory.data;
-    const copyFiles = async (isFinal: boolean) => {
-      if (await exists(dir)) {
-        const { holder } = mount.copy;
-        if (await holder.fileSystem() === undefined) await holder.mount([]);
-        await holder.copyFiles("in", { dir, isFinal, signal });
-        if (isFinal && !await holder.unmount()) {
-          throw refusal(name, { action: "convert", reason: "its copy cannot be written" });
-        }
-      } else if ((await store.get(name))?.workload !== "") {
-        throw refusal(name, { action: "convert", reason: "its data is missing" });
-      }
-    };
     // Remove the leftovers of an interrupted conversion.
     await files.remove(primary.copyId);
     const lack = await files.refusal(0);
-    const dataBytes = lack === undefined && await exists(dir) ? await volumeSize(dir, signal) : 0;
+    const dataBytes = lack === undefined && await exists(dir)
+      ? await volumeSize(dir, signal)
+      : this.#expectedBytes;
     const reason = lack ?? await files.refusal(dataBytes);
     if (reason !== undefined) {
       throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
@@ -133,9 +132,17 @@ export class Conversions {
     await files.create(nextCopy(register, primary.copyId), { sizeBytes });
     let isProposed = false;
     try {
-      await copyFiles(false);
+      const { holder } = mount.copy;
+      using copy = holder.copyFiles("in", dir);
+      if (pause !== UNUSED) {
+        // The unmount after this pass spares the one in the pause from dropping all files from the kernel's cache.
+        await this.#fillImage(copy.prepare);
+        await holder.mount([]);
+        // Without a majority, the workloads could not start again.
+        await mount.change(amend(primary, {}));
+      }
       await pause(async () => {
-        await copyFiles(true);
+        await this.#fillImage(copy.finish);
         await this.#remount(async () => {
           const volume = await store.get(name);
           if (volume?.copy?.id !== primary.copyId || volume.isReleased) {
@@ -151,21 +158,50 @@ export class Conversions {
     }
   }
 
+  /** Runs a pass into the new image, and leaves that unmounted. */
+  async #fillImage(pass: (signal: AbortSignal) => Promise<void>): Promise<void> {
+    const { store, signal } = this.#context, { name, directory, copy: { holder } } = this.#mount;
+    const failure = (reason: string) => refusal(name, { action: "convert", reason });
+    if (!await exists(directory.data)) {
+      if ((await store.get(name))?.workload !== "") throw failure("its data is missing");
+      return void await holder.unmount();
+    }
+    if (await holder.fileSystem() === undefined) await holder.mount([]);
+    // Nothing else supervises this mount, whose writes would wait for ever.
+    const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => holder.flush(signal) };
+    await guarded(pass, { checks: [this.#roomCheck, flush], unblock: () => holder.abort(), signal });
+    if (!await holder.unmount()) throw failure("its copy cannot be written");
+  }
+
+  /** Ends a conversion before it takes the disk's reserve from the workloads. */
+  get #roomCheck() {
+    const check = async () => {
+      if (await this.#context.files.freeBytes() > 0) return;
+      const reason = "the disk of its node has filled up; free space there, and try again";
+      throw refusal(this.#mount.name, { action: "convert", reason, code: "exhausted" });
+    };
+    return { everyMs: ROOM_CHECK_MS, check };
+  }
+
   async #toDirectory(pause: Pause): Promise<void> {
     const mount = this.#mount, { directory, primary } = mount;
     using scope = mount.whileOpen();
-    const pass = { dir: directory.plain, signal: scope.signal };
+    const pass = { checks: [this.#roomCheck], signal: scope.signal };
+    using copy = mount.copy.holder.copyFiles("out", directory.plain);
     let isProposed = false;
     try {
-      await makeDirectory(pass.dir);
-      await mount.copy.holder.copyFiles("out", { ...pass, isFinal: false });
+      await makeDirectory(directory.plain);
+      if (pause !== UNUSED) {
+        await guarded(copy.prepare, pass);
+        await mount.change(amend(primary, {}));
+      }
       await pause(async () => {
-        await mount.copy.holder.copyFiles("out", { ...pass, isFinal: true });
+        await guarded(copy.finish, pass);
         pass.signal.throwIfAborted();
         isProposed = true;
         await this.#remount(async () => {
           // A remount in the meantime has deleted the copied files.
-          if (!await exists(pass.dir)) {
+          if (!await exists(directory.plain)) {
             throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
           }
           await mount.change(endMirroring(primary));

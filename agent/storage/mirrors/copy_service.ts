@@ -9,6 +9,7 @@ import { callerOf } from "../../cluster/peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { hasImage, stagedOf } from "../volumes/core/mirroring.ts";
 import { compareValues, type Register } from "../volumes/core/register.ts";
+import { mirrorRequestOf } from "../volumes/mirrored_volumes.ts";
 import { isRegister, plain } from "../volumes/volume_records.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { missingFile } from "./copy_files.ts";
@@ -76,6 +77,10 @@ export function copyService(
     awaitSync: async ({ volumes }, { signal }) => ({
       problems: await directories.mirrors?.awaitCopies(volumes, signal),
     }),
+    async convert(request, { signal }) {
+      await directories.mirrors?.convertEarly(mirrorRequestOf(request), signal);
+      return {};
+    },
     async create(copy, call) {
       const value = await learn(copy);
       const isWanted = hasImage(value) || stagedOf(value).some(({ id }) => id === copy.id);

@@ -44,6 +44,8 @@ export class HeldVolume {
   usage: CopyUsage | undefined;
   /** Whether this node's own copy took no writes when it was last mounted. The node then gives up the volume's workloads. */
   hasDiskFailed = false;
+  /** Until this aborts, the volume gets no mirrors while it has no workload. */
+  defersMirrorsUntil: AbortSignal | undefined;
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
   readonly #ended = new AbortController();
@@ -193,6 +195,8 @@ export class HeldVolume {
   }
 
   get #mayRepair(): boolean {
+    const isDeferred = this.defersMirrorsUntil?.aborted === false;
+    if (isDeferred && this.#context.manager.usersOf(this.mount.name).length === 0) return false;
     return this.mount.isOpen && !this.#context.takeoverQueue.pausesRepairs(performance.now());
   }
 

@@ -12,10 +12,16 @@ type Methods = ServiceImpl<typeof MirrorService>;
 /** Returns the service for calls from other nodes. It covers only the volumes that this node holds. */
 export function localMirrors(settings: SettingsManager, held: HeldVolumes): Methods {
   return {
-    async set({ name, copies, minCopies, sizeBytes }, { signal }) {
+    async set({ name, copies, minCopies, sizeBytes, snapshots }, { signal }) {
       checkCopies(copies, minCopies);
       checkVolumeSize(sizeBytes);
-      const names = await settings.set(name, { copies, minCopies, sizeBytes: Number(sizeBytes), signal });
+      const names = await settings.set(name, {
+        copies,
+        minCopies,
+        sizeBytes: Number(sizeBytes),
+        snapshots,
+        signal,
+      });
       return { names, minCopies };
     },
     compare: async ({ name }, { signal }) => ({

@@ -106,7 +106,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),
       access: {
-        set: changes("operate", "name", "copies", "minCopies", "sizeBytes"),
+        set: changes("operate", "name", "copies", "minCopies", "sizeBytes", "snapshots"),
         compare: changes("operate", "name"),
         getDefault: READ,
         setDefault: changes("admin", "copies"),
@@ -133,6 +133,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
             }, Deno.networkInterfaces()),
         }),
         recorded: {
+          convert: { fields: ["copies", "minCopies"] },
           prepare: { fields: ["names"] },
           release: { fields: ["names"] },
           relieve: { fields: ["holder"] },
@@ -231,6 +232,7 @@ function mirroredVolumes(
     checkRoom: (request) => settings.checkRoom(request),
     byDefault: () => settings.byDefault,
     configure: (request, signal) => settings.configure(request, signal),
+    convertEarly: (request, signal) => settings.convertEarly(request, signal),
     async open(name) {
       const volume = held.find(name);
       if (volume !== undefined) return await volume.open();

@@ -2,7 +2,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { PeerError } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, isInSyncOn, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -54,7 +54,7 @@ export class Repairs {
   readonly #behindMs = new Map<string, number>();
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
-  #movePeer: { nodeId: string; untilMs: number } | undefined;
+  #movePeer: { nodeId: string; untilMs: number; isSource?: boolean } | undefined;
   #reviewMs = 0;
   /** Catch-ups in progress, by the id of their copy. */
   readonly #catchUps = new Map<string, Promise<void>>();
@@ -76,8 +76,8 @@ export class Repairs {
   }
 
   /** Lets the source or destination of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
-  keepCopyOn(nodeId: string): void {
-    this.#movePeer = { nodeId, untilMs: performance.now() + MOVE_PEER_MS };
+  keepCopyOn(nodeId: string, { isSource = false } = {}): void {
+    this.#movePeer = { nodeId, untilMs: performance.now() + MOVE_PEER_MS, isSource };
   }
 
   /** Flushes the volume, and resolves once the node `movePeer` has a copy in sync. Throws if that stalls. */
@@ -117,6 +117,14 @@ export class Repairs {
 
   /** Does the repairs that are due. Catch-ups continue in the background. Calls must not overlap. Never throws. */
   async run(): Promise<void> {
+    const { name, value } = this.#mount;
+    // A volume without mirrors must not depend on the node that it has left, which may be shut down next.
+    if (
+      this.#movePeer?.isSource && isSingleImage(value) &&
+      this.#context.manager.usersOf(name).some(({ phase }) => phase === "running")
+    ) {
+      this.#movePeer = undefined;
+    }
     if (this.#isComplete && performance.now() < this.#reviewMs) return;
     this.#reviewMs = performance.now() + REVIEW_MS;
     await this.#attempt(undefined, () => this.#changeCopies());

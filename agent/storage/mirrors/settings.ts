@@ -1,8 +1,9 @@
 import { formatSize } from "../../../runtime/disk_level.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { treeUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
@@ -15,6 +16,7 @@ import {
   minCopiesOf,
   mirrorsInSync,
   PLAIN,
+  wantsImage,
 } from "../volumes/core/mirroring.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
 import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
@@ -37,6 +39,10 @@ import type { HeldVolumes } from "./held_volumes.ts";
 export const DEFAULT_KEY = "volume-default/copies";
 /** Smallest cluster that still has a majority after the loss of one node. */
 const MIN_NODES = 3;
+/** Most data that a deployment converts between a replica and its successor. */
+export const SMALL_DATA = { bytes: 16 << 20, inodes: 1_000 };
+/** Time for which an offer measures plain directories, milliseconds. The room for larger ones is checked before their conversion. */
+const OFFER_MS = 2_000;
 
 /** Checks and applies what workloads and operators ask of the volumes that this node holds. */
 export class SettingsManager {
@@ -74,7 +80,23 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.check`. */
   async check(request: MirrorRequest): Promise<void> {
-    await this.#changesFor(request);
+    using deadline = new AbortScope([], { timeoutMs: OFFER_MS });
+    await this.#changesFor(request, deadline.signal);
+  }
+
+  /** See `MirroredVolumes.convertEarly`. */
+  async convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void> {
+    const { groups, manager } = this.#context, names = groups.around(volumeNames(request.mounts));
+    for (const name of names) await this.#held.find(name)?.conversions.idle(signal);
+    if (await this.#areSmall(names, signal)) return;
+    const { changes, minimums } = await this.#changesFor(request);
+    const wereServing = names.flatMap((name) => manager.usersOf(name))
+      .every(({ phase, health }) => phase !== "backing-off" && health?.status !== "unhealthy");
+    await this.#apply(changes, async () => {
+      for (const name of names) await this.#held.find(name)?.conversions.convert();
+    });
+    for (const [name, minimum] of minimums) await this.#setMinimum(name, { ...minimum, signal });
+    if (wereServing) await manager.awaitUsers(names, signal);
   }
 
   /** See `MirroredVolumes.checkRoom`. */
@@ -87,7 +109,7 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
-    const { manager, groups, store, log } = this.#context;
+    const { manager, groups, store, log } = this.#context, { filling } = request;
     const recovered = volumeNames(request.mounts).filter((name) => mayHaveLostSettings(groups.own(name)));
     const { changes, minimums } = await this.#changesFor(request);
     await this.#apply(changes, async () => {
@@ -99,14 +121,17 @@ export class SettingsManager {
           // Another workload of the group may have changed the settings of a volume that was just filled.
           const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
             (await store.get(name))?.workload === "";
+          // Only its workloads tell which nodes should get its mirrors, but min_copies cannot wait for them.
+          const defersMirrors = filling !== undefined && request.minCopies < 2;
+          if (defersMirrors) volume.defersMirrorsUntil = filling.signal;
           if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
-            await volume.conversions.convertUnused().catch((error) => {
+            await volume.conversions.convertUnused(filling?.dataBytes).catch((error) => {
               if (!recovered.includes(name) && (isNew || changes.has(name))) throw error;
               log.warn("cannot mirror a volume yet", { volume: name, reason: reasonOf(error) });
             });
           }
           // Even the first write to a new volume must survive the loss of this node.
-          if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
+          if (isNew && !defersMirrors && volume.mount.isOpen) await volume.repairs.complete({ signal });
         }, { signal });
       }
       for (const [name, minimum] of minimums) {
@@ -118,12 +143,14 @@ export class SettingsManager {
   }
 
   /**
-   * Sets the number and minimum of copies of a volume's group, and the size of the volume; zero means unchanged. Resolves with the names of the
-   * group's volumes when their copies are in sync. Throws `precondition` and changes nothing if that is not possible.
+   * Sets the number and minimum of copies and the snapshots of a volume's group, and the size of the volume; zero or absent means
+   * unchanged. Resolves with the names of the group's volumes when their copies are in sync. Throws `precondition` and changes
+   * nothing if that is not possible.
    */
   async set(
     name: string,
-    { copies, minCopies, sizeBytes, signal }: {
+    { copies, minCopies, sizeBytes, snapshots: asked, signal }: {
+      snapshots?: boolean;
       copies: number;
       minCopies: number;
       sizeBytes: number;
@@ -135,12 +162,17 @@ export class SettingsManager {
     await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
     const wanted = copies || (register.mirroring?.wanted ?? 1);
-    if (sizeBytes > 0 && wanted === 1) {
-      throw refusal(name, { action: "resize", reason: "only a mirrored volume has a size; add --copies 2" });
+    const snapshots = asked ?? register.mirroring?.snapshots;
+    if (sizeBytes > 0 && !wantsImage({ wanted, snapshots })) {
+      throw refusal(name, {
+        action: "resize",
+        reason: "a plain folder has no size; add --copies 2 or --snapshots",
+      });
     }
     const givenBytes = givenSize(register.mirroring ?? PLAIN);
     if (sizeBytes > 0 && hasImage(register) && wholeSize(sizeBytes) < givenBytes) {
-      const reason = `it has ${formatSize(givenBytes)} and can only grow; to shrink it, set --copies 1 first`;
+      const plain = snapshots ? "--copies 1 --no-snapshots" : "--copies 1";
+      const reason = `it has ${formatSize(givenBytes)} and can only grow; to shrink it, set ${plain} first`;
       throw refusal(name, { action: "resize", reason });
     }
     if (
@@ -150,15 +182,19 @@ export class SettingsManager {
       throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
     }
     const names = groups.around([name]);
-    const asksForOne = names.flatMap((each) => manager.usersOf(each)).some(({ record }) =>
-      record.request.volumeCopies === 1
-    );
+    const users = names.flatMap((each) => manager.usersOf(each));
+    if (asked === false && users.some(({ spec }) => wantsSnapshots(spec))) {
+      const reason = "its workload asks for them; deploy that without the setting snapshots first";
+      throw refusal(name, { action: "end the snapshots of", reason });
+    }
+    const asksForOne = users.some(({ record }) => record.request.volumeCopies === 1);
     const changes = await this.#checked(
       new Map(names.map((each) => {
         const before = this.#settingsOf(each);
         return [each, {
           ...before,
           wanted,
+          snapshots,
           // A request for one copy is not stored for a plain volume. The next start would take it for a new one, and undo this change.
           requested: before.requested || (asksForOne ? 1 : 0),
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
@@ -175,7 +211,7 @@ export class SettingsManager {
     };
     // A volume that waits for copies can be mounted only with the lower minimum, and a higher one needs the copies first.
     await setMinimums(names.filter((each) => minCopies < minCopiesOf(groups.own(each))));
-    if (minCopies === 0 || copies > 0 || sizeBytes > 0) {
+    if (minCopies === 0 || copies > 0 || sizeBytes > 0 || asked !== undefined) {
       await this.#apply(changes, async () => {
         for (const each of names) await this.#held.find(each)?.conversions.convert();
       });
@@ -248,15 +284,16 @@ export class SettingsManager {
     try {
       for (const [name, settings] of changes) {
         await store(name, (known) => setCopies(known, settings));
-        await this.#held.find(name)?.mount.applyLimit();
+        await this.#held.find(name)?.mount.applySettings();
       }
       await convert();
     } catch (error) {
-      for (const { name, wanted, requested, sizeBytes, limitBytes = 0 } of before) {
-        if (hasImage(groups.own(name)) === changes.get(name)!.wanted > 1) continue;
-        await store(name, (known) => amend(known, { wanted, requested, sizeBytes, limitBytes })).catch((
-          cause,
-        ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
+      for (const { name, wanted, snapshots, requested, sizeBytes, limitBytes = 0 } of before) {
+        if (hasImage(groups.own(name)) === wantsImage(changes.get(name))) continue;
+        await store(name, (known) => amend(known, { wanted, snapshots, requested, sizeBytes, limitBytes }))
+          .catch((
+            cause,
+          ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
       }
       throw error;
     }
@@ -267,6 +304,19 @@ export class SettingsManager {
     return { ...mirroring, sizeBytes: givenSize(mirroring) };
   }
 
+  async #areSmall(names: readonly string[], signal: AbortSignal): Promise<boolean> {
+    const { groups, store } = this.#context;
+    if (names.some((name) => hasImage(groups.own(name)))) return false;
+    using scope = new AbortScope([signal], { timeoutMs: OFFER_MS });
+    try {
+      const { bytes, inodes } = await treeUsage(names.map((name) => store.dataPath(name)), scope.signal);
+      return bytes <= SMALL_DATA.bytes && inodes <= SMALL_DATA.inodes;
+    } catch (error) {
+      if (signal.aborted || !scope.signal.aborted) throw error;
+      return false;
+    }
+  }
+
   async #isNew(name: string): Promise<boolean> {
     const { groups, store } = this.#context;
     return !hasImage(groups.own(name)) && !await exists(store.dataPath(name));
@@ -274,7 +324,8 @@ export class SettingsManager {
 
   /** Returns what a request changes, by volume name. Throws `precondition` if that is not possible. */
   async #changesFor(
-    { mounts, copies, minCopies }: MirrorRequest,
+    { mounts, copies, minCopies, filling }: MirrorRequest,
+    deadline?: AbortSignal,
   ): Promise<{ changes: Map<string, MirrorSettings>; minimums: Map<string, Minimum> }> {
     const { groups } = this.#context;
     const sizes = new Map(
@@ -290,26 +341,31 @@ export class SettingsManager {
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );
-    const changes = changedSettings(group, { requested: copies, byDefault: this.byDefault });
+    const changes = changedSettings(group, {
+      requested: copies,
+      byDefault: filling ? 1 : this.byDefault,
+      wantsSnapshots: wantsSnapshots({ mounts }),
+    });
     const minimums = changedMinimums(group, minCopies);
     for (const [name, { minCopies }] of minimums) {
       this.#checkMinimum(name, { minCopies, wanted: (changes.get(name) ?? this.#settingsOf(name)).wanted });
     }
-    return { changes: await this.#checked(changes, { isStart: true }), minimums };
+    return { changes: await this.#checked(changes, { isStart: true, deadline }), minimums };
   }
 
   /** Returns the settings with sizes into which the data fits. Throws `precondition` if the cluster cannot provide the copies. */
   async #checked(
     changes: ReadonlyMap<string, MirrorSettings>,
-    { isStart = false } = {},
+    { isStart = false, deadline }: { isStart?: boolean; deadline?: AbortSignal } = {},
   ): Promise<Map<string, MirrorSettings>> {
     const checked = new Map<string, MirrorSettings>();
+    const group = { ownBytes: 0, mirrorBytes: 0 };
     for (const [name, settings] of changes) {
-      const neededBytes = await this.#dataBytes(name, { isForDirectory: settings.wanted === 1 });
+      const neededBytes = await this.#dataBytes(name, { isForDirectory: !wantsImage(settings), deadline });
       const sized = { ...settings, sizeBytes: await this.#checkedSize(name, { ...settings, isStart }) };
       const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
       if (isRecovered && sized.sizeBytes > 0) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
-      const reason = isRecovered ? undefined : await this.#obstacle(name, { ...sized, neededBytes });
+      const reason = isRecovered ? undefined : await this.#obstacle(name, { ...sized, neededBytes, group });
       const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);
@@ -320,10 +376,10 @@ export class SettingsManager {
   /** Throws `precondition` if a volume has outgrown the first size that it is given. A start gets a larger one instead. */
   async #checkedSize(
     name: string,
-    { wanted, sizeBytes, isStart }: MirrorSettings & { isStart: boolean },
+    { sizeBytes, isStart, ...settings }: MirrorSettings & { isStart: boolean },
   ): Promise<number> {
     const { groups, files } = this.#context, value = groups.own(name);
-    if (wanted === 1 || sizeBytes === 0) return 0;
+    if (!wantsImage(settings) || sizeBytes === 0) return 0;
     if (!hasImage(value) || !growsByItself(value!)) return sizeBytes;
     const { level, allocatedBytes } = await files.get(value!.copyId).usage();
     const dataBytes = level === undefined ? allocatedBytes : level.total.bytes - level.free.bytes;
@@ -333,29 +389,44 @@ export class SettingsManager {
     return sizeBytes;
   }
 
-  /** Returns the space that a copy needs. Unlike an image, a directory needs none for deleted files. */
-  async #dataBytes(name: string, { isForDirectory = false } = {}): Promise<number> {
+  /** Returns the space that a copy needs; zero if it is not measured by the `deadline`. Unlike an image, a directory needs none for deleted files. */
+  async #dataBytes(
+    name: string,
+    { isForDirectory, deadline }: { isForDirectory?: boolean; deadline?: AbortSignal } = {},
+  ): Promise<number> {
     const { groups, files, store, signal } = this.#context;
     const value = groups.own(name);
     const countsFiles = isForDirectory && this.#held.find(name)?.mount.isOpen;
     if (hasImage(value) && !countsFiles) return (await files.get(value!.copyId).usage()).allocatedBytes;
-    return await this.#isNew(name) ? 0 : await volumeSize(store.dataPath(name), signal);
+    // A directory that stays one needs no room.
+    if (await this.#isNew(name) || (isForDirectory && !hasImage(value))) return 0;
+    return await volumeSize(store.dataPath(name), deadline ?? signal).catch((error) => {
+      if (!deadline?.aborted) throw error;
+      return 0;
+    });
   }
 
+  /** Adds what a volume needs to the room that its `group` needs on this node and on each new mirror, and checks the sums. */
   async #obstacle(
     name: string,
-    { wanted, sizeBytes, neededBytes }: MirrorSettings & { neededBytes: number },
+    { wanted, snapshots, sizeBytes, neededBytes, group }: MirrorSettings & {
+      neededBytes: number;
+      group: { ownBytes: number; mirrorBytes: number };
+    },
   ): Promise<string | undefined> {
     const { groups, files } = this.#context;
     const having = copiesOf(groups.own(name)).map(({ nodeId }) => nodeId);
-    if (having.length > 0 !== wanted > 1) {
-      const own = await files.refusal(neededBytes);
+    if (having.length > 0 !== wantsImage({ wanted, snapshots })) {
+      group.ownBytes += neededBytes;
+      const own = await files.refusal(group.ownBytes);
       if (own !== undefined) return `its node cannot store a copy: ${own}`;
       const problem = sizeBytes > 0 ? sizeProblem(sizeBytes, neededBytes) : undefined;
       if (problem !== undefined) return problem;
     }
     if (wanted <= this.#settingsOf(name).wanted) return undefined;
-    return await this.#placementProblem({ count: wanted - Math.max(1, having.length), having, neededBytes });
+    group.mirrorBytes += neededBytes;
+    const count = wanted - Math.max(1, having.length);
+    return await this.#placementProblem({ count, having, neededBytes: group.mirrorBytes });
   }
 
   /** Returns why `count` more copies cannot be placed; undefined if they can. `having` are the nodes that already have one. */
@@ -370,4 +441,8 @@ export class SettingsManager {
     const others = candidates.filter(({ id }) => id !== nodeId && !having.includes(id));
     return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);
   }
+}
+
+function wantsSnapshots({ mounts }: Pick<MirrorRequest, "mounts">): boolean {
+  return mounts.some((mount) => mount.type === "volume" && mount.hasSnapshots);
 }

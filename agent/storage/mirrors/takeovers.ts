@@ -142,7 +142,7 @@ export class Takeovers {
     await confirm?.();
     signal.throwIfAborted();
     await this.take(values, { isUnchanged: true });
-    for (const name of names) this.#held.require(name).repairs.keepCopyOn(from);
+    for (const name of names) this.#held.require(name).repairs.keepCopyOn(from, { isSource: true });
   }
 
   /** Reports whether a workload has started with the volumes on this node, so that they stay here. */
@@ -176,7 +176,7 @@ export class Takeovers {
     return this.#context.groups.heldElsewhere(requestedVolumes(request), request.replica);
   }
 
-  /** Reports whether the volumes of a move are mirrored. Either all of them that have a name are, or none. */
+  /** Reports whether the volumes of a move are disk images. Either all of them that have a name are, or none. */
   areMirrored(names: readonly string[]): boolean {
     return this.#context.groups.ofWorkload(names).some(hasImage);
   }

@@ -8,8 +8,17 @@ import {
   type Peer,
   PeerError,
 } from "../../../runtime/mirror/contract.ts";
+import type { MountIdentity } from "../../../runtime/mirror/stamp.ts";
 import { callPeer } from "../../../runtime/mirror/peer_link.ts";
-import { copiesOf, growsByItself, hasImage, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  growsByItself,
+  hasImage,
+  isSingleImage,
+  isSoleCopy,
+  minCopiesOf,
+  mirrorsInSync,
+} from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -147,19 +156,20 @@ export class VolumeMount {
       if (found === "broken") throw this.#unavailable("its mount has failed");
       if (found === "unmounted") {
         await directory.dropMountPoint();
+        const continued = await this.#continuedMount();
         // With an empty change, a majority confirms that this copy is still the primary.
-        if (!hasImage(isPromoted ? this.value : await this.change(amend(primary, {})))) {
+        if (!hasImage(isPromoted || continued ? this.value : await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);
         }
         if (await files.has(primary.copyId)) await directory.dropPlain();
-        await this.#mount();
+        await (continued ? this.copy.holder.mount([], continued) : this.#mount());
       }
       this.#isUninterrupted = true;
       await this.copy.holder.bind(directory.data);
       await this.#readDataPath();
       this.#mounted = new AbortController();
-      await this.applyLimit();
+      await this.applySettings();
     });
   }
 
@@ -191,7 +201,12 @@ export class VolumeMount {
       const isMounted = this.isOpen ||
         (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();
-      if (isMounted) await this.#run(unmount(this.primary));
+      // The next mount of a sole copy continues this one.
+      if (isMounted) {
+        await (isSoleCopy(this.value)
+          ? this.#perform({ kind: "unmount" })
+          : this.#run(unmount(this.primary)));
+      }
       await next?.();
     });
   }
@@ -277,8 +292,17 @@ export class VolumeMount {
     });
   }
 
+  /** Applies the settings in the register that need no conversion. */
+  async applySettings(): Promise<void> {
+    const { store } = this.#context,
+      isSingle = isSingleImage(this.value),
+      stored = await store.get(this.name);
+    await this.#applyLimit();
+    if (stored && isSingle !== Boolean(stored.isSingle)) await store.mark(this.name, "single", isSingle);
+  }
+
   /** Enforces the size in the register on a mounted file system that had grown beyond it. Never throws. */
-  async applyLimit(): Promise<void> {
+  async #applyLimit(): Promise<void> {
     const { limitBytes } = this.value.mirroring!;
     if (!this.isOpen || !limitBytes || growsByItself(this.value)) return;
     try {
@@ -337,6 +361,19 @@ export class VolumeMount {
     if (!this.#needsVerdict || mirrorsInSync(update(this.value) ?? this.value).length > 0) return;
     if (await this.#mayDropMirrors({ needsGrace: false })) return;
     throw this.#unavailable("its mirror does not answer, and this node's own network may be the cause");
+  }
+
+  /** Returns the identity with which a sole copy is mounted without a majority: that of its last mount, which the register still has. */
+  async #continuedMount(): Promise<MountIdentity | undefined> {
+    if (!isSoleCopy(this.value)) return undefined;
+    // As for a plain directory, the reachable voters tell whether this node has missed a change.
+    await this.#context.registers.peek(this.value);
+    const { value } = this;
+    if (!isSoleCopy(value) || !isPrimary(this.primary, value)) return undefined;
+    const { stamp } = await this.copy.mirror.inspect();
+    const isContinued = stamp !== undefined && !stamp.isIncomplete &&
+      stamp.mountId === value.mirroring!.lineage?.mountId;
+    return isContinued ? { mountId: stamp.mountId, epoch: stamp.epoch } : undefined;
   }
 
   async #mount(): Promise<void> {
@@ -478,6 +515,8 @@ export class VolumeMount {
   async #perform(effect: Effect): Promise<Result | void> {
     switch (effect.kind) {
       case "change":
+        // Such a mount can only replace its back end, which concerns no other copy.
+        if (this.isOpen && isSoleCopy(this.value)) return { value: this.value };
         return { value: await this.change(effect.update) };
       case "inspect-own":
         return { own: { ...await this.copy.mirror.inspect(), isUninterrupted: this.#isUninterrupted } };

@@ -163,6 +163,7 @@ export class Leases implements AsyncDisposable {
       try {
         const isUsed = usedBy(users());
         for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
+        await this.#trackNewlyMirrored();
         // The first renewal may wait for voters.
         if (this.#deadlines === undefined) await this.#setFence();
         const all = [...this.#leases.values()];
@@ -177,6 +178,19 @@ export class Leases implements AsyncDisposable {
       await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // closing
     }
     await this.#lock.idle();
+  }
+
+  /** Begins the leases of disk images that have got mirrors while their workloads run. */
+  async #trackNewlyMirrored(): Promise<void> {
+    const { users, store } = this.#options;
+    for (const name of users().flatMap((each) => each.mayFailOver && each.isRunning ? each.volumes : [])) {
+      if (this.#leases.has(name) || !this.#copies.isMirrored(name)) continue;
+      const volume = await store.get(name);
+      // One that is leased has come with a move, whose start tracks it.
+      if (volume?.copy && !volume.isLeased && this.#valueOf({ copy: volume.copy })?.leaseMs === 0) {
+        this.#track(volume);
+      }
+    }
   }
 
   /** Stops workloads shortly before the fence would kill them. */

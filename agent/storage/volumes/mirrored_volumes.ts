@@ -1,4 +1,6 @@
+import type { ConvertVolumesRequest } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
+import { checkCopies, parseMounts } from "../../spec/mounts.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import type { MirrorCopy, Mirroring, Register } from "./core/register.ts";
@@ -12,6 +14,14 @@ export interface MirrorRequest {
   copies: number;
   /** Number of copies below which no write is confirmed; zero for no change. */
   minCopies: number;
+  /** Set if the volumes are new, and get this much data before any workload has them, until `signal` aborts. */
+  filling?: { dataBytes: number; signal: AbortSignal };
+}
+
+/** Returns the request of a message. Throws if that is malformed. */
+export function mirrorRequestOf({ mounts, copies, minCopies }: ConvertVolumesRequest): MirrorRequest {
+  checkCopies(copies, minCopies);
+  return { mounts: parseMounts(mounts), copies, minCopies };
 }
 
 /**
@@ -60,6 +70,11 @@ export interface MirroredVolumes {
   byDefault(): number;
   /** Applies the request of a workload that is about to be created. This node holds its volumes. */
   configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
+  /**
+   * Applies the request of a later workload while the present ones run, which restart once. Resolves when its `min_copies` holds. Leaves
+   * small volumes to {@linkcode configure}, which needs no additional restart.
+   */
+  convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void>;
   /** Mounts a volume that this node holds at its data directory. Throws `unavailable` without a majority. */
   open(name: string): Promise<void>;
   /** Unmounts a volume that is being removed. The caller holds the lock of the name. */

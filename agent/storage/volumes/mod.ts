@@ -109,7 +109,7 @@ export function serveVolumes(
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const all = clusterVolumes(local, { core, view, network, volumeRecords, locks, backups });
   const folders = localFolders(options), nodeFolders = localNodeFolders(options, all);
-  const fill = { fields: ["volume", "path"] };
+  const fill = { fields: ["volume", "path"] }, precopy = { ...fill, isSession: true } as const;
   const edit = { fields: ["volume"], isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
@@ -139,11 +139,15 @@ export function serveVolumes(
       // Denied to tokens with a scope, which cannot mount folders either.
       clientApi(NodeFolderService, {
         methods: clusterNodeFolders(nodeFolders, options),
-        access: { survey: { role: "operate" }, fill: { role: "operate", recorded: fill } },
+        access: {
+          survey: { role: "operate" },
+          fill: { role: "operate", recorded: fill },
+          precopy: { role: "operate", recorded: precopy },
+        },
       }),
     ],
     peerApis: [
-      peerApi(NodeFolderService, { methods: nodeFolders, recorded: { fill } }),
+      peerApi(NodeFolderService, { methods: nodeFolders, recorded: { fill, precopy } }),
       peerApi(FolderService, { methods: folders, recorded: { update: edit } }),
       peerApi(VolumeService, {
         methods: local,

@@ -18,16 +18,18 @@ import { forwarded, slotHolder } from "../../rpc/principal.ts";
 import { commonFolder } from "../../spec/folders.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
 import type { Workload } from "../../workloads/workload.ts";
+import { FolderCopies, type FolderCopiesOptions } from "./folder_copies.ts";
 import { type ClusterVolumesOptions, MAX_ARCHIVES } from "./volume_service.ts";
 
 type NodeFolders = ServiceImpl<typeof NodeFolderService>;
 
-export interface NodeFoldersOptions extends Pick<ClusterVolumesOptions, "view" | "network"> {
+export interface NodeFoldersOptions
+  extends Pick<ClusterVolumesOptions, "view" | "network">, FolderCopiesOptions {
   nodeId: string;
   nodeName: string;
   core: ClusterVolumesOptions["core"];
   manager: { list(): readonly Pick<Workload, "id" | "record">[] };
-  sources: Pick<NodeSources, "inspect" | "measure" | "pack">;
+  sources: Pick<NodeSources, "inspect" | "measure" | "pack" | "copy">;
 }
 
 /** Returns the service for clients, which asks all nodes, or passes a call to the node that it names. */
@@ -58,6 +60,12 @@ export function clusterNodeFolders(
       }
       return { nodes: nodes.sort((a, b) => a.node < b.node ? -1 : 1), missing };
     },
+    precopy(request, context) {
+      const { id, isSelf } = view.node(request.node);
+      return isSelf
+        ? local.precopy(request, context)
+        : network.client(NodeFolderService, id).precopy(request, forwarded(context));
+    },
     fill(request, context) {
       const { id, isSelf } = view.node(request.node);
       return isSelf
@@ -74,6 +82,7 @@ export function localNodeFolders(
 ): NodeFolders {
   const { nodeId, nodeName, sources } = options;
   const slots = new Slots("readers of folders", MAX_ARCHIVES);
+  const precopies = new Slots("watched folders", MAX_FOLDERS), copies = new FolderCopies(options);
   return {
     async survey(request, context) {
       if (request.sources.length > MAX_FOLDERS) {
@@ -99,7 +108,27 @@ export function localNodeFolders(
       });
       return { nodes: [survey] };
     },
-    async fill({ path, excluded, volume, volumeNode }, context) {
+    async *precopy(request, context) {
+      const { promise: prepared, resolve: onPrepared } = Promise.withResolvers<void>();
+      // Not in this generator, which is not read to its end if the client dies.
+      const run = async () => {
+        using _watch = precopies.take(slotHolder(context));
+        await copies.run(request, { onPrepared, signal: context.signal }).catch((error) => {
+          throw copyError(request, error);
+        });
+      };
+      const running = run();
+      await Promise.race([prepared, running]);
+      yield {};
+      await running;
+    },
+    async fill({ path, excluded, volume, volumeNode, isPrecopied }, context) {
+      if (isPrecopied) {
+        await copies.finish(volume, context.signal).catch((error) => {
+          throw copyError({ path, volume }, error);
+        });
+        return {};
+      }
       using _slot = slots.take(slotHolder(context));
       let failure: unknown;
       async function* messages() {
@@ -121,15 +150,19 @@ export function localNodeFolders(
       try {
         await volumes.import(archive, context);
       } catch (error) {
-        const reason = reasonOf(failure ?? error).replace(/^Cannot \w+ (volume )?".*?": /, "");
-        const message = `Cannot copy "${path.slice(0, 256)}" to volume "${volume.slice(0, 128)}": ${reason}`;
-        throw new RuntimeError("precondition", message, { cause: failure ?? error });
+        throw copyError({ path, volume }, failure ?? error);
       } finally {
         await archive.return(undefined);
       }
       return {};
     },
   };
+}
+
+function copyError({ path, volume }: { path: string; volume: string }, cause: unknown): RuntimeError {
+  const reason = reasonOf(cause).replace(/^Cannot (\w+ (volume )?".*?"|copy the volumes): /, "");
+  const message = `Cannot copy "${path.slice(0, 256)}" to volume "${volume.slice(0, 128)}": ${reason}`;
+  return new RuntimeError("precondition", message, { cause });
 }
 
 /** Returns the mounts of this node's workloads that overlap these paths. */

@@ -24,9 +24,9 @@ import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
-import { overriddenCopies } from "./core/mirroring.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
+import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
 
 /** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
 const REPLACED_KEPT_MS = 7 * 86_400_000;
@@ -259,18 +259,20 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /**
    * Throws `exhausted` or `precondition` unless this node can import these volumes, and others can then mirror those with `copies`. The
-   * conversion to a mirrored volume needs its size once more.
+   * conversion to a mirrored volume needs its size once more, unless it `isDirect`.
    */
-  async checkRoom(volumes: readonly { sizeBytes: number; copies: number }[]): Promise<void> {
+  async checkRoom(
+    volumes: readonly { sizeBytes: number; copies: number; isDirect?: boolean }[],
+  ): Promise<void> {
     const { mirrors } = this.copies;
-    const mirrored = volumes.map(({ sizeBytes, copies }) => ({
-      sizeBytes,
+    const mirrored = volumes.map(({ copies, ...rest }) => ({
+      ...rest,
       copies: copies || mirrors?.byDefault() || 1,
     }))
       .filter(({ copies }) => copies > 1);
     const sum = (some: typeof volumes) => some.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     await this.#requireFree(
-      sum(volumes) + sum(mirrored),
+      sum(volumes) + sum(mirrored.filter(({ isDirect }) => !isDirect)),
       `store the volumes on node "${this.#options.nodeName}"`,
     );
     if (mirrored.length === 0) return;
@@ -397,9 +399,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { copies } = this;
     const id = volume.copy?.volumeId ?? volume.name;
     const path = this.store.dataPath(volume.name);
-    const { wanted = 1 } =
-      (copies.hasJoined ? copies.cluster.registers.records.get(id)?.mirroring : undefined) ?? {};
-    if (!volume.isMirrored && wanted === 1) return { ...volume, id, path };
+    const settings = copies.hasJoined ? copies.cluster.registers.records.get(id)?.mirroring : undefined;
+    if (!volume.isMirrored && !wantsImage(settings)) return { ...volume, id, path };
     const mirror = copies.mirrors?.status(volume.name);
     return { ...volume, id, mirror, ...(mirror !== undefined && mirror.problem === undefined && { path }) };
   }

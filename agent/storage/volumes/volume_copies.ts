@@ -125,7 +125,9 @@ export class VolumeCopies implements AsyncDisposable {
    */
   async findMirrored(): Promise<void> {
     const volumes = await this.#options.store.list();
-    this.#mirrored = new Set(volumes.filter(({ isMirrored }) => isMirrored).map(({ name }) => name));
+    this.#mirrored = new Set(
+      volumes.filter(({ isMirrored, isSingle }) => isMirrored && !isSingle).map(({ name }) => name),
+    );
   }
 
   /** Begins to follow the registers. */

@@ -26,10 +26,12 @@ import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider
 import {
   capacityOf,
   growsByItself,
+  hasImage,
   isMirrored,
   minCopiesOf,
   mirrorState,
   mirrorWarnings,
+  wantsImage,
 } from "./core/mirroring.ts";
 import { reachOf } from "./core/node_reach.ts";
 import type { Register } from "./core/register.ts";
@@ -117,7 +119,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     },
     async checkRoom({ volumes }) {
       await options.volumes.checkRoom(
-        volumes.map(({ sizeBytes, copies }) => ({ sizeBytes: Number(sizeBytes), copies })),
+        volumes.map((each) => ({ ...each, sizeBytes: Number(each.sizeBytes) })),
       );
       return {};
     },
@@ -271,17 +273,17 @@ function mirrorFields(
   register: Register | undefined,
   { nodes, status }: { nodes: readonly KnownNode[]; status?: MirrorStatus },
 ) {
-  if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
+  if (register?.mirroring === undefined || !(wantsImage(register.mirroring) || hasImage(register))) {
     return {};
   }
   const { wanted, copies } = register.mirroring;
   const reach = reachOf(nodes);
   return {
-    wantedCopies: wanted,
-    minCopies: minCopiesOf(register),
+    ...(wanted > 1 || isMirrored(register)) && { wantedCopies: wanted, minCopies: minCopiesOf(register) },
+    snapshots: hasImage(register),
     capacityBytes: BigInt(capacityOf(register.mirroring)),
     grows: growsByItself(register),
-    copies: copies.map((copy) => ({
+    copies: (isMirrored(register) ? copies : []).map((copy) => ({
       node: copy.nodeName,
       state: mirrorState(copy, { register, reach }),
       progress: status?.progress.get(copy.id)?.ratio,

@@ -176,6 +176,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   const room = new Room(deployment.api);
   for (const task of tasks) await task.check?.({ interrupt, volumeNodes, room });
   if (builds.length > 0 && !isDryRun) await build(builds, preparation);
+  if (tasks.some(({ stopsServices }) => stopsServices)) await validate(preparation, { onlyConverts: true });
   for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);
   for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });

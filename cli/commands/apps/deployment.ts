@@ -56,6 +56,8 @@ export interface DeployTask {
   json?: Record<string, unknown>;
   /** Fields for the calls of `AppService.Deploy`, also for the dry runs. */
   request?: DeployFields;
+  /** Whether `stop` stops services of the application, so that its volumes must be converted before. */
+  stopsServices?: boolean;
   /** Acts on the user's consent, before the agent validates the application and images are built. */
   accept?(): Promise<void>;
   /** Throws for what cannot work on the nodes that the agent plans. The only method that a dry run calls too. */

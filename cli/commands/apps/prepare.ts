@@ -40,15 +40,18 @@ export async function prepare(
   }
 }
 
-/** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
-export async function validate(preparation: Preparation): Promise<Record<string, string>> {
+/** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. See `DeployRequest.only_converts`. */
+export async function validate(
+  preparation: Preparation,
+  { onlyConverts = false } = {},
+): Promise<Record<string, string>> {
   const { api, action, application, services, pullPolicy, copies, takeOver, interrupt } = preparation;
-  const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
+  const call = { signal: interrupt.signal, timeoutMs: onlyConverts ? 0 : CALL_TIMEOUT_MS };
   let volumeNodes = {};
   try {
     for await (
       const { event } of api.client(AppService).deploy(
-        { application, services, pullPolicy, copies, takeOver, dryRun: true },
+        { application, services, pullPolicy, copies, takeOver, onlyConverts, dryRun: !onlyConverts },
         call,
       )
     ) {

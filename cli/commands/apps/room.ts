@@ -5,6 +5,8 @@ import type { Api } from "../../client/mod.ts";
 export interface NewVolume {
   sizeBytes: number;
   copies?: number;
+  /** See `PlannedVolume.is_direct`. */
+  isDirect?: boolean;
 }
 
 /** The disk space that the tasks of one deployment need together. */
@@ -20,7 +22,7 @@ export class Room {
   ): Promise<void> {
     const all = [...this.#volumes.get(node) ?? [], ...added];
     this.#volumes.set(node, all);
-    const volumes = all.map(({ sizeBytes, copies }) => ({ sizeBytes: BigInt(sizeBytes), copies }));
+    const volumes = all.map((each) => ({ ...each, sizeBytes: BigInt(each.sizeBytes) }));
     await this.api.client(VolumeService).checkRoom({ node, volumes }, { signal });
   }
 }

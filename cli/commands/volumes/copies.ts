@@ -12,18 +12,18 @@ type Options = ClientOptions & { copies?: number; json?: true };
 /** Runs `hypercore volume set NAME`. Prints the volumes of its group when their copies are in sync. */
 export async function volumeSet(
   name: string,
-  options: Options & { minCopies?: number; size?: bigint },
+  options: Options & { minCopies?: number; size?: bigint; snapshots?: boolean },
   io: Io,
 ): Promise<number> {
-  const { copies, minCopies, size: sizeBytes } = options;
-  if (copies === undefined && minCopies === undefined && sizeBytes === undefined) {
-    throw new UsageError("set what? Give --copies, --min-copies or --size");
+  const { copies, minCopies, size: sizeBytes, snapshots } = options;
+  if ((copies ?? minCopies ?? sizeBytes ?? snapshots) === undefined) {
+    throw new UsageError("set what? Give --copies, --min-copies, --snapshots or --size");
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   // Of all volumes, because its group changes with it, and catch-ups take turns.
   await using _progress = showProgress(api, { io, kinds: ["conversion", "catch-up"] });
-  const request = { name, copies, minCopies, sizeBytes };
+  const request = { name, copies, minCopies, sizeBytes, snapshots };
   const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)
     .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));
   await io.out(options.json ? `${JSON.stringify({ names })}\n` : formatLines(names));

@@ -4,7 +4,7 @@
  * Backups of a whole application are in apps/, those of the cluster in offsite/.
  */
 
-import type { Command } from "@commander-js/extra-typings";
+import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
@@ -94,12 +94,14 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   const load = () => import("./copies.ts");
   const copies = () =>
     onlyFlag(parsed("--copies <count>", "number of nodes that keep a live copy, 1 to 3", parseCopies));
-  clientCommand(volume, "set").description("change a volume's number of copies, or its size limit")
+  clientCommand(volume, "set").description("change a volume's copies, snapshots or size limit")
     .argument("<name>", "volume name", storedVolumeName)
     .addOption(copies())
     .addOption(onlyFlag(parsed("--min-copies <count>", "confirm no write on fewer copies", parseCopies)))
+    .addOption(onlyFlag(new Option("--snapshots", "keep it in a disk image even without mirrors")))
+    .addOption(onlyFlag(new Option("--no-snapshots", "keep it in a plain folder unless it has mirrors")))
     .addOption(
-      onlyFlag(parsed("--size <bytes>", "size limit of a mirrored volume, e.g. 50g", parseVolumeSize)),
+      onlyFlag(parsed("--size <bytes>", "size limit of its disk image, e.g. 50g", parseVolumeSize)),
     )
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));

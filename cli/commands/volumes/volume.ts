@@ -235,11 +235,11 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
   return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
 }
 
-/** Returns the lines about the copies of a mirrored volume. */
+/** Returns the lines about the copies of a volume with mirrors or snapshots. */
 function copyLines(
   { name, copies, wantedCopies, minCopies, capacityBytes, grows, warnings, ...rest }: Volume,
 ): string[] {
-  if (wantedCopies === 0) return [];
+  if (wantedCopies === 0 && !rest.snapshots) return warnings.map((each) => `${name}: ${each}`);
   const states = copies.map(({ node, state, progress }) =>
     `${node} ${state}${state === "catching up" ? ` (${Math.floor(100 * progress)} %)` : ""}`
   );
@@ -247,7 +247,9 @@ function copyLines(
   const size = grows ? ", grows by itself" : ` of ${formatBytes(Number(capacityBytes))}`;
   const head = `${name} (${wantedCopies} copies${size}${minimum})`;
   return [
-    `${head}: ${states.join(", ") || "not mirrored yet"}`,
+    wantedCopies === 0
+      ? `${name} (a disk image${size}): has snapshots`
+      : `${head}: ${states.join(", ") || "not mirrored yet"}`,
     ...rest.dataPath === "" ? [] : [`${name} has the ${rest.dataPath} path: ${rest.dataPathReason}`],
     ...warnings.map((each) => `${name}: ${each}`),
   ];
@@ -275,6 +277,13 @@ function volumeJson(
     sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
     problem: rest.problem || undefined,
     restoredAt: restoreTime(rest),
+    ...(rest.snapshots &&
+      {
+        snapshots: true,
+        capacityBytes: Number(rest.capacityBytes),
+        grows: rest.grows,
+        warnings: rest.warnings,
+      }),
     ...(rest.wantedCopies > 0 && {
       wantedCopies: rest.wantedCopies,
       minCopies: rest.minCopies || 1,

@@ -260,7 +260,12 @@ export class MemoryHolder implements Holder {
     return Promise.try(() => void (this.#requireMount().limitBytes = limitBytes));
   }
 
-  async copyFiles(direction: "in" | "out", { dir }: { dir: string }): Promise<void> {
+  copyFiles(direction: "in" | "out", dir: string): ReturnType<Holder["copyFiles"]> {
+    const pass = () => this.#copyFiles(direction, dir);
+    return { prepare: pass, finish: pass, [Symbol.dispose]() {} };
+  }
+
+  async #copyFiles(direction: "in" | "out", dir: string): Promise<void> {
     const bound = this.#requireMount().dir;
     const [from, to] = direction === "in" ? [dir, bound] : [bound, dir];
     if (from !== undefined) await this.#writeFiles(from);

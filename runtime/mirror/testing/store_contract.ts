@@ -29,7 +29,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     await Deno.mkdir(dir);
     await Deno.writeTextFile(`${dir}/first`, contentOf("first"));
     await holder.mount([]);
-    await holder.copyFiles("in", { dir, isFinal: true, signal });
+    await holder.copyFiles("in", dir).finish(signal);
     assert.deepEqual([await holder.unmount(), await holder.unmount(), await stampOf(a)], [
       true,
       false,
@@ -156,7 +156,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
 
   await step("the files are copied out to a directory", async () => {
     const dir = `${b.data}-out`;
-    await b.copy.holder.copyFiles("out", { dir, isFinal: true, signal });
+    await b.copy.holder.copyFiles("out", dir).finish(signal);
     assertFiles(dir, ["confirmed", "first", "grown", "meanwhile", "waiting"]);
   });
 

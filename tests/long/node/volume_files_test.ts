@@ -4,6 +4,7 @@ import { RepositoryStore } from "../../../agent/storage/backups/repository_store
 import { Restic } from "../../../agent/storage/backups/restic.ts";
 import { packFiles, unpackFiles } from "../../../runtime/volumes/file_tools.ts";
 import { MIN_SPARSE_BYTES } from "../../../runtime/volumes/holes.ts";
+import { LiveCopy } from "../../../runtime/volumes/live_copy.ts";
 import { FileReceiver, type OpenPass, type PassStream, sendFiles } from "../../../runtime/volumes/rsync.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { TestDisk } from "../../support/disk.ts";
@@ -87,6 +88,28 @@ seeded("a move copies files exactly, however they change meanwhile", [1, 2, 3, 4
     assertSameTree(await files.describe(copy), await files.describe());
     await files.change(30);
   }
+});
+
+seeded("a conversion copies files exactly, however they change meanwhile", [1, 2, 3, 4], async (scene) => {
+  const { files, seed } = scene, target = `${scene.target.path}/copy`, visits = new Set<string>();
+  await Deno.mkdir(target);
+  for (let round = 0; round < 8 || (!visits.has("changed") && round < 40); round++) {
+    // With many hard links, each last pass would visit all files.
+    if (round === 2) {
+      await new Deno.Command("find", { args: [files.path, "!", "-type", "d", "-links", "+1", "-delete"] })
+        .output();
+    }
+    using copy = new LiveCopy(files.path, { target });
+    {
+      await using writer = new RandomFiles(files.path, 100 * seed + round);
+      if (round === 0) await writer.keepChanging();
+      await copy.prepare(signal);
+      await writer.change(8);
+    }
+    visits.add(await copy.finish(signal));
+    assertSameTree(await files.describe(target), await files.describe());
+  }
+  assert(visits.has("changed"));
 });
 
 Deno.test("the files of a move inherit no ACL that their originals lack", async () => {

@@ -39,7 +39,7 @@ export function outageOf(snapshot: Snapshot): Outage {
     workloads: Array.from(outlooks, ([id, { workload: { name, request: { replica } }, ...next }]) => (
       { id, application: replica?.application, name: replica?.service ?? name, ...next }
     )),
-    volumes: snapshot.volumes.flatMap((volume) =>
+    volumes: snapshot.volumes.filter(({ register }) => isMirrored(register)).flatMap((volume) =>
       copiesOf(volume.register).filter(({ nodeId }) => isDown(snapshot.nodes.get(nodeId))).map((copy) => ({
         volume: volume.register.name,
         owner: owners.get(volume),

@@ -9,7 +9,7 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import { needsLease } from "../../../spec/failover.ts";
 import { howToLeave } from "../../../spec/folders.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
-import { copiesOf, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
 import { nodeCheck, noRoom, type Obstacle } from "../../loss/core/forecast.ts";
 import {
   type NodeInfo,
@@ -133,7 +133,7 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
       : `volume ${someOf(volumes)}`;
     const active = members.filter(({ isActive }) => isActive), needed = resourcesOf(active);
     const mirrored = snapshot.volumes.map(({ register }) => register)
-      .filter((register) => isMirrored(register) && volumes.includes(register.name));
+      .filter((register) => hasImage(register) && volumes.includes(register.name));
     const checks = members.map((user) => nodeCheck({ ...user, volumes: [] }));
     const refusalOf = (node: NodeInfo): Obstacle | undefined => {
       const lacking = mirrored.every((each) => isInSyncOn(each, node.id))
@@ -224,7 +224,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   }
   for (const { register, register: { name } } of snapshot.volumes) {
     const hasCopy = (id: string) => copiesOf(register).some(({ nodeId }) => nodeId === id);
-    if (!hasCopy(self.id)) continue;
+    if (!hasCopy(self.id) || !isMirrored(register)) continue;
     const { wanted } = register.mirroring!;
     const unable = others.filter(({ id }) => !hasCopy(id) && own.copyRefusals.has(id));
     const able = others.length - unable.length;

@@ -4,7 +4,7 @@
  * @module
  */
 import { formatSize } from "../../../../runtime/disk_level.ts";
-import { capacityOf, growsByItself } from "../../volumes/core/mirroring.ts";
+import { capacityOf, growsByItself, wantsImage } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
 /** Size of a volume that was given none, while the free space of its nodes is unknown. */
@@ -14,7 +14,7 @@ const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
 /** The configured number of copies and size of a volume. With a size of zero it grows by itself. */
-export type MirrorSettings = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
+export type MirrorSettings = Pick<Mirroring, "wanted" | "snapshots" | "requested" | "sizeBytes">;
 
 /** The setting `min_copies` of a volume. */
 export type Minimum = Required<Pick<Mirroring, "minCopies" | "requestedMin">>;
@@ -35,11 +35,16 @@ export interface GroupVolume {
 /**
  * Returns the settings that change when a workload starts with a group of volumes, by name. They fail over together, so all get the same
  * number of copies: `requested` if that is a new request, else what the group has, else the cluster's default for a new group. A request
- * is ignored if it would take copies from a foreign volume, which a token with a scope must not do.
+ * is ignored if it would take copies from a foreign volume, which a token with a scope must not do. They also move and are
+ * backed up together, so all get snapshots if one has them or `wantsSnapshots` is set.
  */
 export function changedSettings(
   group: readonly GroupVolume[],
-  { requested: asked, byDefault }: { requested: number; byDefault: number },
+  { requested: asked, byDefault, wantsSnapshots }: {
+    requested: number;
+    byDefault: number;
+    wantsSnapshots?: boolean;
+  },
 ): Map<string, MirrorSettings> {
   const harmsOthers = group.some(({ isForeign, settings }) => isForeign && (settings?.wanted ?? 1) > asked);
   const requested = harmsOthers ? 0 : asked;
@@ -47,16 +52,18 @@ export function changedSettings(
   const isNewRequest = requested > 0 && !known.some((each) => each.requested === requested);
   const otherwise = known.length === 0 && group.every(({ isNew }) => isNew) ? byDefault : 1;
   const wanted = isNewRequest ? requested : Math.max(otherwise, ...known.map((each) => each.wanted));
+  const snapshots = wantsSnapshots || known.some((each) => each.snapshots);
   const changed = new Map<string, MirrorSettings>();
   for (const { name, settings, sizeBytes } of group) {
-    if (settings === undefined && wanted === 1) continue;
+    if (settings === undefined && !wantsImage({ wanted, snapshots })) continue;
     const next = {
       wanted,
+      ...snapshots && { snapshots },
       requested: requested || (settings?.requested ?? 0),
       sizeBytes: Math.max(wholeSize(sizeBytes), settings?.sizeBytes ?? 0),
     };
     const isSame = wanted === settings?.wanted && next.requested === settings.requested &&
-      next.sizeBytes === settings.sizeBytes;
+      next.sizeBytes === settings.sizeBytes && snapshots === Boolean(settings.snapshots);
     if (!isSame) changed.set(name, next);
   }
   return changed;

@@ -16,6 +16,7 @@ import {
   NO_LIMIT,
   PLAIN,
   stagedOf,
+  wantsImage,
 } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
@@ -40,17 +41,17 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
 /** Stores the number of copies and the size. More copies do not bring back a `minCopies` that fewer had lowered. */
 export function setCopies(
   primary: Primary,
-  { wanted, requested, sizeBytes: given }: MirrorSettings,
+  { wanted, snapshots, requested, sizeBytes: given }: MirrorSettings,
 ): Update {
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
     // The conversion replaces the assumed size.
-    const sizes = wanted === 1
+    const sizes = !wantsImage({ wanted, snapshots })
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };
     const minCopies = current.mirroring?.minCopies ? minCopiesOf(current) : 0;
-    return amend(primary, { wanted, requested, ...sizes, minCopies })(current);
+    return amend(primary, { wanted, snapshots, requested, ...sizes, minCopies })(current);
   };
 }
 

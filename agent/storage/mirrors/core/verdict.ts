@@ -5,7 +5,7 @@
  * @module
  */
 import { canFailOver } from "../../volumes/core/lease.ts";
-import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import { isSingleImage, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
 /** Time for which a witness keeps the verdict `holder`, milliseconds. A bad link has good moments. */
@@ -71,7 +71,7 @@ export function judgeBriefly(evidence: Evidence): Verdict | undefined {
 /** Returns the ids of the nodes that a holder asks before it drops its mirrors; none if no mirror could take over anyway. */
 export function witnessesOf(value: Register): string[] {
   const mirrors = mirrorsInSync(value);
-  if (!canFailOver(value) || mirrors.length === 0) return [];
+  if (!canFailOver(value) || isSingleImage(value) || mirrors.length === 0) return [];
   return [...new Set([...value.voters, ...mirrors].map(({ nodeId }) => nodeId))]
     .filter((nodeId) => nodeId !== value.holder);
 }

@@ -54,6 +54,11 @@ export function isSingleImage(register: Register | undefined): boolean {
   return hasImage(register) && register!.mirroring!.wanted === 1 && wantsImage(register!.mirroring);
 }
 
+/** Reports whether such an image has no second copy at all. Like a plain directory, it is then used without a majority. */
+export function isSoleCopy(register: Register): boolean {
+  return isSingleImage(register) && copiesOf(register).length === 1;
+}
+
 /** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
 export function isMirrored(register: Register | undefined): boolean {
   return hasImage(register) && !isSingleImage(register);

@@ -19,16 +19,22 @@ import { knownFolders } from "./known_folders.ts";
 import { entriesToRead, type Surveyor } from "./survey.ts";
 import { subjectOf } from "../../../../agent/node/root_access.ts";
 
-/** Stops the services that use folders, and copies these into their volumes. After a failure, it starts them again. */
+/** Copies folders into their volumes, and stops their services only for the last changes. After a failure, it starts them again. */
 export class Copying implements DeployTask {
   readonly #deployment: Surveyor & { wanted: Wanted };
   readonly #conversions: readonly Conversion[];
   #stopped: string[] = [];
-  readonly #filled: string[] = [];
+  readonly #filled = new Set<string>();
+  /** Ends the calls that note the changes of folders. */
+  readonly #precopies = new AbortController();
 
   constructor(conversions: readonly Conversion[], deployment: Surveyor & { wanted: Wanted }) {
     this.#conversions = conversions.filter(hasSource);
     this.#deployment = deployment;
+  }
+
+  get stopsServices(): boolean {
+    return this.#conversions.some((each) => usersOf(each).length > 0);
   }
 
   async check({ interrupt, volumeNodes, room }: Filling & { room: Room }): Promise<void> {
@@ -39,7 +45,11 @@ export class Copying implements DeployTask {
         ({ volume, source }) => volumeNodes[volume] ?? source.node,
       )
     ) {
-      const volumes = all.map((each) => ({ sizeBytes: each.facts.sizeBytes, copies: this.#copiesOf(each) }));
+      const volumes = all.map((each) => ({
+        sizeBytes: each.facts.sizeBytes,
+        copies: this.#copiesOf(each),
+        isDirect: isDirect(each, node),
+      }));
       await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
         const [{ path }] = all.toSorted((a, b) => b.facts.sizeBytes - a.facts.sizeBytes);
         const { message } = apiError(action, api, error);
@@ -48,6 +58,33 @@ export class Copying implements DeployTask {
           : "";
         throw interrupt.error(action, () => new CommandError(message + advice));
       });
+    }
+  }
+
+  async prepare(filling: Filling): Promise<void> {
+    const { api, action, io } = this.#deployment, { interrupt } = filling;
+    const signal = AbortSignal.any([this.#precopies.signal, interrupt.signal]);
+    await using _allowed = await this.#allowReading();
+    // The largest first, so that few changes gather while the others are copied.
+    for (const conversion of this.#conversions.toSorted((a, b) => b.facts.sizeBytes - a.facts.sizeBytes)) {
+      const { path, facts, excluded, volume, source } = conversion;
+      const { volumeNode, members } = this.#place(conversion, filling);
+      if (!isDirect(conversion, volumeNode)) continue;
+      await io.err(formatLines([`copying ${path} of ${source.node} to the volume ${volume}`]));
+      this.#filled.add(volume);
+      const stream = api.client(NodeFolderService).precopy({
+        path: facts.realPath,
+        excluded,
+        node: source.nodeId,
+        volume,
+        sizeBytes: BigInt(facts.sizeBytes),
+        // Asking for one copy would override the setting of the volumes that it is used with.
+        copies: this.#copiesOf(conversion) > 1 ? this.#copiesOf(conversion) : 0,
+        minCopies: Math.max(0, ...members.map(({ volumeMinCopies }) => volumeMinCopies)),
+        snapshots: members.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
+      }, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
+      await stream.next().catch(api.failure(action, interrupt));
+      stream.next().catch(() => {}); // `fill` reports a stream that has broken
     }
   }
 
@@ -63,35 +100,34 @@ export class Copying implements DeployTask {
     throw new CommandError(`${action}: its services must stop before their folders are copied`);
   }
 
-  async fill({ interrupt, volumeNodes }: Filling): Promise<void> {
-    const { project, api, action, root, io } = this.#deployment;
-    const templates = project.application.services.map(({ template }) => template!);
-    const own = this.#conversions.filter(({ source }) => source.isCalled).map(({ facts }) => facts.realPath);
-    const lacking = root === undefined ? [] : await entriesToRead(own, root);
-    // Any other is the target of a link that has appeared since the question.
-    const entries = lacking.filter((entry) => own.includes(subjectOf(entry)));
-    await using stack = new AsyncDisposableStack();
-    if (entries.length > 0) stack.defer(await root!.allow(entries));
-    for (const { path, facts, excluded, volume, source } of this.#conversions) {
-      const { volumes } = groupWith([volume], templates, requestedVolumes);
-      const volumeNode = volumeNodes[volume] ?? source.node;
-      await io.err(formatLines([`copying ${path} of ${source.node} to the volume ${volume}`]));
+  async fill(filling: Filling): Promise<void> {
+    const { api, action, io } = this.#deployment, { interrupt } = filling;
+    await using _allowed = await this.#allowReading();
+    for (const conversion of this.#conversions) {
+      const { path, facts, excluded, volume, source } = conversion;
+      const { volumeNode } = this.#place(conversion, filling), isPrecopied = this.#filled.has(volume);
+      const subject = isPrecopied ? `the last changes in ${path}` : path;
+      await io.err(formatLines([`copying ${subject} of ${source.node} to the volume ${volume}`]));
       // Before the call, which may succeed although it is interrupted.
-      this.#filled.push(volume);
+      this.#filled.add(volume);
       await api.client(NodeFolderService)
         .fill(
-          { path: facts.realPath, excluded, node: source.nodeId, volume, volumeNode },
+          { path: facts.realPath, excluded, node: source.nodeId, volume, volumeNode, isPrecopied },
           interrupt.callOptions,
         )
         .catch(api.failure(action, interrupt));
-      for (const name of volumes) volumeNodes[name] ??= volumeNode;
     }
   }
 
+  finish(): Promise<void> {
+    return Promise.resolve(this.#precopies.abort());
+  }
+
   async undo(): Promise<void> {
+    this.#precopies.abort();
     const { project: { application: { name } }, api, io } = this.#deployment;
     try {
-      if (this.#filled.length + this.#stopped.length === 0) return;
+      if (this.#filled.size + this.#stopped.length === 0) return;
       const state = await findApplication(api, name), known = await this.#knownFolders();
       const used = state ? known.folders?.volumes.map(({ volume }) => volume) ?? [] : [];
       const kept = this.#conversions.filter(({ volume }) => used.includes(volume));
@@ -110,6 +146,25 @@ export class Copying implements DeployTask {
     } catch (error) {
       await io.err(formatLines([`warning: ${reasonOf(error)}`]));
     }
+  }
+
+  /** Lets the agent read the folders of the called node, until the disposal. */
+  async #allowReading(): Promise<AsyncDisposable | undefined> {
+    const { root } = this.#deployment;
+    const own = this.#conversions.filter(({ source }) => source.isCalled).map(({ facts }) => facts.realPath);
+    const lacking = root === undefined ? [] : await entriesToRead(own, root);
+    // Any other is the target of a link that has appeared since the question.
+    const entries = lacking.filter((entry) => own.includes(subjectOf(entry)));
+    return entries.length > 0 ? { [Symbol.asyncDispose]: await root!.allow(entries) } : undefined;
+  }
+
+  /** Returns the node of a folder's volume, which the rest of its group then follows, and the templates of that group. */
+  #place({ volume, source }: Conversion, { volumeNodes }: Filling) {
+    const templates = this.#deployment.project.application.services.map(({ template }) => template!);
+    const { volumes, members } = groupWith([volume], templates, requestedVolumes);
+    const volumeNode = volumeNodes[volume] ?? source.node;
+    for (const name of volumes) volumeNodes[name] ??= volumeNode;
+    return { volumeNode, members };
   }
 
   /** Returns the volumes that take the place of folders now. The agent decides which of them outlast a failed rollout. */
@@ -147,4 +202,9 @@ export class Copying implements DeployTask {
       call: (options) => api.client(AppService)[verb]({ application, services }, options),
     }, { ...io, out: () => Promise.resolve() });
   }
+}
+
+/** Reports whether a source is copied while it is in use, and straight into its volume on `volumeNode`. Others are sent as an archive. */
+function isDirect({ facts, source }: Conversion, volumeNode: string): boolean {
+  return facts.kind === "folder" && volumeNode === source.node;
 }

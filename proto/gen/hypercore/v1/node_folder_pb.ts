@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node_folder.proto.
  */
 export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSIsCgpOb2RlU291cmNlEgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkiZwoNU3VydmV5UmVxdWVzdBIpCgdzb3VyY2VzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTb3VyY2USFgoObWVhc3VyaW5nX25vZGUYAiABKAkSEwoLYXBwbGljYXRpb24YCiABKAkiqwEKDlN1cnZleVJlc3BvbnNlEicKBW5vZGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTdXJ2ZXkSOgoHbWlzc2luZxgCIAMoCzIpLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZS5NaXNzaW5nRW50cnkaLgoMTWlzc2luZ0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFKBAgDEAQikwEKCk5vZGVTdXJ2ZXkSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhEKCWlzX2NhbGxlZBgDIAEoCBIqCgdzb3VyY2VzGAQgAygLMhkuaHlwZXJjb3JlLnYxLlNvdXJjZUZhY3RzEicKBXVzZXJzGAUgAygLMhguaHlwZXJjb3JlLnYxLlNvdXJjZVVzZXIizwEKC1NvdXJjZUZhY3RzEgwKBGtpbmQYASABKAkSEQoJcmVhbF9wYXRoGAIgASgJEg8KB3JlZnVzYWwYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoARJECg5uZXR3b3JrX21vdW50cxgFIAMoCzIsLmh5cGVyY29yZS52MS5Tb3VyY2VGYWN0cy5OZXR3b3JrTW91bnRzRW50cnkaNAoSTmV0d29ya01vdW50c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiZQoKU291cmNlVXNlchIMCgRwYXRoGAEgASgJEhEKCXJlYWRfb25seRgCIAEoCBIQCgh3b3JrbG9hZBgDIAEoCRITCgthcHBsaWNhdGlvbhgEIAEoCRIPCgdzZXJ2aWNlGAUgASgJImAKC0ZpbGxSZXF1ZXN0EgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkSDAoEbm9kZRgDIAEoCRIOCgZ2b2x1bWUYBCABKAkSEwoLdm9sdW1lX25vZGUYBSABKAkiDgoMRmlsbFJlc3BvbnNlMpcBChFOb2RlRm9sZGVyU2VydmljZRJDCgZTdXJ2ZXkSGy5oeXBlcmNvcmUudjEuU3VydmV5UmVxdWVzdBocLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZRI9CgRGaWxsEhkuaHlwZXJjb3JlLnYxLkZpbGxSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSIsCgpOb2RlU291cmNlEgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkiZwoNU3VydmV5UmVxdWVzdBIpCgdzb3VyY2VzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTb3VyY2USFgoObWVhc3VyaW5nX25vZGUYAiABKAkSEwoLYXBwbGljYXRpb24YCiABKAkiqwEKDlN1cnZleVJlc3BvbnNlEicKBW5vZGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTdXJ2ZXkSOgoHbWlzc2luZxgCIAMoCzIpLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZS5NaXNzaW5nRW50cnkaLgoMTWlzc2luZ0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFKBAgDEAQikwEKCk5vZGVTdXJ2ZXkSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhEKCWlzX2NhbGxlZBgDIAEoCBIqCgdzb3VyY2VzGAQgAygLMhkuaHlwZXJjb3JlLnYxLlNvdXJjZUZhY3RzEicKBXVzZXJzGAUgAygLMhguaHlwZXJjb3JlLnYxLlNvdXJjZVVzZXIizwEKC1NvdXJjZUZhY3RzEgwKBGtpbmQYASABKAkSEQoJcmVhbF9wYXRoGAIgASgJEg8KB3JlZnVzYWwYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoARJECg5uZXR3b3JrX21vdW50cxgFIAMoCzIsLmh5cGVyY29yZS52MS5Tb3VyY2VGYWN0cy5OZXR3b3JrTW91bnRzRW50cnkaNAoSTmV0d29ya01vdW50c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiZQoKU291cmNlVXNlchIMCgRwYXRoGAEgASgJEhEKCXJlYWRfb25seRgCIAEoCBIQCgh3b3JrbG9hZBgDIAEoCRITCgthcHBsaWNhdGlvbhgEIAEoCRIPCgdzZXJ2aWNlGAUgASgJInYKC0ZpbGxSZXF1ZXN0EgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkSDAoEbm9kZRgDIAEoCRIOCgZ2b2x1bWUYBCABKAkSEwoLdm9sdW1lX25vZGUYBSABKAkSFAoMaXNfcHJlY29waWVkGAYgASgIIpkBCg5QcmVjb3B5UmVxdWVzdBIMCgRwYXRoGAEgASgJEhAKCGV4Y2x1ZGVkGAIgAygJEgwKBG5vZGUYAyABKAkSDgoGdm9sdW1lGAQgASgJEhIKCnNpemVfYnl0ZXMYBSABKAQSDgoGY29waWVzGAYgASgNEhIKCm1pbl9jb3BpZXMYByABKA0SEQoJc25hcHNob3RzGAggASgIIg4KDEZpbGxSZXNwb25zZTLeAQoRTm9kZUZvbGRlclNlcnZpY2USQwoGU3VydmV5EhsuaHlwZXJjb3JlLnYxLlN1cnZleVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuU3VydmV5UmVzcG9uc2USPQoERmlsbBIZLmh5cGVyY29yZS52MS5GaWxsUmVxdWVzdBoaLmh5cGVyY29yZS52MS5GaWxsUmVzcG9uc2USRQoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBoaLmh5cGVyY29yZS52MS5GaWxsUmVzcG9uc2UwAWIGcHJvdG8z");
 
 /**
  * A folder or file of a node.
@@ -261,6 +261,13 @@ export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
    * @generated from field: string volume_node = 5;
    */
   volumeNode: string;
+
+  /**
+   * Completes the Precopy that is under way for this volume.
+   *
+   * @generated from field: bool is_precopied = 6;
+   */
+  isPrecopied: boolean;
 };
 
 /**
@@ -269,6 +276,64 @@ export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
  */
 export const FillRequestSchema: GenMessage<FillRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_node_folder, 6);
+
+/**
+ * @generated from message hypercore.v1.PrecopyRequest
+ */
+export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
+  /**
+   * See FillRequest.
+   *
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * @generated from field: repeated string excluded = 2;
+   */
+  excluded: string[];
+
+  /**
+   * @generated from field: string node = 3;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string volume = 4;
+   */
+  volume: string;
+
+  /**
+   * The measured size of the folder.
+   *
+   * @generated from field: uint64 size_bytes = 5;
+   */
+  sizeBytes: bigint;
+
+  /**
+   * What its workloads will ask for; zero for nothing.
+   *
+   * @generated from field: uint32 copies = 6;
+   */
+  copies: number;
+
+  /**
+   * @generated from field: uint32 min_copies = 7;
+   */
+  minCopies: number;
+
+  /**
+   * @generated from field: bool snapshots = 8;
+   */
+  snapshots: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.PrecopyRequest.
+ * Use `create(PrecopyRequestSchema)` to create a new message.
+ */
+export const PrecopyRequestSchema: GenMessage<PrecopyRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_node_folder, 7);
 
 /**
  * @generated from message hypercore.v1.FillResponse
@@ -281,7 +346,7 @@ export type FillResponse = Message<"hypercore.v1.FillResponse"> & {
  * Use `create(FillResponseSchema)` to create a new message.
  */
 export const FillResponseSchema: GenMessage<FillResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 7);
+  messageDesc(file_hypercore_v1_node_folder, 8);
 
 /**
  * Copies folders and files of nodes into volumes; see docs/explanations/compose.md. A node reads only what it allows workloads to
@@ -308,6 +373,17 @@ export const NodeFolderService: GenService<{
   fill: {
     methodKind: "unary";
     input: typeof FillRequestSchema;
+    output: typeof FillResponseSchema;
+  },
+  /**
+   * Creates a volume on a folder's own node, and copies the files while they are in use. Sends one message then, and notes the changes
+   * until the call is canceled. The volume is incomplete until a Fill, so AppService.BeginCopy must have recorded it.
+   *
+   * @generated from rpc hypercore.v1.NodeFolderService.Precopy
+   */
+  precopy: {
+    methodKind: "server_streaming";
+    input: typeof PrecopyRequestSchema;
     output: typeof FillResponseSchema;
   },
 }> = /*@__PURE__*/

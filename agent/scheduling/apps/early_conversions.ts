@@ -1,0 +1,27 @@
+import { type ConvertVolumesRequest, CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import { mirrorRequestOf } from "../../storage/volumes/mirrored_volumes.ts";
+import type { FirstCopiesOptions } from "./first_copies.ts";
+
+/** What a new replica will ask of volumes that the node `nodeId` holds. */
+export interface EarlyConversion {
+  nodeId: string;
+  request: ConvertVolumesRequest;
+}
+
+/**
+ * Converts volumes while the replicas that a deployment replaces still serve; see `MirroredVolumes.convertEarly`. One replica follows
+ * the other, because they may be a stateful set.
+ */
+export async function convertEarly(
+  conversions: readonly EarlyConversion[],
+  { nodeId: selfId, volumes, network, recordSync, signal }: FirstCopiesOptions & { signal: AbortSignal },
+): Promise<void> {
+  for (const { nodeId, request } of conversions) {
+    if (nodeId === selfId) await volumes.copies.mirrors?.convertEarly(mirrorRequestOf(request), signal);
+    else {
+      await network.client(CopyService, nodeId).convert(request, { signal, timeoutMs: NO_TIMEOUT });
+      await recordSync.catchUpAll(nodeId);
+    }
+  }
+}

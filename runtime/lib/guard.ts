@@ -1,0 +1,34 @@
+import { AbortScope, sleep } from "./async.ts";
+
+export interface GuardOptions {
+  /** Each is repeated while the work runs, and throws if it must end. */
+  checks: readonly { everyMs: number; check: (signal: AbortSignal) => Promise<void> }[];
+  /** Ends what the work may wait for despite its signal, after a check has failed. */
+  unblock?: () => Promise<void>;
+  signal: AbortSignal;
+}
+
+/** Runs `work`, and aborts it as soon as a check fails. Then throws the error of that check. */
+export async function guarded(
+  work: (signal: AbortSignal) => Promise<unknown>,
+  { checks, unblock, signal }: GuardOptions,
+): Promise<void> {
+  const [failed, done] = [new AbortController(), new AbortController()];
+  using scope = new AbortScope([signal, failed.signal]);
+  const guards = Promise.allSettled(checks.map(async ({ everyMs, check }) => {
+    try {
+      for (;;) await sleep(everyMs, done.signal).then(() => check(done.signal));
+    } catch (error) {
+      if (done.signal.aborted) return;
+      failed.abort(error);
+      await unblock?.();
+    }
+  }));
+  try {
+    await work(scope.signal);
+  } finally {
+    done.abort();
+    await guards;
+    failed.signal.throwIfAborted();
+  }
+}

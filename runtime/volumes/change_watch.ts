@@ -1,0 +1,203 @@
+import { Buffer } from "node:buffer";
+import { constants } from "node:fs";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { mountsAt } from "./mount_table.ts";
+
+const SYMBOLS = {
+  __errno_location: { parameters: [], result: "pointer" },
+  close: { parameters: ["i32"], result: "i32" },
+  fanotify_init: { parameters: ["u32", "u32"], result: "i32" },
+  fanotify_mark: { parameters: ["i32", "u32", "u64", "i32", "buffer"], result: "i32" },
+  open_by_handle_at: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+  open_by_handle_atAsync: {
+    name: "open_by_handle_at",
+    parameters: ["i32", "buffer", "i32"],
+    result: "i32",
+    nonblocking: true,
+  },
+  openat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+  openatAsync: { name: "openat", parameters: ["i32", "buffer", "i32"], result: "i32", nonblocking: true },
+  read: { parameters: ["i32", "buffer", "usize"], result: "isize" },
+  readlink: { parameters: ["buffer", "buffer", "usize"], result: "isize" },
+} as const;
+
+/** FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID and FAN_REPORT_DFID_NAME. */
+const INIT_FLAGS = 0xe03;
+const [FAN_MARK_ADD_FILESYSTEM, FAN_ONDIR, FAN_Q_OVERFLOW] = [0x101, 0x4000_0000, 0x4000];
+/** FAN_MODIFY and FAN_ATTRIB; FAN_CLOSE_WRITE; FAN_MOVE, FAN_CREATE and FAN_DELETE. */
+const [MODIFIED, CLOSED, REPLACED] = [0x6, 0x8, 0x3c0];
+const [INFO_TYPE_FID, INFO_TYPE_DFID_NAME] = [1, 2];
+const [AT_FDCWD, O_PATH, O_CLOEXEC, PATH_MAX] = [-100, 0o10000000, 0o2000000, 4_096];
+const [ENOENT, EAGAIN, ESTALE] = [2, 11, 116];
+
+/** File systems that change only through this kernel, and whose file handles last. */
+const WATCHABLE = ["ext4", "xfs"];
+/** Maximum number of changed names and files that a watch keeps, of the whole file system. */
+export const MAX_WATCHED_CHANGES = 200_000;
+/** Interval at which events are read, milliseconds. */
+const READ_MS = 50;
+/** Size and maximum number of the reads in one turn, which is enough for the kernel's whole queue. */
+const [READ_BYTES, MAX_READS] = [64 << 10, 128];
+/** Tolerated step of the clock, and resolution of file times; milliseconds. */
+const TIME_STEP_MS = 1_000;
+
+/** What has changed in a directory. Paths are Latin-1 strings, as file names can have any bytes. They begin with a slash; the root is empty. */
+export interface Changes {
+  /** Names that were created, deleted or renamed, and whether they exist now. Nothing is known about what is below them. */
+  replaced: Map<string, boolean>;
+  /** Files whose content or attributes have changed. Each has a single name. */
+  files: Set<string>;
+  /** Directories whose attributes were set. */
+  directories: Set<string>;
+}
+
+/** The events do not tell all changes. */
+class UnknownChanges extends Error {}
+
+/**
+ * Finds the changes in a directory without visiting its files; see fanotify(7). Unlike inotify, that needs no watch for each directory, and
+ * also reports a write through a hard link that is elsewhere or gone. It follows no link in the directory, and keeps no file in use.
+ */
+export class ChangeWatch implements Disposable {
+  readonly #library = openCLibrary(SYMBOLS);
+  readonly #path: string;
+  readonly #maxChanges: number;
+  readonly #buffer = Buffer.alloc(READ_BYTES);
+  readonly #start = { wallMs: Date.now(), steadyMs: performance.now() };
+  readonly #timer = setInterval(() => this.#read(), READ_MS);
+  /** Masks of the events by a file's handle, and by a directory's handle followed by a name. */
+  readonly #files = new Map<string, number>();
+  readonly #names = new Map<string, number>();
+  /** Negative once events are missing. */
+  #fd: number;
+
+  /** Begins to watch. Sync the file system afterwards, so that the next write to a mapped page changes its file's times. */
+  constructor(path: string, { maxChanges = MAX_WATCHED_CHANGES } = {}) {
+    const { fanotify_init, fanotify_mark } = this.#library.symbols;
+    this.#path = path;
+    this.#maxChanges = maxChanges;
+    this.#fd = fanotify_init(INIT_FLAGS, constants.O_RDONLY);
+    const mask = BigInt(MODIFIED | CLOSED | REPLACED | FAN_ONDIR);
+    if (fanotify_mark(this.#fd, FAN_MARK_ADD_FILESYSTEM, mask, AT_FDCWD, cString(path)) < 0) this.#stop();
+  }
+
+  /**
+   * Ends the watch, and returns the changes since its start; undefined if they are not all known. The writers must have ended, because a
+   * mapped file is reported only when it is closed. File systems that are mounted in the directory are not covered.
+   */
+  async end(): Promise<Changes | undefined> {
+    const isComplete = this.#read(), { wallMs, steadyMs } = this.#start;
+    this.#stop();
+    const isClockSetBack = Date.now() - wallMs < performance.now() - steadyMs - TIME_STEP_MS;
+    if (!isComplete || isClockSetBack) return undefined;
+    if (!WATCHABLE.includes(mountsAt(await Deno.realPath(this.#path))[0]?.type)) return undefined;
+    try {
+      using root = await this.#open("openat", [AT_FDCWD, cString(`${this.#path}/.`), constants.O_RDONLY]);
+      return root && await this.#resolve(root.fd);
+    } catch (error) {
+      if (!(error instanceof UnknownChanges)) throw error;
+      return undefined;
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#stop();
+    this.#library.close();
+  }
+
+  #stop(): void {
+    clearInterval(this.#timer);
+    if (this.#fd >= 0) this.#library.symbols.close(this.#fd);
+    this.#fd = -1;
+  }
+
+  /** Reads the events that wait. Returns whether all events so far are known. */
+  #read(): boolean {
+    const buffer = this.#buffer;
+    for (let turn = 0; turn < MAX_READS && this.#fd >= 0; turn++) {
+      const length = Number(this.#library.symbols.read(this.#fd, buffer, BigInt(READ_BYTES)));
+      if (length < 0 && errnoOf(this.#library) === EAGAIN) return true;
+      for (let at = 0; at < length; at += buffer.readUInt32LE(at)) {
+        this.#note(buffer.subarray(at, at + buffer.readUInt32LE(at)));
+      }
+      if (length < 0 || this.#files.size + this.#names.size > this.#maxChanges) this.#stop();
+    }
+    return false;
+  }
+
+  /** Stores a `fanotify_event_metadata` with its `fanotify_event_info_fid` records. */
+  #note(event: Buffer): void {
+    const mask = event.readUInt32LE(8);
+    const add = (masks: Map<string, number>, key: string) => masks.set(key, mask | (masks.get(key) ?? 0));
+    if (mask & FAN_Q_OVERFLOW) this.#stop();
+    for (let at = event.readUInt16LE(6); at < event.length; at += event.readUInt16LE(at + 2)) {
+      const handle = event.subarray(at + 12), end = handleBytes(handle);
+      if (event[at] === INFO_TYPE_FID) add(this.#files, handle.toString("latin1", 0, end));
+      else if (event[at] === INFO_TYPE_DFID_NAME) {
+        add(this.#names, handle.toString("latin1", 0, handle.indexOf(0, end) + 1));
+      } else this.#stop();
+    }
+  }
+
+  /** Finds the present paths of the events. Throws {@linkcode UnknownChanges}. */
+  async #resolve(rootFd: number): Promise<Changes> {
+    const changes: Changes = { replaced: new Map(), files: new Set(), directories: new Set() };
+    const root = this.#pathOf(rootFd), isInside = (path: string) => `${path}/`.startsWith(`${root}/`);
+    const pathsByInode = new Map<number | null, string>();
+    for (const [key, mask] of this.#names) {
+      const handle = Buffer.from(key, "latin1"), name = handle.subarray(handleBytes(handle));
+      using directory = await this.#open("open_by_handle_at", [rootFd, handle, O_PATH]);
+      if (directory === undefined || (await statOf(directory)).nlink === 0) continue;
+      const parent = this.#pathOf(directory.fd), path = `${parent}/${name.toString("latin1").slice(0, -1)}`;
+      using file = await this.#open("openat", [directory.fd, name, O_PATH | constants.O_NOFOLLOW]);
+      if (file !== undefined) pathsByInode.set((await statOf(file)).ino, path);
+      if (!isInside(parent)) continue;
+      if (path.endsWith("/.")) changes.directories.add(parent.slice(root.length));
+      else if (mask & REPLACED) changes.replaced.set(path.slice(root.length), file !== undefined);
+    }
+    for (const [key, mask] of this.#files) {
+      using file = await this.#open("open_by_handle_at", [rootFd, Buffer.from(key, "latin1"), O_PATH]);
+      if (file === undefined) continue;
+      const { ino, nlink, ctime } = await statOf(file);
+      // A database opens all its files for writing.
+      const isOnlyClosed = !(mask & MODIFIED) && ctime!.getTime() < this.#start.wallMs - 2 * TIME_STEP_MS;
+      if (nlink === 0 || isOnlyClosed) continue;
+      const path = pathsByInode.get(ino) ?? this.#pathOf(file.fd);
+      // The kernel knows a file's name only while that is in its cache.
+      if (nlink !== 1 || path === "/" || path.endsWith(" (deleted)")) throw new UnknownChanges();
+      if (isInside(path)) changes.files.add(path.slice(root.length));
+    }
+    return changes;
+  }
+
+  /** Opens a file; undefined if it is gone. Another thread waits for the disk, but only this one can read the reason of a failure. */
+  async #open(
+    call: "openat" | "open_by_handle_at",
+    [at, subject, flags]: [number, Uint8Array, number],
+  ): Promise<{ fd: number } & Disposable | undefined> {
+    const { symbols } = this.#library, args = [at, Uint8Array.from(subject), flags | O_CLOEXEC] as const;
+    let fd = await symbols[`${call}Async`](...args);
+    if (fd < 0) fd = symbols[call](...args);
+    if (fd >= 0) return { fd, [Symbol.dispose]: () => void symbols.close(fd) };
+    if (![ENOENT, ESTALE].includes(errnoOf(this.#library))) throw new UnknownChanges();
+  }
+
+  #pathOf(fd: number): string {
+    const length = this.#library.symbols.readlink(
+      cString(`/proc/self/fd/${fd}`),
+      this.#buffer,
+      BigInt(PATH_MAX),
+    );
+    if (length < 0) throw new UnknownChanges();
+    return this.#buffer.toString("latin1", 0, Number(length));
+  }
+}
+
+/** Returns the size of the `file_handle` with which a buffer begins. */
+function handleBytes(buffer: Buffer): number {
+  return 8 + buffer.readUInt32LE(0);
+}
+
+function statOf({ fd }: { fd: number }): Promise<Deno.FileInfo> {
+  return Deno.stat(`/proc/self/fd/${fd}`);
+}

@@ -1,0 +1,193 @@
+import { Buffer } from "node:buffer";
+import type { ForeignFile } from "../files/foreign_trees.ts";
+import { syncFileSystem } from "../lib/files.ts";
+import { type Changes, ChangeWatch } from "./change_watch.ts";
+import { FileHelper } from "./file_helper.ts";
+import { mountsAt } from "./mount_table.ts";
+import { isWithin } from "./names.ts";
+import {
+  BROKEN_OFF,
+  CHANGED,
+  ChangedFiles,
+  contentsPattern,
+  EXACT_COPY,
+  listChanges,
+  LIVE_ATTEMPTS,
+  parentOf,
+  VANISHED,
+} from "./rsync.ts";
+import { type Access, openedPath } from "./sandbox.ts";
+
+/** Shell script that prints something if a file at or below those of the paths $1… that exist has several names. */
+const FIND_LINKS =
+  /* sh */ `for path; do shift; if [ -e "$path" ] || [ -L "$path" ]; then set -- "$@" "$path"; fi; done
+[ $# = 0 ] || find "$@" ! -type d -links +1 -printf 1 -quit`;
+
+export interface LiveCopyOptions {
+  /** Absolute path of an existing directory that nothing else writes. */
+  target: string;
+  /** Folders whose content is left out, as paths relative to the source. */
+  excluded?: readonly string[];
+}
+
+/**
+ * Copies a directory that is in use to another one on this node, with owners, modes, times, links, extended attributes and holes. Call
+ * {@linkcode prepare} while its writers run, and {@linkcode finish} once they have ended. All programs run in the sandbox. The methods
+ * throw `exhausted` if the disk is full; after any failure, a new instance must continue.
+ */
+export class LiveCopy implements Disposable {
+  /** Paths of the source for this process, and in the sandbox. */
+  readonly #source: { outside: string; inside: string };
+  readonly #target: string;
+  readonly #excluded: readonly string[];
+  readonly #access: Access;
+  readonly #changed = new ChangedFiles();
+  /** Began before a pass that has copied everything else. */
+  #watch: ChangeWatch | undefined;
+
+  /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
+  constructor(source: string | ForeignFile, { target, excluded = [] }: LiveCopyOptions) {
+    const isPath = typeof source === "string";
+    this.#source = isPath
+      ? { outside: source, inside: source }
+      : { outside: source.path, inside: openedPath(source) };
+    this.#access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
+    this.#target = target;
+    this.#excluded = excluded;
+  }
+
+  /** Copies all files, and then what has changed meanwhile. Syncs them, which would otherwise be left to {@linkcode finish}. */
+  async prepare(signal: AbortSignal): Promise<void> {
+    const live = { accepted: [...CHANGED, BROKEN_OFF], signal };
+    await this.#copyAll(live);
+    await syncFileSystem(this.#target, signal);
+    for (let left = LIVE_ATTEMPTS; left > 0 && this.#watch === undefined; left--) {
+      this.#watch = new ChangeWatch(this.#source.outside);
+      if (!await this.#copyAll(live)) this[Symbol.dispose]();
+    }
+    await syncFileSystem(this.#target, signal);
+  }
+
+  /**
+   * Makes the target equal to the source, durably. Returns which files it has visited: all if there was no {@linkcode prepare}, if the
+   * kernel has not reported every change, or if a changed file has hard links. A changed file is read whole, and written where it differs.
+   */
+  async finish(signal: AbortSignal): Promise<"changed" | "all"> {
+    using watch = this.#watch;
+    this.#watch = undefined;
+    const changes = (await this.#innerMounts()).length === 0 ? await watch?.end() : undefined;
+    const isDone = changes !== undefined && await this.#copyChanges(changes, signal);
+    if (!isDone) {
+      await this.#copyAll({ signal });
+      if (this.#changed.mayCreateNonRegular) await this.#rsync([], { signal });
+    }
+    await syncFileSystem(this.#target, signal);
+    return isDone ? "changed" : "all";
+  }
+
+  [Symbol.dispose](): void {
+    this.#watch?.[Symbol.dispose]();
+    this.#watch = undefined;
+  }
+
+  /** Runs a pass like that of a move. Returns whether it has missed nothing but the changes during it. */
+  async #copyAll({ accepted, signal }: Run): Promise<boolean> {
+    const { outside, inside } = this.#source, changed = this.#changed;
+    const start = { senderMs: Date.now(), askedMs: performance.now(), answeredMs: performance.now() };
+    for (const path of [outside, ...await this.#innerMounts()]) await syncFileSystem(path, signal);
+    const { sinceMs } = changed;
+    const list = listChanges(`${inside}/.`, {
+      sinceMs,
+      excluded: this.#excluded,
+      access: this.#access,
+      signal,
+    });
+    await changed.read(list, start).finally(() => list.return(undefined));
+    await changed.distrust(this.#target, signal);
+    const code = await this.#rsync(["--delete"], { accepted, signal });
+    return [0, VANISHED].includes(code) && changed.isComplete;
+  }
+
+  /** Copies only these changes. Returns false, and does nothing, if hard links tie them to other files. */
+  async #copyChanges(changes: Changes, signal: AbortSignal): Promise<boolean> {
+    const { inside } = this.#source, target = this.#target;
+    const skipped = new Set([
+      ...changes.replaced.keys(),
+      ...this.#excluded.map((each) => latin1(`/${each}`)),
+    ]);
+    // The parents of the other paths are directories on both sides, so none leads through a link.
+    const isDue = (path: string): boolean =>
+      path === "" || (!skipped.has(parentOf(path)) && isDue(parentOf(path)));
+    const replaced = [...changes.replaced.keys()].filter(isDue);
+    const copied = [...new Set([...replaced.filter((path) => changes.replaced.get(path)), ...changes.files])]
+      .filter(isDue);
+    const directories = [
+      ...new Set([...replaced.map(parentOf).filter((path) => path !== ""), ...changes.directories]),
+    ].filter(isDue);
+    const below = (root: string, paths: string[]) => paths.map((path) => latin1(root) + path);
+    const linked = [...below(inside, copied), ...below(target, [...replaced, ...copied])];
+    const { output } = await this.#run(["xargs", "--null", "--max-args=200", "sh", "-c", FIND_LINKS, "sh"], {
+      paths: linked,
+      signal,
+    });
+    if (output !== "") return false;
+    await this.#run(["xargs", "--null", "rm", "--recursive", "--force", "--"], {
+      paths: below(target, replaced),
+      signal,
+    });
+    await this.#rsync(["--recursive", "--ignore-times"], { paths: copied, signal });
+    // rsync removes an inherited ACL from a new directory or special file only when it finds that again.
+    await this.#rsync(["--recursive"], {
+      paths: copied.filter((path) => changes.replaced.has(path)),
+      signal,
+    });
+    await this.#rsync([], { paths: directories.map((path) => path || "."), signal });
+    // rsync would visit all entries of the root.
+    await this.#run(["touch", `--reference=${inside}`, target], { signal });
+    return true;
+  }
+
+  /** Returns the mount points of the other file systems that are copied. */
+  async #innerMounts(): Promise<string[]> {
+    if (this.#access.opened === undefined) return [];
+    const root = await Deno.realPath(this.#source.outside);
+    return mountsAt(root).slice(1).map(({ path }) => path)
+      .filter((path) => !this.#excluded.some((each) => isWithin(path, `${root}/${each}`)));
+  }
+
+  async #rsync(options: string[], run: Run): Promise<number> {
+    const selection = [
+      ...this.#excluded.map((each) => `--exclude=/${contentsPattern(each)}`),
+      ...run.paths === undefined ? [] : ["--from0", "--files-from=-"],
+    ];
+    const places = [`${this.#source.inside}/`, `${this.#target}/`];
+    return (await this.#run(
+      ["rsync", ...EXACT_COPY, "--no-whole-file", ...options, ...selection, ...places],
+      run,
+    )).code;
+  }
+
+  async #run(
+    [program, ...args]: string[],
+    { paths, accepted, signal }: Run,
+  ): Promise<{ code: number; output: string }> {
+    if (paths?.length === 0) return { code: 0, output: "" };
+    await using helper = new FileHelper(program, args, { ...this.#access, writable: [this.#target], signal });
+    const input = ReadableStream.from(paths ? [Buffer.from(`${paths.join("\0")}\0`, "latin1")] : []);
+    const [output] = await Promise.all([new Response(helper.output).text(), helper.feed(input)]);
+    return { code: await helper.end({ accepted }), output };
+  }
+}
+
+/** One run of a program. */
+interface Run {
+  /** Its input, as Latin-1 strings. If the list is empty, it does not run. */
+  paths?: readonly string[];
+  /** Exit codes that are no error, besides zero. */
+  accepted?: readonly number[];
+  signal: AbortSignal;
+}
+
+function latin1(path: string): string {
+  return Buffer.from(path).toString("latin1");
+}

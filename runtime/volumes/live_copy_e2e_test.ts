@@ -1,0 +1,66 @@
+import assert from "node:assert/strict";
+import { TestDisk } from "../../tests/support/disk.ts";
+import { assertSameTree, RandomFiles } from "../../tests/support/random_files.ts";
+import { ChangeWatch } from "./change_watch.ts";
+import { LiveCopy } from "./live_copy.ts";
+
+const { signal } = new AbortController();
+/** Maps the file `db`, writes to it, and does so again when its input ends. */
+const MAPPER = `import mmap, os, sys
+fd = os.open("db", os.O_RDWR); pages = mmap.mmap(fd, 0); os.close(fd)
+pages[0] = 1; os.close(1); sys.stdin.read(); pages[0] = 2`;
+
+Deno.test("a live copy is exact, and its last pass visits only what has changed", async ({ step }) => {
+  await using disk = await TestDisk.create({ sizeBytes: 64 << 20 });
+  const [cwd, target, outside] = ["source", "target", "outside"].map((name) => `${disk.path}/${name}`);
+  for (const dir of [cwd, target, outside]) await Deno.mkdir(dir);
+  await using files = new RandomFiles(cwd, 1);
+  const sh = (script: string) =>
+    assert(new Deno.Command("sh", { args: ["-ec", script], cwd }).outputSync().success);
+  const copyAround = async (change: () => unknown) => {
+    using copy = new LiveCopy(cwd, { target });
+    await copy.prepare(signal);
+    await change();
+    const visited = await copy.finish(signal);
+    assertSameTree(await files.describe(target), await files.describe());
+    return visited;
+  };
+  sh(
+    `mkdir a b c; for f in db a/f b/f c/f same ../outside/f; do echo old >$f; done; touch -d @1 a/f; ln -s ${outside} link`,
+  );
+
+  await step("it finds mapped pages, renames and set times, and follows no link", async () => {
+    const mapper = new Deno.Command("/usr/bin/python3", {
+      args: ["-c", MAPPER],
+      cwd,
+      stdin: "piped",
+      stdout: "piped",
+    }).spawn();
+    await new Response(mapper.stdout).text();
+    const visited = await copyAround(async () => {
+      await mapper.stdin.close();
+      await mapper.status;
+      sh(
+        `echo new >a/f; touch -d @1 a/f; mv b a/moved; echo more >>a/moved/f; chmod 700 . a; touch "#x" "$(printf '\\377')"
+        rm -r c link; ln -s ${outside} c; mkdir link; echo inside >link/f`,
+      );
+    });
+    assert.deepEqual([visited, await Deno.readTextFile(`${outside}/f`)], ["changed", "old\n"]);
+  });
+
+  await step("it finds a write through a link that is gone, or elsewhere", async () => {
+    await copyAround(() => sh("ln same gone; echo one >gone; rm gone"));
+    sh("ln same ../outside/other");
+    assert.equal(await copyAround(() => sh("echo two >../outside/other")), "all");
+  });
+
+  await step("a watch that has lost events says so", async () => {
+    using limited = new ChangeWatch(cwd, { maxChanges: 2 });
+    sh("touch 1 2 3");
+    assert.equal(await limited.end(), undefined);
+    using overflowed = new ChangeWatch(cwd);
+    const queued = Number(Deno.readTextFileSync("/proc/sys/fs/fanotify/max_queued_events"));
+    for (let name = 3; name < queued + 4; name++) Deno.renameSync(`${cwd}/${name}`, `${cwd}/${name + 1}`);
+    assert.equal(await overflowed.end(), undefined);
+  });
+});
