@@ -7,7 +7,7 @@ const READINGS = 30;
 /** How far some work has come. */
 export interface Progress {
   doneBytes: number;
-  /** Absent if the reporter does not know it. */
+  /** Zero if it is unknown; absent if it is as expected, or as reported before. */
   totalBytes?: number;
 }
 

@@ -7,6 +7,7 @@
 import type { DiskLevel } from "../disk_level.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { CopyAge, MountIdentity } from "./stamp.ts";
+import type { OnProgress } from "../lib/progress.ts";
 
 /** Unit in which copies are compared and caught up, bytes. */
 export const BLOCK_BYTES = 64 << 10;
@@ -161,7 +162,7 @@ export interface Holder {
   /** Lets the files take at most this much of a larger file system, until the unmount. Writes nothing to the volume. */
   limit(limitBytes: number): Promise<void>;
   /** Returns a copy of a directory's files into the mounted volume (`in`), or the reverse (`out`). Only the first outlasts a clean unmount. */
-  copyFiles(direction: "in" | "out", dir: string): FileCopy;
+  copyFiles(direction: "in" | "out", dir: string, options?: { onProgress?: OnProgress }): FileCopy;
   /**
    * Writes what the kernel has cached of the volume to all served copies, however long that takes. Throws `timeout` if it makes no
    * progress. The volume stays in use, and {@linkcode serve} can drop a peer meanwhile. Does nothing without a mount.

@@ -261,7 +261,7 @@ export class HolderStack implements Holder {
     await this.#fileSystem.limit(limitBytes);
   }
 
-  copyFiles(direction: "in" | "out", dir: string): FileCopy {
+  copyFiles(...[direction, dir, options]: Parameters<Holder["copyFiles"]>): FileCopy {
     let copy: LiveCopy | undefined;
     // A new mount of the source would hide changes from the copy.
     const source = direction === "out" ? this.#calls.signal : undefined;
@@ -271,8 +271,8 @@ export class HolderStack implements Holder {
       if (direction === "out") await makeDirectory(dir);
       const files = await this.#fileSystem.files(scope.signal);
       copy ??= direction === "in"
-        ? new LiveCopy(dir, { target: files })
-        : new LiveCopy(files, { target: dir });
+        ? new LiveCopy(dir, { ...options, target: files })
+        : new LiveCopy(files, { ...options, target: dir });
       await copy[name](scope.signal);
     };
     return {

@@ -17,6 +17,7 @@ import {
   VANISHED,
 } from "./rsync.ts";
 import { type Access, openedPath } from "./sandbox.ts";
+import type { OnProgress } from "../lib/progress.ts";
 
 /** Shell script that prints something if a file at or below those of the paths $1… that exist has several names. */
 const FIND_LINKS =
@@ -28,6 +29,8 @@ export interface LiveCopyOptions {
   target: string;
   /** Folders whose content is left out, as paths relative to the source. */
   excluded?: readonly string[];
+  /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
+  onProgress?: OnProgress;
 }
 
 /**
@@ -41,12 +44,13 @@ export class LiveCopy implements Disposable {
   readonly #target: string;
   readonly #excluded: readonly string[];
   readonly #access: Access;
+  readonly #onProgress: OnProgress | undefined;
   readonly #changed = new ChangedFiles();
   /** Began before a pass that has copied everything else. */
   #watch: ChangeWatch | undefined;
 
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
-  constructor(source: string | ForeignFile, { target, excluded = [] }: LiveCopyOptions) {
+  constructor(source: string | ForeignFile, { target, excluded = [], onProgress }: LiveCopyOptions) {
     const isPath = typeof source === "string";
     this.#source = isPath
       ? { outside: source, inside: source }
@@ -54,6 +58,7 @@ export class LiveCopy implements Disposable {
     this.#access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
     this.#target = target;
     this.#excluded = excluded;
+    this.#onProgress = onProgress;
   }
 
   /** Copies all files, and then what has changed meanwhile. Syncs them, which would otherwise be left to {@linkcode finish}. */
@@ -104,7 +109,9 @@ export class LiveCopy implements Disposable {
     });
     await changed.read(list, start).finally(() => list.return(undefined));
     await changed.distrust(this.#target, signal);
-    const code = await this.#rsync(["--delete"], { accepted, signal });
+    const onBytes = (doneBytes: number) =>
+      this.#onProgress?.({ doneBytes, ...sinceMs > 0 && { totalBytes: 0 } });
+    const code = await this.#rsync(["--delete", "--info=progress2"], { accepted, onBytes, signal });
     return [0, VANISHED].includes(code) && changed.isComplete;
   }
 
@@ -169,12 +176,13 @@ export class LiveCopy implements Disposable {
 
   async #run(
     [program, ...args]: string[],
-    { paths, accepted, signal }: Run,
+    { paths, accepted, onBytes, signal }: Run,
   ): Promise<{ code: number; output: string }> {
     if (paths?.length === 0) return { code: 0, output: "" };
     await using helper = new FileHelper(program, args, { ...this.#access, writable: [this.#target], signal });
     const input = ReadableStream.from(paths ? [Buffer.from(`${paths.join("\0")}\0`, "latin1")] : []);
-    const [output] = await Promise.all([new Response(helper.output).text(), helper.feed(input)]);
+    const read = onBytes ? readProgress(helper.output, onBytes) : new Response(helper.output).text();
+    const [output = ""] = await Promise.all([read, helper.feed(input)]);
     return { code: await helper.end({ accepted }), output };
   }
 }
@@ -185,7 +193,21 @@ interface Run {
   paths?: readonly string[];
   /** Exit codes that are no error, besides zero. */
   accepted?: readonly number[];
+  /** Receives the counts of `rsync --info=progress2`, in place of the output. */
+  onBytes?: (bytes: number) => void;
   signal: AbortSignal;
+}
+
+/** Reports the latest count of each chunk. rsync writes each, such as `\r  1,234,567  12% …`, at once. */
+async function readProgress(
+  output: AsyncIterable<Uint8Array>,
+  onBytes: (bytes: number) => void,
+): Promise<undefined> {
+  const decoder = new TextDecoder();
+  for await (const chunk of output) {
+    const [, count] = /^.*\r *([1-9][\d,]*) +\d+%/s.exec(decoder.decode(chunk)) ?? [];
+    if (count !== undefined) onBytes(Number(count.replaceAll(",", "")));
+  }
 }
 
 function latin1(path: string): string {

@@ -14,6 +14,7 @@ import { isWithin } from "./names.ts";
 import { allowedFolder, follow, resolveSources } from "./node_paths.ts";
 import { contentsPattern } from "./rsync.ts";
 import { openedPath } from "./sandbox.ts";
+import type { OnProgress } from "../lib/progress.ts";
 
 const NETWORK_FILE_SYSTEM = /^(nfs4?|cifs|smb3|9p|ceph|lustre|fuse\..+)$/;
 
@@ -104,13 +105,17 @@ export class NodeSources implements Disposable {
   }
 
   /** Returns a {@linkcode LiveCopy} of a folder to the directory `target`. Throws `precondition` like {@linkcode pack}. */
-  async copy(source: NodeSource, target: string): Promise<FileCopy> {
+  async copy(
+    source: NodeSource,
+    target: string,
+    { onProgress }: { onProgress?: OnProgress } = {},
+  ): Promise<FileCopy> {
     using opening = new DisposableStack();
     const { name, access: { opened } } = opening.use(await this.#openExactly(source));
     const refusal = (reason: string) =>
       new RuntimeError("precondition", `Cannot read "${source.path.slice(0, 256)}": ${reason}; deploy again`);
     if (name !== ".") throw refusal("it is no folder");
-    const copy = opening.use(new LiveCopy(opened, { target, excluded: source.excluded })),
+    const copy = opening.use(new LiveCopy(opened, { target, excluded: source.excluded, onProgress })),
       stack = opening.move();
     return {
       prepare: (signal) => copy.prepare(signal),

@@ -31,7 +31,13 @@ import {
   tagOf,
 } from "./snapshots.ts";
 import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
-import { type ResticWatch, STATUS_ENV, watchRestore } from "../../storage/backups/restic_progress.ts";
+import {
+  type OnPacks,
+  type ResticWatch,
+  STATUS_ENV,
+  watchCopy,
+  watchRestore,
+} from "../../storage/backups/restic_progress.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 const CLUSTER_FILE = "cluster.json";
@@ -165,9 +171,17 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   /** Copies snapshots from a repository of {@linkcode createSource}. */
-  async copyFrom(path: string, snapshots: readonly string[]): Promise<void> {
+  async copyFrom(
+    path: string,
+    snapshots: readonly string[],
+    { onPacks }: { onPacks: OnPacks },
+  ): Promise<void> {
     for (const ids of batches(snapshots)) {
-      await this.#run(["copy", ...ids], { env: this.#source(path), source: path });
+      await this.#run(["copy", "--quiet=false", ...ids], {
+        env: this.#source(path),
+        source: path,
+        watch: watchCopy(onPacks),
+      });
     }
   }
 

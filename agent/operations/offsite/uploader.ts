@@ -30,6 +30,7 @@ import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { isLabel } from "./snapshots.ts";
 import { TargetRepository } from "./target_repository.ts";
+import { UploadProgress } from "./upload_progress.ts";
 
 /** File in the repository with each volume's newest backup, as `[volume id, snapshot, mount]`. It also shows that the repository is complete. */
 const NEWEST_FILE = "newest.json";
@@ -56,7 +57,7 @@ export class Uploader implements AsyncDisposable {
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   /** The volumes that have a snapshot for the backup with this label, by name. */
-  #staged = { label: "", volumes: new Map<string, SavedVolume>() };
+  #staged = { label: "", volumes: new Map<string, SavedVolume>(), progress: new UploadProgress() };
 
   constructor(options: UploaderOptions) {
     this.#options = options;
@@ -146,7 +147,9 @@ export class Uploader implements AsyncDisposable {
       const { target } = offsiteRecords.required("take part in the backup");
       await using repository = await TargetRepository.open(target, { dir, signal: scope.signal });
       const staging = await Staging.open(repository, { dir, diskReserve });
-      if (this.#staged.label !== label) this.#staged = { label, volumes: new Map() };
+      if (this.#staged.label !== label) {
+        this.#staged = { label, volumes: new Map(), progress: new UploadProgress() };
+      }
       return await work({ label, repository, staging });
     }, scope);
   }
@@ -178,6 +181,7 @@ export class Uploader implements AsyncDisposable {
     for (const { name } of volumes) await this.#options.volumes.confirm(name, signal);
     const requests = volumes.map((volume) => ({
       ...staging.access,
+      files: this.#staged.progress.noting(volume.name, staging.access.files),
       volume,
       previous: staging.newestOf(volume.id),
       tags: [`volume=${volume.name}`, `id=${volume.id}`, `backup=${label}`],
@@ -204,7 +208,8 @@ export class Uploader implements AsyncDisposable {
   ): Promise<void> {
     const { signal } = repository;
     try {
-      await repository.copyFrom(staging.path, volumes.map(({ snapshot }) => snapshot));
+      using progress = this.#staged.progress.follow(volumes, this.#options.volumes.operations);
+      await repository.copyFrom(staging.path, volumes.map(({ snapshot }) => snapshot), progress);
     } catch (error) {
       // Also for a full target: each further attempt would leave more snapshots here.
       if (!signal.aborted) await staging.discard();

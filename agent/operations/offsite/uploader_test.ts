@@ -5,6 +5,7 @@ import type { PauseWork } from "../../workloads/pause.ts";
 import { newRecoveryKey } from "./target.ts";
 import { TargetRepository } from "./target_repository.ts";
 import { Uploader, type UploaderOptions } from "./uploader.ts";
+import { VolumeOperations } from "../../storage/volumes/operations.ts";
 
 Deno.test("a link in a target's folder leads restic to no other folder", async () => {
   await using stack = new AsyncDisposableStack();
@@ -47,7 +48,7 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
         // A restore in place follows the pause.
         whilePaused: (_ids: string[], work: PauseWork) => work(signal).then(() => register.copyId = "new"),
       },
-      volumes: { copies: {}, confirm: () => Promise.resolve() },
+      volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
       offsiteRecords: { required: () => ({ target }), requireConfirmed() {} },
       nowMs: Date.now,

@@ -1,6 +1,7 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { Restic } from "./restic.ts";
+import type { VolumeOperations } from "../volumes/operations.ts";
 
 /** A volume, and the repository for its backup. */
 export interface VolumeSource {
@@ -14,11 +15,13 @@ export interface VolumeSource {
   parent?: string;
   /** Tags of the snapshot. */
   tags?: readonly string[];
+  /** Where the progress is shown. */
+  operations?: VolumeOperations;
 }
 
 /** Backs up one volume with `restic backup`. Returns the id of the snapshot. */
 export async function backUpFiles(
-  { volume, dir, parent, tags = [], ...source }: VolumeSource,
+  { volume, dir, parent, tags = [], operations, ...source }: VolumeSource,
   { restic, signal, isDraft = false, onParentRead }: {
     restic: Pick<Restic, "run">;
     signal: AbortSignal;
@@ -39,12 +42,14 @@ export async function backUpFiles(
   const onSnapshotRead = async (name: string) => {
     if (name === parent) await onParentRead?.();
   };
+  using operation = operations?.begin(volume, { kind: "backup" });
   const { isComplete, snapshots } = await restic.run(args, {
     ...source,
     cwd: dir,
     access: { readable: [`${dir}/data`] },
     signal,
     onSnapshotRead,
+    onProgress: operation?.report,
   });
   const snapshot = snapshots.at(-1);
   if (snapshot === undefined || !(isComplete || isDraft)) {

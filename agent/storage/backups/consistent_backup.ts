@@ -22,7 +22,7 @@ const MIN_PAUSE_MS = 20;
 /** The parts of a node that a backup of its volumes uses. */
 export interface BackupNode {
   manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
-  volumes: Pick<NodeVolumes, "confirm" | "copies">;
+  volumes: Pick<NodeVolumes, "confirm" | "copies" | "operations">;
   volumeRecords: Pick<VolumeRecords, "get">;
   /** Milliseconds since the epoch. */
   nowMs: () => number;
@@ -73,14 +73,14 @@ export async function backUpConsistently(
   requests: readonly BackupRequest[],
   options: ConsistentBackupOptions,
 ): Promise<ConsistentBackup> {
-  const { volumes, volumeRecords, signal } = options;
+  const { volumes, volumes: { operations }, volumeRecords, signal } = options;
   const mounts = requests.map(({ volume }) => mountOf(volume, volumeRecords));
   const images: VolumeSource[] = [], folders: VolumeSource[] = [];
   for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
     // A crash can keep a synced write and lose its timestamp, so timestamps show changes only within one mount.
     const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
-    kind.push({ ...repository, volume: name, dir: path!.slice(0, -"/data".length), parent });
+    kind.push({ ...repository, volume: name, dir: path!.slice(0, -"/data".length), parent, operations });
   }
   const { written, ...times } = await new Capture({ images, folders }, options).run();
   // Another node can take hours longer, or fail.

@@ -37,6 +37,19 @@ export function watchRestore(onProgress: OnProgress): ResticWatch {
   };
 }
 
+/** How many of the packs of a snapshot `restic copy` has read. `snapshot` is the start of its id. */
+export type OnPacks = (packs: { snapshot: string; done: number; total: number }) => void;
+
+/** Follows `restic copy`, which counts no bytes, and prints nothing with `--quiet`. */
+export function watchCopy(onPacks: OnPacks): ResticWatch {
+  let snapshot = "";
+  return watchLines((line) => {
+    snapshot = /^snapshot (\w+) of /.exec(line)?.[1] ?? snapshot;
+    const [, done, total] = /^\[.* (\d+) \/ (\d+) packs copied/.exec(line) ?? [];
+    if (done !== undefined) onPacks({ snapshot, done: Number(done), total: Number(total) });
+  });
+}
+
 function watchLines(onLine: (line: string) => void): ResticWatch {
   const decoder = new TextDecoder();
   let rest = "";

@@ -2,7 +2,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { imageUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { hasImage, wantsImage } from "../volumes/core/mirroring.ts";
 import { ROOM_CHECK_MS } from "../volumes/folder_copies.ts";
@@ -114,7 +114,7 @@ export class Conversions {
   }
 
   async #toCopy(pause: Pause): Promise<void> {
-    const { files, store, directories, signal } = this.#context;
+    const { files, store, directories, operations, signal } = this.#context;
     const mount = this.#mount, { name, directory, primary } = mount;
     const { register } = await directories.require(name);
     const dir = directory.data;
@@ -133,7 +133,8 @@ export class Conversions {
     let isProposed = false;
     try {
       const { holder } = mount.copy;
-      using copy = holder.copyFiles("in", dir);
+      using operation = operations.begin(name, { kind: "conversion", totalBytes: dataBytes });
+      using copy = holder.copyFiles("in", dir, { onProgress: operation.report });
       if (pause !== UNUSED) {
         // The unmount after this pass spares the one in the pause from dropping all files from the kernel's cache.
         await this.#fillImage(copy.prepare);
@@ -187,7 +188,9 @@ export class Conversions {
     const mount = this.#mount, { directory, primary } = mount;
     using scope = mount.whileOpen();
     const pass = { checks: [this.#roomCheck], signal: scope.signal };
-    using copy = mount.copy.holder.copyFiles("out", directory.plain);
+    const totalBytes = (await imageUsage(directory.data))?.bytes;
+    using operation = this.#context.operations.begin(mount.name, { kind: "conversion", totalBytes });
+    using copy = mount.copy.holder.copyFiles("out", directory.plain, { onProgress: operation.report });
     let isProposed = false;
     try {
       await makeDirectory(directory.plain);

@@ -14,7 +14,7 @@ export const ROOM_CHECK_MS = 500;
 
 export interface FolderCopiesOptions {
   sources: Pick<NodeSources, "copy">;
-  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "store" | "copies">;
+  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "store" | "copies" | "operations">;
 }
 
 /** Copies folders of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
@@ -35,8 +35,11 @@ export class FolderCopies {
     const { sources, volumes } = this.#options, target = volumes.store.dataPath(name);
     const checks = [{ everyMs: ROOM_CHECK_MS, check: () => volumes.requireRoom([]) }];
     checkCopies(copies, minCopies);
-    using copy = await sources.copy({ path, excluded, application: ownerByName(name) }, target);
     const dataBytes = Number(sizeBytes);
+    using operation = volumes.operations.begin(name, { kind: "import", totalBytes: dataBytes });
+    using copy = await sources.copy({ path, excluded, application: ownerByName(name) }, target, {
+      onProgress: operation.report,
+    });
     await volumes.create(name, {
       workload: "",
       target: "",
@@ -52,6 +55,7 @@ export class FolderCopies {
     );
     if (!(await volumes.store.get(name))?.isMirrored) await makeDirectory(target);
     await guarded(copy.prepare, { checks, signal });
+    operation[Symbol.dispose]();
     signal.throwIfAborted();
     let lastPass: Promise<void> | undefined;
     this.#prepared.set(name, async (call) => {
