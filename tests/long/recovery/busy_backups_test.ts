@@ -45,10 +45,11 @@ restic --no-cache dump latest / >"$3"`;
 for (const path of ["fast", "short"] as const) {
   Deno.test(`backups of a busy database on the ${path} path are consistent`, async (t) => {
     const qemuDir = await storageDaemonDir(path);
-    await using cluster = await LiveCluster.start(2, { qemuDirOf: () => qemuDir });
+    await using cluster = await LiveCluster.start(3, { qemuDirOf: () => qemuDir, isUrgent: true });
     await using database = await Database.start(cluster);
     const [agent] = cluster.agents;
     assert.equal(JSON.parse(await ok(agent, "volume", "list", "--json"))[0].dataPath, path);
+    await Deno.mkdir(`${agent.dir}/target`);
     await ok(agent, "offsite", "set", `${agent.dir}/target`);
 
     for (let round = 1; round <= ROUNDS; round++) {
@@ -127,7 +128,7 @@ class Database implements AsyncDisposable {
     return confirmed;
   }
 
-  /** Stops the database before the cluster ends its second node, for which the volume would wait. */
+  /** Stops the database before the cluster ends the node of its mirror, for which the volume would wait. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.agent.cli(["stop", this.id, "--grace", "0"]);
   }
