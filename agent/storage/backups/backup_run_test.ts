@@ -7,6 +7,7 @@ import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
 import type { WorkloadBackup } from "../../workloads/workload.ts";
 import { Backups, type BackupsOptions } from "./backups.ts";
+import { PauseTooLong } from "./folder_backup.ts";
 import { type Connect, takePart } from "./joint_run.ts";
 import { MAX_BACKUP_WAIT_MS, MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
@@ -77,6 +78,7 @@ async function scene() {
           })),
         add: (_open: OpenRepository, { atMs }: { atMs: number }) =>
           step("add").then(() => times[name].push(atMs)),
+        prune: () => step("prune"),
         complete: () => step("complete"),
       },
       restic: {
@@ -212,6 +214,16 @@ Deno.test("a backup is due at once if the newest one has replaced data", async (
   at.register.replacedUntilMs = Date.now();
   at.n1.start();
   await until("the backup is complete", () => at.n1.counters.completed > 0);
+});
+
+Deno.test("the workload of a folder that is too large reports the remedy", async () => {
+  await using at = await scene();
+  at.hooks.before = (step) => {
+    if (step === "pause n2") throw new PauseTooLong("n2");
+  };
+  await assert.rejects(at.n1.lead(at.both, { signal }), PauseTooLong);
+  assert.match(at.problems.n2, /hypercore volume set n2 --snapshots/);
+  assert(at.steps.includes("prune n2"), "its drafts do not pile up");
 });
 
 Deno.test("a backup whose volume has moved away says so", async () => {
