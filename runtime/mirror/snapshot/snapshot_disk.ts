@@ -78,7 +78,7 @@ export class SnapshotDisk {
 
   /** Starts the daemon and its guard. `sizeBytes` is the size of the front end's device. Call {@linkcode remove} after a failure. */
   async start(
-    image: Image,
+    image: Pick<Image, "path" | "blockdev">,
     { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
   ): Promise<void> {
     const path = `${image.path}.${this.#name}`;

@@ -2,11 +2,18 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { existsSync, readdirSync } from "node:fs";
 import { loopDevices } from "../../../tests/support/disk.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import { diskLevelOf } from "../../disk_level.ts";
-import { run } from "../context.ts";
+import { ForeignTrees } from "../../files/foreign_trees.ts";
+import { AbortScope } from "../../lib/async.ts";
+import { silentLog } from "../../lib/log.ts";
+import { type CopyContext, run } from "../context.ts";
+import { SystemCalls } from "../system_calls.ts";
 import { copyNodes } from "../testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../testing/store_node.ts";
+import { SnapshotDisk } from "./snapshot_disk.ts";
+import { SnapshotMount } from "./snapshot_mount.ts";
 
 const MIB = 2 ** 20;
 const { signal } = FULL_SPEED;
@@ -95,6 +102,62 @@ for (const path of ["short", "fast"] as const) {
       }
       await until("no loop device is left", () => loopDevices(a.site.dir).length === 0);
       await run(["e2fsck", "-f", "-n", a.image]);
+    });
+
+    using calls = new SystemCalls(), trees = new ForeignTrees();
+    const context = fake<CopyContext>({
+      dir,
+      calls,
+      trees,
+      log: silentLog,
+      daemonProgram: a.site.daemonProgram,
+      cgroup: undefined,
+      diskReserve: 0,
+      inNetwork: <T>(create: () => T) => create(),
+    });
+
+    await step("no block is saved while it is being read from the live image", async () => {
+      await using stack = new AsyncDisposableStack();
+      const slow = new SnapshotDisk(context, "slow"), blockdev = { driver: "null-co", "latency-ns": 1e12 };
+      stack.defer(() => slow.remove());
+      await slow.start({ path: a.image, blockdev }, { sizeBytes: 64 * MIB, signal });
+      const writer = new Deno.Command("qemu-io", {
+        args: ["-f", "raw", "nbd+unix:///target?socket=nbd"],
+        cwd: `${dir}/slow/daemon`,
+        stdin: "piped",
+        stdout: "piped",
+        signal: stack.use(new AbortScope([], { timeoutMs: DEADLINE_MS })).signal,
+      }).spawn();
+      // Its first output shows that it is connected, which is not possible while a read waits.
+      const output = writer.stdout.pipeThrough(new TextDecoderStream()).values();
+      await output.next();
+      const reader = new Deno.Command("dd", { args: [`if=${slow.device}`, "count=1"], stderr: "null" })
+        .spawn();
+      stack.defer(async () => void await Promise.all([slow.interrupt(), reader.status]));
+      await until(
+        "the read waits",
+        () => /^\d+ 0x0 \w+ 0x200 /.test(Deno.readTextFileSync(`/proc/${reader.pid}/syscall`)),
+      );
+      await new Blob(["aio_write 0 64k\nwrite 1M 64k\nwrite 2M 64k\nsigraise 9\n"]).stream().pipeTo(
+        writer.stdin,
+      );
+      const [parts] = await Promise.all([Array.fromAsync(output), writer.status]);
+      assert.deepEqual(parts.join("").match(/(?<=offset )\d+/g)?.map(Number), [MIB, 2 * MIB]);
+    });
+
+    await step("only files that may lack data get a new ctime", async () => {
+      const ctimeMs = async (unflushedSinceMs?: number) => {
+        const mount = new SnapshotMount(context, "slow");
+        try {
+          await mount.mount(a.image, { unflushedSinceMs, signal });
+          return (await Deno.stat(`${mount.root}/data/table`)).ctime!.getTime();
+        } finally {
+          await mount.remove();
+        }
+      };
+      const writtenMs = await ctimeMs();
+      assert.equal(await ctimeMs(writtenMs + 3_000), writtenMs);
+      assert.ok(await ctimeMs(writtenMs) > writtenMs);
     });
   });
 }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { rmSync } from "node:fs";
+import { mkdirSync, rmSync } from "node:fs";
 import { RuntimeError } from "../../lib/errors.ts";
 import type { Snapshot } from "../contract.ts";
 import { unpackImage } from "./memory_files.ts";
@@ -31,7 +31,8 @@ export class MemorySnapshot implements Snapshot {
     this.broken.throwIfAborted();
     assert.ok(this.#image, "a snapshot is taken before it is opened");
     if (this.#dir === undefined) {
-      this.#dir = Deno.makeTempDirSync({ prefix: "hc-snapshot-" });
+      this.#dir = `/tmp/hc-snapshot-${crypto.randomUUID()}`;
+      mkdirSync(this.#dir, { recursive: true });
       await unpackImage(this.#image, `${this.#dir}/data`).finally(() => this.verify());
     }
     return this.#dir;

@@ -13,6 +13,7 @@ import type { PathName } from "../../support/storage_daemon.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 import { oneOf } from "../schedule.ts";
 import { Records } from "./records.ts";
+import { SnapshotReaders } from "./snapshot_readers.ts";
 import { firstDifference } from "./sparse_files.ts";
 
 const SIZE_BYTES = 32 << 20;
@@ -56,6 +57,8 @@ export interface CutPlan {
   /** The only writer that goes on from the last event to the cut, so that no other flushes for it. By default all do. */
   soloist?: typeof SOLOISTS[number];
   moment: typeof MOMENTS[number];
+  /** Whether a snapshot is kept through the events, and others are taken and read until the cut. */
+  hasSnapshots?: boolean;
   /** Who mounts the volume afterwards. */
   successor: "holder" | "mirror";
   /** Whether the test takes the flushes away before the cut. */
@@ -90,6 +93,7 @@ export function randomPlan(path: PathName, seed: number): CutPlan {
     soloist: random.float() < 0.4 ? oneOf(random, SOLOISTS) : undefined,
     moment: oneOf(random, MOMENTS),
     successor: oneOf(random, ["holder", "mirror"] as const),
+    hasSnapshots: random.float() < 0.4,
   };
 }
 
@@ -118,6 +122,7 @@ export async function cutPower(plan: CutPlan): Promise<CutResult> {
   await using volume = await WrittenVolume.start(nodes, plan);
   const { records } = volume;
   await records.eachConfirms(2);
+  const readers = plan.hasSnapshots ? await SnapshotReaders.start(nodes[0].copy.holder, records) : undefined;
   for (const [index, event] of plan.events.entries()) {
     if (index > 0) await volume.assertEqualCopies();
     await volume.suffer(event);
@@ -125,7 +130,9 @@ export async function cutPower(plan: CutPlan): Promise<CutResult> {
   if (plan.soloist !== undefined) await records.keepOnly(plan.soloist);
   const pathAtCut = await volume.checkedPath();
   if (isControl) await volume.dropFlushes();
+  await readers?.keepReading(seededRandom(plan.seed + 1));
   await volume.cutPower();
+  await readers?.assertRightOrBroken();
   const found = await Array.fromAsync(nodes, (node) => examine(node, records));
   if (!isControl) {
     assert.deepEqual(found, nodes.map(() => ({ lost: [], damage: "" })));

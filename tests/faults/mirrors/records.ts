@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { readdirSync } from "node:fs";
 import { fileURLToPath } from "node:url";
+import { readCounters } from "../../../runtime/container/lost_processes.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 
@@ -52,6 +54,21 @@ export class Records {
     this.#signal("SIGCONT");
   }
 
+  /** Runs `work` while the writers are stopped. Returns their numbers of confirmed records at that time. */
+  async whilePaused(work: () => Promise<unknown>): Promise<Record<string, number>> {
+    const tasks = `/proc/${this.#process.pid}/task`;
+    this.#signal("SIGSTOP");
+    try {
+      await this.#until(() =>
+        readdirSync(tasks).every((id) => readCounters(`${tasks}/${id}/stat`).includes(") T "))
+      );
+      await work();
+      return { ...this.#counts };
+    } finally {
+      this.#signal("SIGCONT");
+    }
+  }
+
   /** Ends all writers but one, and waits for that. */
   async keepOnly(name: string): Promise<void> {
     await new Blob([`${name}\n`]).stream().pipeTo(this.#process.stdin);
@@ -65,9 +82,9 @@ export class Records {
     return this.#failure!;
   }
 
-  /** Names the confirmed records that are missing or damaged in a directory. Only after {@linkcode kill}. */
-  async lostIn(dir: string): Promise<string[]> {
-    const args = [...ARGS, "check", dir, JSON.stringify(this.#counts)];
+  /** Names the confirmed records that are missing or damaged in a directory. Only after {@linkcode kill}, or with the `counts` of a pause. */
+  async lostIn(dir: string, counts = this.#counts): Promise<string[]> {
+    const args = [...ARGS, "check", dir, JSON.stringify(counts)];
     const { code, stdout, stderr } = await runCommand({ program: "python3", args, timeoutMs: DEADLINE_MS });
     assert.equal(code, 0, stderr);
     return stdout.split("\n").filter(Boolean);

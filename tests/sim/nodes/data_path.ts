@@ -6,6 +6,7 @@ import {
   type BlockCopy,
   type BlockStore,
   HEARTBEAT_MS,
+  type Holder,
   type HolderState,
   type Peer,
 } from "../../../runtime/mirror/contract.ts";
@@ -73,6 +74,11 @@ export class DataPath extends MemoryBlockStore {
   flowOf(id: string): Flow | undefined {
     const known = this.#copies.get(id);
     return known?.copy.holder.isActive ? known : undefined;
+  }
+
+  /** The first copy that is mounted. */
+  get mounted(): Holder | undefined {
+    return this.#copies.values().map(({ copy }) => copy.holder).find(({ isActive }) => isActive);
   }
 
   /** Returns the store as one run of the agent uses it. */

@@ -7,6 +7,7 @@ import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.t
 import { OF_FITNESS } from "./fitness_faults.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
+import { OF_SNAPSHOTS } from "./snapshot_faults.ts";
 import type { Roles, World, WorldOptions } from "./world.ts";
 import { interruptRestores } from "./interrupted_restores.ts";
 
@@ -399,6 +400,7 @@ export const FAULTS = {
   ...OF_DISKS,
   ...OF_AILING_MACHINES,
   ...OF_FITNESS,
+  ...OF_SNAPSHOTS,
   ...OPERATIONS,
   "a storm": STORM,
 };
