@@ -140,6 +140,14 @@ export class DataPath extends MemoryBlockStore {
             // Not awaited, because the agent would catch the failure.
             void this.#checkEqual(copy, peers);
           },
+          copyFiles: (direction, dir) => {
+            const files = holder.copyFiles(direction, dir);
+            return {
+              ...files,
+              prepare: (signal) => outside(() => files.prepare(signal)),
+              finish: (signal) => outside(() => files.finish(signal)),
+            };
+          },
           unmount: () => slowly(() => holder.unmount()),
           serve: (peers) => slowly(() => holder.serve(peers.map(via))),
           grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
