@@ -1,3 +1,4 @@
+import { diskLevelOf } from "../disk_level.ts";
 import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
@@ -15,6 +16,10 @@ export const RECONNECTING_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 -
 /** Name of the link to the current back end's socket, in the copy's directory. */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
+/** Beginning of the name of a relay, whose directory exists for as long as a back end may have its branch; see resync/catch_ups.ts. */
+export const RELAY_PREFIX = "relay-";
+/** Free space below which a disk may just have been full, bytes. More than the ballast, which is released then. */
+const NEARLY_FULL_BYTES = 512 << 20;
 /** Interval of the probes of {@linkcode BackEnds.watch}, milliseconds. */
 const WATCH_MS = 500;
 /** Default of {@linkcode CopyContext.hangMs}. */
@@ -66,7 +71,7 @@ export class BackEnds {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
     // Opened now, because fsync reports only errors since the open. After an earlier error, the file may silently lack writes.
     using file = await Deno.open(this.#image.path);
-    const former = await this.current(), fault = former && this.#fault(former);
+    const former = await this.current(), fault = former && await this.#fault(former);
     if (fault !== undefined && fault !== "ENOSPC") {
       throw this.#failure(faultReason(fault));
     }
@@ -112,7 +117,7 @@ export class BackEnds {
       const guess = found === "unknown" && stalled.length > 1 && { isGuess: true as const };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };
     }
-    const fault = this.#fault(back);
+    const fault = await this.#fault(back);
     if (fault === undefined) return { kind: "no-back-end", peers };
     return { kind: "disk-failed", reason: faultReason(fault), isFull: fault === "ENOSPC" };
   }
@@ -234,8 +239,15 @@ export class BackEnds {
     return late.length > 0 ? late : "unknown";
   }
 
-  #fault({ name, hasLostWrites }: BackEnd): string | undefined {
-    return hasLostWrites ? "EIO" : new Daemon(this.#context, name).fault();
+  async #fault({ name, hasLostWrites }: BackEnd): Promise<string | undefined> {
+    if (hasLostWrites) return "EIO";
+    const fault = new Daemon(this.#context, name).fault();
+    if (fault !== "EIO") return fault;
+    // A quorum reports the error of its last child, so the branch of a catch-up hides that of the disk.
+    const isHidden = (await directories(this.#context.dir)).some((each) => each.startsWith(RELAY_PREFIX));
+    return isHidden && (await diskLevelOf(this.#image.path)).free.bytes < NEARLY_FULL_BYTES
+      ? "ENOSPC"
+      : fault;
   }
 
   #store(back: BackEnd): Promise<void> {

@@ -11,14 +11,10 @@ import type { OnProgress } from "../lib/progress.ts";
 
 /** Unit in which copies are compared and caught up, bytes. */
 export const BLOCK_BYTES = 64 << 10;
-/** Maximum number of blocks in a {@linkcode BlockWrite}. */
-export const MAX_WRITE_BLOCKS = 16;
 /** Maximum number of blocks in a call for checksums. */
 export const MAX_CHECKSUM_BLOCKS = 1_024;
 /** Number of blocks at which {@linkcode Mirror.listData} stops. Part of the protocol, because a shorter list counts as complete. */
 export const MAX_LISTED_BLOCKS = 16_384;
-/** Maximum number of ranges in a {@linkcode BlockPunch}. */
-export const MAX_PUNCH_RANGES = 64;
 /** Size of the part of an image behind its file system, which ends with the stamp; bytes. */
 export const TRAILER_BYTES = 1 << 20;
 /** Smallest size of a copy, bytes. Sizes are multiples of 1 MiB. */
@@ -126,20 +122,25 @@ export interface Holder {
   /** Returns the time since the latest heartbeat that all served copies have answered was sent, milliseconds; infinity without one. */
   unansweredMs(): Promise<number>;
   /**
-   * Resynchronizes a peer that is not served, until few enough blocks are left for {@linkcode serve}. Uses the dirty bitmap if the
-   * peer's stamp is recent enough, otherwise checksums. The peer is marked as incomplete until it is served, and never blocks the
-   * workload. Without a mount it makes the peer equal; one that differed only in unconfirmed writes stays promotable throughout,
-   * and one that `isOutdated` is marked as incomplete meanwhile. Throws {@linkcode PeerError}.
+   * Makes a peer that is not served equal, in one pass. Uses the dirty bitmap if the peer's stamp is recent enough, otherwise checksums.
+   * After that comparison the peer is marked as incomplete, and gets each write until it is served or `signal` aborts. It confirms and
+   * fails none, and is left out if it lets one wait for seconds. The next call continues where this one has failed.
+   * Without a mount, only a peer that `isOutdated` is marked; one that differs in unconfirmed writes stays promotable. Throws {@linkcode PeerError}.
    */
   catchUp(
     peer: Peer,
     options: PassOptions & { distrustsBitmap?: boolean; isOutdated?: boolean },
   ): Promise<void>;
+  /** Reports whether {@linkcode serve} can add a peer: its catch-up has ended, and it has missed no write since. Each `serve` ends that. */
+  hasCaughtUp(peerId: string): boolean;
   /**
-   * Makes the unmounted copy equal to a peer's, which must have a stamp. With `isOutdated` it is marked as incomplete meanwhile; one that
+   * Makes the unmounted copy equal to a peer's, which must have a stamp. With `isOutdated` it is incomplete from the first change on; one that
    * differs only in unconfirmed writes stays usable throughout. Throws {@linkcode PeerError}.
    */
-  fetch(peer: Peer, options: { isOutdated: boolean; signal: AbortSignal }): Promise<void>;
+  fetch(
+    peer: Peer,
+    options: { isOutdated: boolean } & Pick<PassOptions, "onProgress" | "signal">,
+  ): Promise<void>;
   /**
    * Keeps the {@linkcode RecentWrites} of two or more served peers known and few. They must be in sync. Call it every few seconds; it
    * calls them only after a new back end or many writes. Throws {@linkcode PeerError}, which only makes a later comparison longer.
@@ -244,7 +245,6 @@ export interface PassOptions {
 export interface CatchUpProgress {
   /** Data that was sent or found equal. */
   doneBytes: number;
-  /** Grows with the workload's writes. */
   totalBytes: number;
   /** Estimate of what remains to be sent. */
   leftBytes: number;
@@ -266,12 +266,6 @@ export interface Mirror {
   checksums(blocks: readonly number[]): Promise<Uint8Array>;
   /** Returns the copy's stamp and size. `isUninterrupted` is set if it has received a new stamp while its export stayed open. */
   inspect(): Promise<CopyReport>;
-  /** Returns the contents of blocks, concatenated. Throws like {@linkcode write}. */
-  read(request: BlockRead): Promise<Uint8Array>;
-  /** Writes blocks durably. Throws `precondition` unless the export with that key is open, and `exhausted` if the disk is too full. */
-  write(request: BlockWrite): Promise<void>;
-  /** Turns blocks into holes, durably. Throws like {@linkcode write}. */
-  punch(request: BlockPunch): Promise<void>;
   /** Starts or settles a dirty bitmap. Throws `precondition` unless the export is open, and has started the one to settle. */
   track(request: TrackRequest): Promise<void>;
   /** Those of the last export, from its end until the copy is changed; undefined if they are unknown. */
@@ -293,14 +287,13 @@ export interface Peer {
   checksums(blocks: number[], signal: AbortSignal): Promise<Uint8Array>;
   inspect(signal: AbortSignal): Promise<CopyReport>;
   track(request: TrackRequest, signal: AbortSignal): Promise<void>;
-  read(request: BlockRead, signal: AbortSignal): Promise<Uint8Array>;
-  write(request: BlockWrite, signal: AbortSignal): Promise<void>;
-  punch(request: BlockPunch, signal: AbortSignal): Promise<void>;
 }
 
 export interface CopyReport extends CopyAge {
   /** Size of the whole image. */
   sizeBytes: number;
+  /** Why its export takes no writes; absent if it does. */
+  exportFailure?: string;
 }
 
 /** The blocks of a mirror with writes that other copies may lack. Two mirrors of the same back end are equal in all others. */
@@ -357,22 +350,6 @@ export interface BlockRange {
   first: number;
   count: number;
 }
-
-/** Blocks for a copy that catches up: their numbers, and their contents concatenated. */
-export interface BlockWrite {
-  key: string;
-  blocks: number[];
-  data: Uint8Array;
-}
-
-/** Holes for a copy that catches up. */
-export interface BlockPunch {
-  key: string;
-  ranges: BlockRange[];
-}
-
-/** Request for the contents of blocks. */
-export type BlockRead = Omit<BlockWrite, "data">;
 
 /** Failure of one peer. The operation can be retried without that peer. */
 export class PeerError extends RuntimeError {

@@ -8,16 +8,11 @@ import { rangesOf } from "./resync/block_ranges.ts";
 import type { CopyContext } from "./context.ts";
 import {
   BLOCK_BYTES,
-  type BlockPunch,
   type BlockRange,
-  type BlockRead,
-  type BlockWrite,
   type CopyReport,
   type ExportAddresses,
   type ExportRequest,
   MAX_CHECKSUM_BLOCKS,
-  MAX_PUNCH_RANGES,
-  MAX_WRITE_BLOCKS,
   type Mirror,
   type OpenExport,
   type RecentWrites,
@@ -103,39 +98,16 @@ export class MirrorExport implements Mirror {
   }
 
   async inspect(): Promise<CopyReport> {
-    const isOpen = (await this.state()).kind === "open";
+    const failure = await this.#failure(), isOpen = failure === undefined;
+    const exportFailure = isOpen && await this.#guard.isExceeded() ? faultReason("ENOSPC") : failure;
     const first = await readIfExists(this.#firstStamp), stamp = await this.#image.stamp();
     const isRenewed = first !== undefined && stamp !== undefined && !isSameStamp(stamp, decodeStamp(first));
-    return { stamp, isUninterrupted: isOpen && isRenewed, sizeBytes: await this.#image.sizeBytes() };
-  }
-
-  read(request: BlockRead): Promise<Uint8Array> {
-    return this.#turn.runExclusive(async () => {
-      await this.#requireAccess(request);
-      return await this.#image.read(request.blocks);
-    });
-  }
-
-  write({ key, blocks, data }: BlockWrite): Promise<void> {
-    return this.#turn.runExclusive(async () => {
-      if (data.length !== blocks.length * BLOCK_BYTES) {
-        throw refusal("invalid", "the number of blocks is invalid");
-      }
-      await this.#requireAccess({ key, blocks });
-      if (!await this.#guard.admits(blocks)) throw refusal("exhausted", faultReason("ENOSPC"));
-      await this.#forgetRecent();
-      await this.#image.write(blocks, data);
-    });
-  }
-
-  punch({ key, ranges }: BlockPunch): Promise<void> {
-    return this.#turn.runExclusive(async () => {
-      if (ranges.length > MAX_PUNCH_RANGES) throw refusal("invalid", "the number of ranges is invalid");
-      await this.#requireRanges(ranges);
-      await this.#requireAccess({ key, blocks: [] });
-      await this.#forgetRecent();
-      await this.#image.punch(ranges);
-    });
+    return {
+      stamp,
+      isUninterrupted: isOpen && isRenewed,
+      sizeBytes: await this.#image.sizeBytes(),
+      ...exportFailure && { exportFailure },
+    };
   }
 
   track(request: TrackRequest): Promise<void> {
@@ -189,12 +161,6 @@ export class MirrorExport implements Mirror {
     return recent;
   }
 
-  /** The agent's own writes are in no bitmap. */
-  async #forgetRecent(): Promise<void> {
-    this.recent = undefined;
-    await this.#bitmaps.forget();
-  }
-
   async #listen(
     { key, isReadOnly }: Pick<ExportRequest, "key" | "isReadOnly">,
     addresses: ExportAddresses,
@@ -243,18 +209,14 @@ export class MirrorExport implements Mirror {
     });
   }
 
-  async #requireAccess({ key, blocks }: BlockRead): Promise<void> {
-    if (blocks.length > MAX_WRITE_BLOCKS) throw refusal("invalid", "the number of blocks is invalid");
-    await this.#requireRanges(rangesOf(blocks));
-    await this.#requireOpen();
-    if (!await this.#daemon.hasKey("tls", key)) throw refusal("precondition", "its export has another key");
+  async #requireOpen(): Promise<void> {
+    const failure = await this.#failure();
+    if (failure !== undefined) throw refusal("precondition", failure);
   }
 
-  async #requireOpen(): Promise<void> {
+  async #failure(): Promise<string | undefined> {
     const state = await this.state();
-    if (state.kind !== "open") {
-      throw refusal("precondition", state.kind === "failed" ? state.reason : "its export is closed");
-    }
+    if (state.kind !== "open") return state.kind === "failed" ? state.reason : "its export is closed";
   }
 
   async #requireRanges(ranges: readonly BlockRange[]): Promise<void> {

@@ -11,7 +11,7 @@ import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { formatOverlay } from "./overlay.ts";
 import { type FrontMode, NO_FUSE_CONTROL, type Obstacle } from "./path/choice.ts";
 import { createFuseFile, limitRequests, removeFuseFile, sideFile } from "./path/fuse_file.ts";
-import { deleteExports, Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+import { deleteExports, describeNode, Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 import { SLOTS, SNAPSHOT_PREFIX, VOLUME_NODE } from "./snapshot/slot.ts";
 
 /** QEMU's block nodes: the NBD client with the bitmaps, the filter that is exported through FUSE, and the overlay that exports the bitmaps. */
@@ -203,7 +203,7 @@ export class FrontEnd {
 
   /** Returns the size of the device. */
   sizeBytes(signal: AbortSignal): Promise<number> {
-    return this.session(async (monitor) => (await describeNode(monitor)).image["virtual-size"], signal);
+    return this.session(async (monitor) => (await describeNode(monitor, NODE)).image["virtual-size"], signal);
   }
 
   /** Adopts the size of a new, larger back end. */
@@ -228,7 +228,7 @@ export class FrontEnd {
   ): Promise<string> {
     const added = `${owner}.${crypto.randomUUID()}`;
     await this.session(async (monitor) => {
-      for (const { name } of (await describeNode(monitor))["dirty-bitmaps"] ?? []) {
+      for (const { name } of (await describeNode(monitor, NODE))["dirty-bitmaps"] ?? []) {
         if (name.startsWith(`${owner}.`) && name !== keeps) {
           await monitor.execute("block-dirty-bitmap-remove", { node: NODE, name });
         }
@@ -246,7 +246,7 @@ export class FrontEnd {
   ): Promise<T> {
     return this.session(async (monitor, signal) => {
       using clients = new DisposableStack();
-      const readers: ReadBitmap[] = [], sizeBytes = (await describeNode(monitor)).image["virtual-size"];
+      const readers: ReadBitmap[] = [], sizeBytes = (await describeNode(monitor, NODE)).image["virtual-size"];
       for (const name of names) {
         // QEMU exports a bitmap that still records only with a writable disk.
         await monitor.execute("block-export-add", {
@@ -333,15 +333,4 @@ export class FrontEnd {
       return await work(monitor, scope.signal);
     }, scope.signal);
   }
-}
-
-interface NodeInfo {
-  "node-name": string;
-  "dirty-bitmaps"?: { name: string }[];
-  image: { "virtual-size": number };
-}
-
-async function describeNode(monitor: Monitor): Promise<NodeInfo> {
-  const nodes = await monitor.execute<NodeInfo[]>("query-named-block-nodes", { flat: true });
-  return nodes.find((node) => node["node-name"] === NODE)!;
 }

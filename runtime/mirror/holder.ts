@@ -25,14 +25,16 @@ import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
-import { catchUp, compare, equalize, fetchDifferences } from "./resync/passes.ts";
+import { CatchUps } from "./resync/catch_ups.ts";
+import { unmountedChannels } from "./resync/relay.ts";
+import { compare, equalize, fetchDifferences } from "./resync/passes.ts";
 import { describePath, SLOW_IMAGE, slowPeer } from "./path/choice.ts";
 import { checkDaemon } from "./path/daemon_check.ts";
 import type { LoopMode } from "./path/loop_device.ts";
 import { SATURATED_BYTES } from "./path/saturation.ts";
 import { Trimmer } from "./path/trimmer.ts";
 import { WriteRate } from "./path/write_rate.ts";
-import { openLink } from "./peer_link.ts";
+import { openLink, type PeerLink } from "./peer_link.ts";
 import { withRecentWrites, WriteTracking } from "./recent/tracking.ts";
 import { Snapshots } from "./snapshot/snapshots.ts";
 import type { MountIdentity } from "./stamp.ts";
@@ -53,6 +55,7 @@ export class HolderStack implements Holder {
   readonly #mirror: Mirror;
   readonly #front: FrontEnd;
   readonly #backs: BackEnds;
+  readonly #catchUps: CatchUps;
   readonly #heartbeat: Heartbeat;
   readonly #flusher: Flusher;
   readonly #stamper: Stamper;
@@ -84,6 +87,13 @@ export class HolderStack implements Holder {
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
+    this.#catchUps = new CatchUps(context, {
+      image,
+      front: this.#front,
+      backs: this.#backs,
+      stamper: this.#stamper,
+      whileSteady: (work) => this.#turn.runExclusive(work),
+    });
     this.#snapshots = new Snapshots(context, {
       image,
       front: this.#front,
@@ -149,14 +159,15 @@ export class HolderStack implements Holder {
   serve(peers: readonly Peer[]): Promise<void> {
     return this.#change(async (signal) => {
       this.#requireMount("serve");
-      await switchBackEnd(peers, {
+      const joined = await switchBackEnd(peers, {
         image: this.#image,
         front: this.#front,
         backs: this.#backs,
-        stamper: this.#stamper,
+        catchUps: this.#catchUps,
         signal,
         timeoutMs: this.#context.stepMs,
       });
+      for (const link of joined) await this.#completeJoin(link, signal);
     });
   }
 
@@ -177,28 +188,34 @@ export class HolderStack implements Holder {
 
   async catchUp(...[peer, options]: Parameters<Holder["catchUp"]>): Promise<void> {
     using scope = new AbortScope([options.signal, this.#calls.signal]);
-    const { signal } = scope, pass = { ...options, image: this.#image, signal };
+    const { signal } = scope, openChannel = unmountedChannels(this.#context, this.#image);
+    const pass = { ...options, image: this.#image, openChannel, signal };
     await this.#bitmaps.run(peer.id, async () => {
       const { isMounted } = this.#fileSystem;
       if (await this.#serving(peer) !== undefined) {
         throw this.#refusal("catch up with", "the mirror is already in sync");
       }
-      if (!isMounted) await this.#mirror.close();
       if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
+      if (isMounted) return await this.#catchUps.run(peer, { ...pass, lifetime: options.signal });
+      await this.#mirror.close();
       const link = await openLink(peer, { ...await this.#image.layout(), isContinued: false }, { signal });
-      if (isMounted) await catchUp(link, { ...pass, front: this.#front, stamper: this.#stamper });
-      else await withRecentWrites(equalize, { link, own: this.#mirror.recent, options: pass });
+      await withRecentWrites(equalize, { link, own: this.#mirror.recent, options: pass });
     }, { signal });
   }
 
-  fetch(...[peer, { isOutdated, signal }]: Parameters<Holder["fetch"]>): Promise<void> {
+  hasCaughtUp(peerId: string): boolean {
+    return this.#catchUps.completed(peerId) !== undefined;
+  }
+
+  fetch(...[peer, { signal, ...options }]: Parameters<Holder["fetch"]>): Promise<void> {
     return this.#change(async (calls) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("overwrite", "it is mounted");
       using scope = new AbortScope([signal, calls]);
       await this.#mirror.close();
       this.#mirror.recent = undefined;
       await this.#image.setFast(false);
-      await fetchDifferences(peer, { isOutdated, image: this.#image, signal: scope.signal });
+      const openChannel = unmountedChannels(this.#context, this.#image);
+      await fetchDifferences(peer, { ...options, openChannel, image: this.#image, signal: scope.signal });
     });
   }
 
@@ -237,7 +254,10 @@ export class HolderStack implements Holder {
     // QEMU's filter for a snapshot has a fixed size.
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.growth);
     await this.#removeSnapshots(signal);
-    await this.#change(() => this.#image.setCapacity(sizeBytes));
+    await this.#change(async () => {
+      await this.#catchUps.fail("the volume has grown meanwhile");
+      await this.#image.setCapacity(sizeBytes);
+    });
     await this.serve(peers);
     using watch = this.#backs.watch();
     using scope = new AbortScope([signal, watch.signal]);
@@ -290,6 +310,7 @@ export class HolderStack implements Holder {
 
   async unmount(): Promise<boolean> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
+    await this.#catchUps.fail("the volume is being unmounted");
     // No peer can be dropped meanwhile, so it is not worth waiting for a silent one.
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
@@ -348,6 +369,19 @@ export class HolderStack implements Holder {
     return isParallel ? "parallel" : allowsDirectIo ? "serial" : "buffered";
   }
 
+  /** Gives a peer that has just joined the next stamp, which ends its mark as incomplete. */
+  async #completeJoin({ peer, isFast }: PeerLink, calls: AbortSignal): Promise<void> {
+    using watch = this.#backs.watch();
+    using scope = new AbortScope([calls, watch.signal]);
+    const { signal } = scope, isStillServed = () => Promise.resolve(true);
+    if (!isFast) await this.#front.refuseDiscards(signal);
+    const stamped = this.#bitmaps.run(
+      peer.id,
+      () => this.#stamper.checkpoint(peer.id, { isStillServed, signal }),
+    );
+    await untilAborted(stamped, signal);
+  }
+
   #cancelCalls(): void {
     this.#calls.abort(
       new RuntimeError("canceled", `Cannot use "${this.#image.path}": it is being unmounted`),
@@ -366,6 +400,7 @@ export class HolderStack implements Holder {
     const isBusy = this.#fileSystem.isBusy(), written = this.#fileSystem.writtenBytes();
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     if (performance.now() >= this.#reviveAtMs) void this.#reviveHelpers();
+    const isCatchingUp = this.#catchUps.isActive;
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
@@ -373,11 +408,15 @@ export class HolderStack implements Holder {
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy) void this.#fitQueue();
     if (isHealthy) void this.#snapshots.removeLeftovers();
+    if (isHealthy) void this.#catchUps.sweep(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
+    if (state.kind !== "serving" || isHealthy) return state;
     // On a saturated disk, a probe waits behind the data. Each completed write was answered by all peers.
-    const isOnlySlow = state.kind === "serving" && !isHealthy &&
-      this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
-    return isOnlySlow ? { kind: "serving", peers: state.peers, stalled: [] } : state;
+    const isOnlySlow = this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
+    if (!isOnlySlow && !isCatchingUp && !this.#catchUps.isActive) return state;
+    // No mirror in sync is blamed while the cause may be one that catches up.
+    if (!isOnlySlow) await this.#catchUps.fail("the writes of the volume have stalled");
+    return { kind: "serving", peers: state.peers, stalled: [] };
   }
 
   /** Lengthens the queue of the fast path while the copies keep up with it; see docs/explanations/mirrors.md. Never throws. */
@@ -453,7 +492,9 @@ export class HolderStack implements Holder {
       }
     } catch (error) {
       const { dir, log } = this.#context;
-      if (!scope.signal.aborted) log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
+      if (!scope.signal.aborted) {
+        log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
+      }
     }
   }
 
@@ -471,9 +512,15 @@ export class HolderStack implements Holder {
     this.#queue = { rate: new WriteRate(), isLong: false };
     this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");
+    await this.#catchUps.fail("the volume is being unmounted");
     await allDone([this.#heartbeat.remove(), this.#flusher.remove()]);
     await this.#front.remove();
-    await allDone([this.#backs.remove(), this.#fileSystem.remove(), this.#snapshots.remove()]);
+    await allDone([
+      this.#backs.remove(),
+      this.#fileSystem.remove(),
+      this.#snapshots.remove(),
+      this.#catchUps.removeRelays(),
+    ]);
   }
 
   /** Returns the name of the back end, if it serves the peer. */

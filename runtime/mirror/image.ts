@@ -8,7 +8,6 @@ import { allDone, nextTurn } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
-import { writeAll } from "../lib/streams.ts";
 import { endOf, rangesOf } from "./resync/block_ranges.ts";
 import { run } from "./context.ts";
 import {
@@ -16,7 +15,6 @@ import {
   type BlockRange,
   MAX_COPY_BYTES,
   MAX_LISTED_BLOCKS,
-  MAX_WRITE_BLOCKS,
   MIN_COPY_BYTES,
   TRAILER_BYTES,
 } from "./contract.ts";
@@ -33,6 +31,8 @@ const CHECKSUM_BYTES = 32;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 /** Number of requests that one call gives the disk at once. */
 const QUEUE_DEPTH = 4;
+/** Maximum number of blocks in one of them. */
+const READ_BLOCKS = 16;
 /** Time after which a search for data yields to the event loop, milliseconds. */
 const SLICE_MS = 2;
 /** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
@@ -43,7 +43,7 @@ const FUSE_SUPER_MAGIC = 0x6573_5546;
 /** What a catch-up or a comparison needs of an image. */
 export type BlockImage = Pick<
   Image,
-  "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "read" | "write" | "punch" | "listData" | "checksums"
+  "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "listData" | "checksums"
 >;
 
 /**
@@ -160,52 +160,10 @@ export class Image {
     await syncFile(this.path);
   }
 
-  /** Returns the contents of blocks, concatenated. */
-  async read(blocks: readonly number[]): Promise<Uint8Array> {
-    await using file = await open(this.path);
-    const data = new Uint8Array(blocks.length * BLOCK_BYTES);
-    await inParallel(rangesOf(blocks), async (runs) => {
-      for (const run of runs) {
-        await this.#readAt(file, { first: run.first, data: partOf(data, { blocks, run }) });
-      }
-    });
-    return data;
-  }
-
-  /** Reports whether none of these blocks is a hole. */
-  async hasData(blocks: readonly number[]): Promise<boolean> {
-    await using file = await open(this.path);
-    return blocks.every((block) =>
-      this.#calls.nextData(file.fd, block * BLOCK_BYTES) < (block + 1) * BLOCK_BYTES
-    );
-  }
-
   /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. Waits for the disk, but syncs no other page. */
   async probe(): Promise<void> {
     await using file = await open(this.path, constants.O_WRONLY | constants.O_DSYNC);
     await this.#calls.write(file.fd, new Uint8Array(1));
-  }
-
-  /** Writes blocks durably. Those with only zeros become holes. */
-  async write(blocks: readonly number[], data: Uint8Array): Promise<void> {
-    using file = await Deno.open(this.path, { write: true });
-    const { zeros = [], filled = [] } = Object.groupBy(
-      blocks,
-      (_, at) => isZero(blockOf(data, at)) ? "zeros" : "filled",
-    );
-    if (zeros.length > 0) await this.#punch(rangesOf(zeros));
-    // In a synchronous file each write waits for the disk, but concurrent ones share a flush.
-    await inParallel(rangesOf(filled), async (runs) => {
-      for (const run of runs) await this.#writeAt(run.first, partOf(data, { blocks, run }));
-    });
-    await file.syncData();
-  }
-
-  /** Turns blocks into holes, durably. On a file system that cannot, their data is overwritten with zeros. */
-  async punch(ranges: readonly BlockRange[]): Promise<void> {
-    using file = await Deno.open(this.path, { write: true });
-    await this.#punch(ranges);
-    await file.sync();
   }
 
   /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of the ranges that are not holes. */
@@ -231,14 +189,14 @@ export class Image {
    * Other threads do the reading and hashing.
    */
   async checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array> {
-    const filled = rangesOf(await this.listData(rangesOf(blocks)), MAX_WRITE_BLOCKS);
+    const filled = rangesOf(await this.listData(rangesOf(blocks)), READ_BLOCKS);
     if (filled.length === 0) return new Uint8Array();
     await using file = await open(this.path);
     this.#calls.preferDirectIo(file.fd);
     const sums = holeChecksums(blocks.length);
     await this.#hashing.run(() =>
       inParallel(filled, async (runs) => {
-        const buffer = alignedBlocks(MAX_WRITE_BLOCKS);
+        const buffer = alignedBlocks(READ_BLOCKS);
         for (const { first, count } of runs) {
           signal?.throwIfAborted();
           await this.#readAt(file, { first, data: buffer.subarray(0, count * BLOCK_BYTES) });
@@ -250,18 +208,6 @@ export class Image {
         }
       }), signal);
     return sums;
-  }
-
-  async #punch(ranges: readonly BlockRange[]): Promise<void> {
-    await using file = await open(this.path, "r+");
-    for (const range of ranges) {
-      let block = this.#nextData(file, range.first);
-      const part = { offset: range.first * BLOCK_BYTES, bytes: range.count * BLOCK_BYTES };
-      if (block >= endOf(range) || await this.#calls.punchHole(file.fd, part)) continue;
-      for (; block < endOf(range); block = this.#nextData(file, block + 1)) {
-        if (!isZero(await this.read([block]))) await this.#writeAt(block, ZEROS);
-      }
-    }
   }
 
   #nextData(file: FileHandle, block: number): number {
@@ -277,12 +223,6 @@ export class Image {
       "failed",
       `Cannot read "${this.path}" from block ${first}: the disk fails, or the file is too short`,
     );
-  }
-
-  async #writeAt(first: number, data: Uint8Array): Promise<void> {
-    using file = await Deno.open(this.path, { write: true });
-    file.seekSync(first * BLOCK_BYTES, Deno.SeekMode.Start);
-    await writeAll(file, data);
   }
 
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
@@ -328,14 +268,6 @@ export function checkSize(sizeBytes: number): void {
   );
 }
 
-/** Reports whether concatenated blocks have only zeros. */
-export function isZero(data: Uint8Array): boolean {
-  for (let at = 0; at < data.length / BLOCK_BYTES; at++) {
-    if (Buffer.compare(blockOf(data, at), ZEROS) !== 0) return false;
-  }
-  return true;
-}
-
 /** Returns a view of one of several concatenated blocks. */
 export function blockOf<T extends ArrayBufferLike>(data: Uint8Array<T>, index: number): Uint8Array<T> {
   return data.subarray(index * BLOCK_BYTES, (index + 1) * BLOCK_BYTES);
@@ -349,15 +281,6 @@ export function holeChecksums(count: number): Uint8Array {
 /** Returns the SHA-256 of a block. */
 export function checksum(block: Uint8Array): Uint8Array {
   return createHash("sha256").update(block).digest();
-}
-
-/** Returns a view of a run in the concatenated contents of `blocks`, which are in order. */
-function partOf<T extends ArrayBufferLike>(
-  data: Uint8Array<T>,
-  { blocks, run }: { blocks: readonly number[]; run: BlockRange },
-): Uint8Array<T> {
-  const start = blocks.indexOf(run.first);
-  return data.subarray(start * BLOCK_BYTES, (start + run.count) * BLOCK_BYTES);
 }
 
 /** Runs up to {@linkcode QUEUE_DEPTH} workers, which share one iterator over the runs. */

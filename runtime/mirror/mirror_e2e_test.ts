@@ -36,7 +36,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await writer.continues();
   };
   const join = async (peer: CopyNode, ...others: Peer[]) => {
-    peer.asked = { writtenBytes: 0, checksums: 0 };
+    peer.asked = { checksums: 0 };
     await a.copy.holder.catchUp(peer, FULL_SPEED);
     await serve(peer, ...others);
     const asked = { ...peer.asked };
@@ -90,7 +90,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await stalls(b);
     await serve();
     await written;
-    await assert.rejects(a.copy.holder.catchUp(b, FULL_SPEED), { peerId: b.id, message: /No space/ });
+    await assert.rejects(a.copy.holder.catchUp(b, FULL_SPEED), { peerId: b.id, message: /its disk is full/ });
     await b.site.disk!.free();
     await join(b);
   });
@@ -232,10 +232,11 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
       return await Deno.readTextFile(record) !== before;
     });
     await holder.serve([]);
-    b.asked.writtenBytes = 0;
+    const formerBytes = await b.receivedBytes();
     await holder.catchUp(b, FULL_SPEED);
     await holder.serve([b]);
-    assert.ok(b.asked.writtenBytes < 1 << 20, `${b.asked.writtenBytes}`);
+    const sentBytes = await b.receivedBytes() - formerBytes;
+    assert.ok(sentBytes < 1 << 20, `${sentBytes}`);
   });
 
   await t.step("reads stay on the holder", async () => {

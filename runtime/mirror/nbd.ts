@@ -7,7 +7,7 @@ import { BLOCK_BYTES, type BlockRange } from "./contract.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
 const OPTION = { exportName: 1, structuredReply: 8, setMetaContext: 10 };
-const COMMAND = { read: 0, write: 1, flush: 3, blockStatus: 7 };
+const COMMAND = { read: 0, write: 1, flush: 3, trim: 4, blockStatus: 7 };
 const [FIXED_NEWSTYLE_NO_ZEROES, REPLY_ACK, REQUEST_MAGIC, SIMPLE_REPLY_MAGIC] = [
   3,
   1,
@@ -23,7 +23,7 @@ const RECEIVE_BYTES = 16 << 10;
 export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix", path: "nbd" } }];
 
 /**
- * As much of a client of the Network Block Device protocol as is needed to probe this node's daemons and to read their dirty bitmaps,
+ * As much of a client of the Network Block Device protocol as is needed to probe this node's daemons and to read and set their dirty bitmaps,
  * which QMP cannot. Calls must not overlap. A waiting call ends with the disposal, and does not keep this process alive.
  */
 export class NbdClient implements Disposable {
@@ -58,7 +58,24 @@ export class NbdClient implements Disposable {
 
   /** Writes zeros to the first sector, which ext4 leaves empty for a boot loader. */
   async probeWrite(): Promise<void> {
-    await this.#request(COMMAND.write, { bytes: SECTOR_BYTES });
+    await this.write(0, Buffer.alloc(SECTOR_BYTES));
+  }
+
+  /** Writes at a position in bytes. */
+  async write(offset: number, data: Buffer): Promise<void> {
+    await this.#send(encodeRequest(COMMAND.write, { offset, bytes: data.length }), data);
+    await this.#reply(0);
+  }
+
+  /** Discards ranges of less than 2 GiB each. */
+  async discard(ranges: readonly BlockRange[]): Promise<void> {
+    const requests = ranges.map(({ first, count }, cookie) =>
+      encodeRequest(COMMAND.trim, { cookie, offset: first * BLOCK_BYTES, bytes: count * BLOCK_BYTES })
+    );
+    const receive = async () => {
+      for (const _ of requests) await this.#reply(0);
+    };
+    await Promise.all([this.#send(...requests), receive()]);
   }
 
   async flush(): Promise<void> {
@@ -128,7 +145,7 @@ export class NbdClient implements Disposable {
 
   /** Sends a request for the beginning of the disk, and waits for its reply. */
   async #request(command: number, { bytes }: { bytes: number }): Promise<void> {
-    await this.#send(encodeRequest(command, { bytes }), Buffer.alloc(command === COMMAND.write ? bytes : 0));
+    await this.#send(encodeRequest(command, { bytes }));
     await this.#reply(command === COMMAND.read ? bytes : 0);
   }
 

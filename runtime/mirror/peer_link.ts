@@ -1,14 +1,11 @@
-import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { checkedId } from "./context.ts";
-import { BLOCK_BYTES, type ExportRequest, type Peer, PeerError, type RecentWrites } from "./contract.ts";
-import type { BlockImage } from "./image.ts";
-import { encodeStamp, type Stamp } from "./stamp.ts";
+import { type ExportRequest, type Peer, PeerError, type RecentWrites } from "./contract.ts";
 
 /** Timeout of a call to a peer that does not block the workload's writes, milliseconds. */
-const CALL_TIMEOUT_MS = 60_000;
+export const CALL_TIMEOUT_MS = 60_000;
 
 /** A peer's open export. */
 export interface PeerLink {
@@ -57,15 +54,4 @@ export function openLink(
     if (isIP(host) === 0 || !Number.isInteger(port)) throw new Error("its address is invalid");
     return { peer, key, host, port, isFast, recent };
   }, limits);
-}
-
-/** Writes a stamp to a peer whose copy has the size of `image`. It is sent as an ordinary block. */
-export async function sendStamp(
-  { peer, key }: PeerLink,
-  stamp: Stamp,
-  { image, signal }: { image: BlockImage; signal: AbortSignal },
-): Promise<void> {
-  const blocks = [await image.dataBlocks()],
-    data = Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0"));
-  await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
 }

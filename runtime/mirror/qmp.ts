@@ -83,3 +83,16 @@ export async function deleteExports(monitor: Monitor, matches: (id: string) => b
     else await monitor.execute("block-export-del", { id: left.id, mode: "hard" });
   }
 }
+
+interface NodeInfo {
+  "node-name": string;
+  /** `count` is the size of the dirty blocks, bytes. */
+  "dirty-bitmaps"?: { name: string; count: number }[];
+  image: { "virtual-size": number };
+}
+
+/** Returns the size and the bitmaps of a block node that exists. */
+export async function describeNode(monitor: Monitor, name: string): Promise<NodeInfo> {
+  const nodes = await monitor.execute<NodeInfo[]>("query-named-block-nodes", { flat: true });
+  return nodes.find((node) => node["node-name"] === name)!;
+}

@@ -36,6 +36,8 @@ export class SpaceGuard {
   readonly #image: Image;
   /** Share of the disk that must stay free. */
   readonly #floor: number;
+  /** Sectors that the image took when this agent began to watch it. */
+  #firstSectors = Infinity;
 
   constructor(context: CopyContext, image: Image) {
     this.#daemon = new Daemon(context, "export/guard");
@@ -47,14 +49,16 @@ export class SpaceGuard {
   async watch(exported: Daemon): Promise<void> {
     const running = await exported.process();
     if (this.#floor === 0 || running === undefined) return;
+    this.#firstSectors = (await Deno.stat(this.#image.path)).blocks!;
     const args = [this.#image.path, String(running.pid), String(Math.round(1e6 * this.#floor))];
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-space-guard", ...args]);
   }
 
-  /** Reports whether a catch-up may write these blocks: the disk has room, or they take space already. */
-  async admits(blocks: readonly number[]): Promise<boolean> {
+  /** Reports whether the image has grown, and the disk is too full. A short catch-up can end before the process sees that. */
+  async isExceeded(): Promise<boolean> {
+    if ((await Deno.stat(this.#image.path)).blocks! <= this.#firstSectors) return false;
     const { free, total } = await diskLevelOf(this.#image.path);
-    return free.bytes >= this.#floor * total.bytes || await this.#image.hasData(blocks);
+    return free.bytes < this.#floor * total.bytes;
   }
 
   remove(): Promise<void> {

@@ -1,10 +1,11 @@
 import { readIfExists, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { checkedId } from "./context.ts";
-import { PeerError } from "./contract.ts";
+import { type BlockRange, type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
-import { type CallLimits, callPeer, type PeerLink, sendStamp } from "./peer_link.ts";
+import { type CallLimits, callPeer, type PeerLink } from "./peer_link.ts";
+import type { Channel } from "./resync/transfer.ts";
 import {
   encodeStamp,
   hasReached,
@@ -20,6 +21,8 @@ interface Baseline {
   bitmap: string | undefined;
   stamp: Stamp;
   sizeBytes: number;
+  /** Further blocks in which it differs, because its catch-up has not reached them. */
+  pending?: [first: number, count: number][];
 }
 
 /**
@@ -86,28 +89,43 @@ export class Stamper {
     if (reached !== undefined) await this.#setBaseline(peerId, reached);
   }
 
-  /** Begins a catch-up: forgets the peer's bitmap unless its copy has reached the baseline, and marks that copy as incomplete. */
-  async beginCatchUp(link: PeerLink, signal: AbortSignal): Promise<void> {
-    const { peer } = link;
+  /**
+   * Returns the blocks in which a peer may differ beside those in its bitmap. Unless its copy has reached the baseline, that takes a
+   * new bitmap and a call of `compare`. Does not change that copy.
+   */
+  async beginCatchUp(
+    peer: Peer,
+    { compare, signal }: { compare: () => Promise<BlockRange[]>; signal: AbortSignal },
+  ): Promise<BlockRange[]> {
+    // Fails during a growth, when the back end may be smaller than the image.
+    await this.#front.requireSize(await this.#image.sizeBytes(), signal);
     const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), { signal });
-    if (!hasReached(stamp, await this.#baseline(peer.id))) await this.#front.forgetBitmap(peer.id);
-    // The stamp at the end must be one that no earlier state of that copy has had.
-    await this.advance(signal);
-    await this.markIncomplete(link, signal);
+    const { stamp: first, pending = [] } = await this.#baseline(peer.id) ?? {};
+    if (hasReached(stamp, first)) return pending.map(([first, count]) => ({ first, count }));
+    await this.#front.advanceBitmap(peer.id, () => Promise.resolve(true), signal);
+    return await compare();
   }
 
-  /** Marks a peer's copy as incomplete, and ties its bitmap to this mark. An interrupted catch-up continues from there. */
-  async markIncomplete(link: PeerLink, signal: AbortSignal): Promise<void> {
+  /** Marks a peer's copy as incomplete, and ties its bitmap and the `pending` blocks to this mark. An interrupted catch-up continues from there. */
+  async markIncomplete(
+    peerId: string,
+    { pending, setStamp }: Pick<Channel, "setStamp"> & { pending: readonly BlockRange[] },
+  ): Promise<void> {
     if (await this.#image.stamp() === undefined) return;
-    await this.#send(link, { stamp: incompleteStamp(crypto.randomUUID()), signal });
+    const mark = incompleteStamp(crypto.randomUUID());
+    await setStamp(mark);
+    await this.#setBaseline(peerId, mark, pending);
   }
 
-  /** Ends a catch-up: gives the holder's stamp to a peer that has all blocks, while nothing is written. Throws {@linkcode PeerError}. */
-  async endCatchUp(link: PeerLink, signal: AbortSignal): Promise<void> {
-    const stamp = await this.#image.stamp(), { id } = link.peer;
-    if (stamp === undefined) return;
-    if (await this.#baseline(id) === undefined) throw new PeerError(id, "the volume has grown meanwhile");
-    await this.#send(link, { stamp, signal });
+  /** Restarts the bitmap of a peer that gets each write through `channel`, and lacks only the `pending` blocks. */
+  async recordCatchUp(
+    peerId: string,
+    { pending, channel, signal }: { pending: readonly BlockRange[]; channel: Channel; signal: AbortSignal },
+  ): Promise<void> {
+    if (await this.#image.stamp() === undefined) return await channel.flush();
+    const mark = incompleteStamp(crypto.randomUUID());
+    await this.#front.advanceBitmap(peerId, () => channel.setStamp(mark).then(() => true), signal);
+    await this.#setBaseline(peerId, mark, pending);
   }
 
   async #writeNext(last: Stamp, options: { sizeBytes: number; signal: AbortSignal }): Promise<Stamp> {
@@ -116,23 +134,19 @@ export class Stamper {
     return stamp;
   }
 
-  async #send(link: PeerLink, { stamp, signal }: { stamp: Stamp; signal: AbortSignal }): Promise<void> {
-    await sendStamp(link, stamp, { image: this.#image, signal });
-    await this.#setBaseline(link.peer.id, stamp);
-  }
-
-  /** Returns the stamp at which a peer's bitmap begins; undefined if that is unknown, or the image had another size. */
-  async #baseline(peerId: string): Promise<Stamp | undefined> {
+  /** Returns where a peer's bitmap begins; undefined if that is unknown, or the image had another size. */
+  async #baseline(peerId: string): Promise<Baseline | undefined> {
     const text = await readIfExists(this.#record(peerId));
     if (text === undefined) return undefined;
-    const { bitmap, stamp, sizeBytes }: Baseline = JSON.parse(text);
+    const baseline: Baseline = JSON.parse(text), { bitmap, sizeBytes } = baseline;
     const isValid = bitmap === await this.#front.bitmapOf(peerId) &&
       sizeBytes === await this.#image.sizeBytes();
-    return isValid ? stamp : undefined;
+    return isValid ? baseline : undefined;
   }
 
-  async #setBaseline(peerId: string, stamp: Stamp): Promise<void> {
+  async #setBaseline(peerId: string, stamp: Stamp, pending: readonly BlockRange[] = []): Promise<void> {
     const baseline: Baseline = {
+      pending: pending.map(({ first, count }) => [first, count]),
       bitmap: await this.#front.bitmapOf(peerId),
       stamp,
       sizeBytes: await this.#image.sizeBytes(),

@@ -6,7 +6,7 @@ import { DiskNode } from "../support/disk_node.ts";
 import type { PathName } from "../support/storage_daemon.ts";
 import { until } from "../support/until.ts";
 import { expectVersion, identityFiles, loadBaseImage, WRITES } from "./confirmed_writes.ts";
-import { cutPower, plainPlan, randomPlan } from "./mirrors/power_cut.ts";
+import { catchUpPlan, cutPower, plainPlan, randomPlan } from "./mirrors/power_cut.ts";
 import { cutHolder } from "./mirrors/survivors.ts";
 import { stopSignal } from "./stop_signal.ts";
 
@@ -28,12 +28,18 @@ const LATEST = 1.3;
 const LOG_CHARACTERS = 10_000;
 
 /**
- * `deno task power-cuts [--path short|fast] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
- * both paths, after cutting that of an agent. Exits with 1 if anything confirmed is missing or damaged. Needs root.
+ * `deno task power-cuts [--path short|fast] [--catch-ups] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
+ * both paths, after cutting that of an agent. `--catch-ups` selects only the cuts during catch-ups.
+ * Exits with 1 if anything confirmed is missing or damaged. Needs root.
  */
 async function main(): Promise<void> {
   const { values } = parseArgs({
-    options: { path: { type: "string" }, cuts: { type: "string" }, seed: { type: "string" } },
+    options: {
+      "catch-ups": { type: "boolean" },
+      path: { type: "string" },
+      cuts: { type: "string" },
+      seed: { type: "string" },
+    },
   });
   const cuts = Number(values.cuts ?? 50);
   const seed = Number(values.seed ?? crypto.getRandomValues(new Uint32Array(1))[0]);
@@ -44,9 +50,12 @@ async function main(): Promise<void> {
   }
   console.log(`seed ${seed}`);
   const series = { cuts, seed, signal: stopSignal() };
-  if (values.path === undefined) await cutAgent(series);
-  for (const path of paths) await cutMirrors(path, series);
-  for (const path of paths) await cutHolders(path, series);
+  if (!values["catch-ups"]) {
+    if (values.path === undefined) await cutAgent(series);
+    for (const path of paths) await cutMirrors(path, series);
+    for (const path of paths) await cutHolders(path, series);
+  }
+  for (const path of paths) await cutCatchUps(path, series);
   series.signal.throwIfAborted();
 }
 
@@ -88,6 +97,21 @@ async function cutHolders(path: PathName, { cuts, seed, signal }: Series): Promi
   }
   console.log(
     `ok: ${cuts} power cuts of a holder on the ${path} path; its mirrors differed after ${differed}`,
+  );
+}
+
+/** Cuts the power of a mirror that catches up, and each third time also that of its holder. */
+async function cutCatchUps(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
+  let count = 0, confirmed = 0;
+  for (let next = seed; count < cuts; next++) {
+    signal.throwIfAborted();
+    const plan = catchUpPlan(path, next);
+    console.log(`from cut ${count + 1}: ${JSON.stringify(plan)}`);
+    confirmed += (await cutPower(plan)).confirmed;
+    count += plan.events.length + 1;
+  }
+  console.log(
+    `ok: ${count} power cuts during catch-ups (${path}), none of ${confirmed} records lost, seed ${seed}`,
   );
 }
 

@@ -175,15 +175,10 @@ export class CopyNodes {
         const ranges = rangesOf(blocks), request = ranges.length === 1 ? ranges[0] : { blocks };
         return (await client().checksums({ copy, ...request }, { signal })).checksums;
       },
-      punch: async (request, signal) => void await client().punch({ copy, ...request }, { signal }),
-      inspect: async (signal) => {
-        const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
-        return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
-      },
       track: async (request, signal) => void await client().track({ copy, ...request }, { signal }),
-      read: async (request, signal) => (await client().read({ copy, ...request }, { signal })).data,
-      write: async ({ data, ...request }, signal) => {
-        await client().write({ copy, ...request, data: data as Uint8Array<ArrayBuffer> }, { signal });
+      inspect: async (signal) => {
+        const { stamp, isUninterrupted, sizeBytes, exportFailure } = await client().inspect(copy, { signal });
+        return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes, exportFailure };
       },
     };
   }

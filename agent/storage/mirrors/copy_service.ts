@@ -104,23 +104,12 @@ export function copyService(
       const checksums = await withMirror(copy, call, (mirror) => mirror.checksums(blocks));
       return { checksums: checksums as Uint8Array<ArrayBuffer> };
     },
-    async punch({ copy, ...request }, call) {
-      await withMirror(copy, call, (mirror) => mirror.punch(request));
-      return {};
-    },
     async inspect(copy, call) {
       const { stamp, ...report } = await withMirror(copy, call, (mirror) => mirror.inspect());
       return { ...report, stamp: stamp && encodeStamp(stamp) };
     },
     async track({ copy, ...request }, call) {
       await withMirror(copy, call, (mirror) => mirror.track(request));
-      return {};
-    },
-    read: async ({ copy, ...request }, call) => ({
-      data: await withMirror(copy, call, (mirror) => mirror.read(request)) as Uint8Array<ArrayBuffer>,
-    }),
-    async write({ copy, ...request }, call) {
-      await withMirror(copy, call, (mirror) => mirror.write(request));
       return {};
     },
     async judge({ register }, call) {

@@ -1,7 +1,7 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { PeerError } from "../../../runtime/mirror/contract.ts";
+import { type PassOptions, PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isInSyncOn, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -18,8 +18,10 @@ import { addCopy, amend, beginMirroring } from "./core/steps.ts";
 import type { MirroredGroup } from "./fit_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Rate limit of the data that a catch-up sends, and that a comparison reads. */
-export const BYTES_PER_SECOND = 64 << 20;
+/** Rate limit of the data that a comparison reads. */
+const BYTES_PER_SECOND = 64 << 20;
+/** Rate limit of the data that a catch-up sends. Below it, the transfer adapts to the link. */
+export const CATCH_UP_BYTES_PER_SECOND = 256 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
 const REPLACE_MS = 600_000;
 /** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
@@ -28,6 +30,8 @@ export const MOVE_PEER_MS = 120_000;
 const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
 /** Number of failed repairs after which a caller stops waiting. */
 const MAX_FAILURES = 3;
+/** Progress of a catch-up after which its earlier failures no longer count, bytes. */
+const HEADWAY_BYTES = 256 << 20;
 const POLL_MS = 100;
 /** Minimum interval at which the placement of complete copies is reviewed, which looks at all nodes and volumes; milliseconds. */
 const REVIEW_MS = 2_500;
@@ -56,6 +60,8 @@ export class Repairs {
   readonly #missing = new Set<string>();
   #movePeer: { nodeId: string; untilMs: number; isSource?: boolean } | undefined;
   #reviewMs = 0;
+  /** The least that each copy has lacked when a catch-up failed, by its id; bytes. */
+  readonly #leastLeft = new Map<string, number>();
   /** Catch-ups in progress, by the id of their copy. */
   readonly #catchUps = new Map<string, Promise<void>>();
   /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
@@ -134,6 +140,7 @@ export class Repairs {
     for (const key of this.#failures.keys()) {
       if (key !== PLACEMENT && !behind.some(({ id }) => id === key)) this.#failures.delete(key);
     }
+    for (const id of this.#leastLeft.keys()) if (!this.#failures.has(id)) this.#leastLeft.delete(id);
     for (const copy of behind.filter(({ id }) => !this.#catchUps.has(id))) {
       const catchUp = this.#attempt(copy, () => this.#catchUp(copy));
       this.#catchUps.set(copy.id, catchUp.finally(() => this.#catchUps.delete(copy.id)));
@@ -341,8 +348,8 @@ export class Repairs {
   }
 
   async #catchUp(copy: MirrorCopy): Promise<void> {
-    const mount = this.#mount;
-    using scope = mount.whileOpen();
+    const mount = this.#mount, ended = new AbortController();
+    using scope = mount.whileOpen(ended.signal);
     // Each return of such a mirror would stall the writes again. A move may be the way off a bad machine.
     if (copy.nodeId !== this.#placementView().movePeer) {
       await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
@@ -351,25 +358,38 @@ export class Repairs {
     await this.#context.nodes.requireRoom(copy, { dataBytes, signal: scope.signal });
     // The data path may still have the copy, after a change of the register that was interrupted.
     await mount.dropFailedMirrors();
+    let lackingBytes = Infinity;
     try {
-      await mount.copy.holder.catchUp(mount.peer(copy), {
+      const options: PassOptions = {
         ...this.#pace,
+        bytesPerSecond: CATCH_UP_BYTES_PER_SECOND,
         dataBytes,
         onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
           this.progress.set(copy.id, { ratio: doneBytes / Math.max(1, totalBytes), totalBytes });
+          lackingBytes = leftBytes;
           while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
             await sleep(POLL_MS, scope.signal);
           }
         },
         signal: scope.signal,
-      });
-      await mount.join(copy, scope.signal);
+      };
+      do {
+        await mount.copy.holder.catchUp(mount.peer(copy), options);
+      } while (!await mount.join(copy, scope.signal));
     } catch (error) {
+      // A long copy may be interrupted often. It keeps failing only if it gets no further.
+      if (lackingBytes < (this.#leastLeft.get(copy.id) ?? Infinity) - HEADWAY_BYTES) {
+        this.#leastLeft.set(copy.id, lackingBytes);
+        this.#failures.delete(copy.id);
+        this.#behindMs.delete(copy.id);
+      }
       const cause = error instanceof PeerError ? error.cause : undefined;
       if (cause instanceof RuntimeError && cause.code === "not-found") this.#missing.add(copy.id);
       throw error;
     } finally {
       this.progress.delete(copy.id);
+      // A mirror that has not joined gets no further writes.
+      ended.abort();
       this.#context.catchUps.end(copy.id);
     }
   }

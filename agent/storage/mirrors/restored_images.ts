@@ -19,7 +19,7 @@ import { leastSize } from "./core/mirror_settings.ts";
 import { setStaged } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import { askAge } from "./mirror_ages.ts";
-import { BYTES_PER_SECOND } from "./repairs.ts";
+import { CATCH_UP_BYTES_PER_SECOND } from "./repairs.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Interval of the checks of an image that is being filled, and the time for which each waits for its daemons; milliseconds. */
@@ -110,7 +110,7 @@ export class RestoredImages implements ImageRestores {
       try {
         await nodes.client(mirror.nodeId).create({ id: mirror.id, register }, { signal });
         await draft.copy.holder.catchUp(mount.peer(mirror), {
-          bytesPerSecond: BYTES_PER_SECOND,
+          bytesPerSecond: CATCH_UP_BYTES_PER_SECOND,
           isOutdated: true,
           dataBytes,
           onProgress: operation.report,

@@ -263,11 +263,16 @@ export class VolumeMount {
     });
   }
 
-  /** Adds a mirror that has caught up to the in-sync set. `signal` must be that of the {@linkcode whileOpen} scope of its catch-up. */
-  join(mirror: MirrorCopy, signal: AbortSignal): Promise<void> {
+  /**
+   * Adds a mirror that has caught up to the in-sync set. Returns false if it has missed writes since, as it does when another one
+   * joins first. `signal` must be that of the {@linkcode whileOpen} scope of its catch-up.
+   */
+  join(mirror: MirrorCopy, signal: AbortSignal): Promise<boolean> {
     return this.#turn.runExclusive(async () => {
       signal.throwIfAborted();
-      if (!await this.#run(join(this.primary, mirror))) throw this.#unavailable("a mirror has failed");
+      if (!this.copy.holder.hasCaughtUp(mirror.id)) return false;
+      if (await this.#run(join(this.primary, mirror))) return true;
+      throw this.#unavailable("a mirror has failed");
     });
   }
 

@@ -1,6 +1,6 @@
 import { AbortScope, untilAborted } from "../../lib/async.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
-import { readIfExists, removeAll, writeAtomically } from "../../lib/files.ts";
+import { readIfExists, writeAtomically } from "../../lib/files.ts";
 import { checkedId, type CopyContext } from "../context.ts";
 import { BLOCK_BYTES, type RecentWrites, type TrackRequest } from "../contract.ts";
 import { type Daemon, type DaemonOption, NEW_SOCKET } from "../daemon.ts";
@@ -61,11 +61,6 @@ export class ExportBitmaps {
       const { log, dir } = this.#context;
       log.warn("cannot read the recent writes of a mirror", { dir, reason: reasonOf(error) });
     }
-  }
-
-  /** Records that the image is changed without the daemon. */
-  forget(): Promise<void> {
-    return removeAll(this.#record);
   }
 
   /** Replaces the server on the network by a local one with a bitmap. */

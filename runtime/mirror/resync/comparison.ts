@@ -27,6 +27,8 @@ interface Options {
   /** The blocks to compare; by default all. */
   ranges?: readonly BlockRange[];
   signal: AbortSignal;
+  /** Whether only blocks with data in both copies are read. The others are then not among the differing ones. */
+  skipsHoles?: boolean;
 }
 
 /** Blocks that may have data, and those of them that are known to be holes in each copy. */
@@ -43,10 +45,15 @@ interface Outcome {
 }
 
 /** Compares the blocks, except the one with the stamp, and yields the outcome part by part. Throws {@linkcode PeerError}. */
-export function compareParts(peer: Peer, { image, ranges, signal }: Options): AsyncGenerator<Part & Outcome> {
+export function compareParts(peer: Peer, options: Options): AsyncGenerator<Part & Outcome> {
+  const { image, signal, skipsHoles } = options;
   return pipeline(
-    listParts(peer, { image, ranges, signal }),
-    async (part, signal) => ({ ...part, ...await compareBlocks(peer, part.blocks, { image, signal }) }),
+    listParts(peer, options),
+    async (part, signal) => {
+      const skipped = new Set(skipsHoles ? [...part.ownHoles, ...part.peerHoles] : []);
+      const blocks = part.blocks.filter((block) => !skipped.has(block));
+      return { ...part, ...await compareBlocks(peer, blocks, { image, signal }) };
+    },
     { hasRoom: ({ length }) => length < PENDING_CALLS, signal },
   );
 }
@@ -57,12 +64,23 @@ export async function compareBlocks(
   blocks: number[],
   { image, signal }: Options,
 ): Promise<Outcome> {
+  if (blocks.length === 0) return { differing: [], readCount: 0 };
   const sums = await allDone([
     image.checksums(blocks, signal),
     callPeer(peer, (signal) => peer.checksums(blocks, signal), { signal }),
   ]);
   const isHole = sums.every(({ length }) => length === 0);
   return { differing: differingBlocks(blocks, sums), readCount: isHole ? 0 : blocks.length };
+}
+
+/** Calls `Peer.listData`, and checks the answer. Throws {@linkcode PeerError}. */
+export async function listPeerData(peer: Peer, range: BlockRange, signal: AbortSignal): Promise<number[]> {
+  const { first, count } = range;
+  const blocks = await callPeer(peer, (signal) => peer.listData(range, signal), { signal });
+  if (blocks.every((block, at) => block > (blocks[at - 1] ?? first - 1) && block < first + count)) {
+    return blocks;
+  }
+  throw new PeerError(peer.id, "its list of blocks is invalid");
 }
 
 async function* listParts(peer: Peer, { ranges, ...options }: Options): AsyncGenerator<Part> {
@@ -97,11 +115,8 @@ async function* partsWithData(
     const rest = { first, count: end - first };
     const [own, theirs] = await allDone([
       image.listData([rest]),
-      callPeer(peer, (signal) => peer.listData(rest, signal), { signal }),
+      listPeerData(peer, rest, signal),
     ]);
-    if (!theirs.every((block, at) => block > (theirs[at - 1] ?? first - 1) && block < end)) {
-      throw new PeerError(peer.id, "its list of blocks is invalid");
-    }
     // A full list says nothing about the blocks behind it.
     first = Math.min(
       ...[own, theirs].map((list) => list.length < MAX_LISTED_BLOCKS ? end : list.at(-1)! + 1),

@@ -1,70 +1,19 @@
 import assert from "node:assert/strict";
-import { Buffer } from "node:buffer";
 import { fake } from "../../../tests/support/fake.ts";
-import { RuntimeError } from "../../lib/errors.ts";
-import {
-  BLOCK_BYTES,
-  type BlockRange,
-  MAX_COPY_BYTES,
-  MAX_LISTED_BLOCKS,
-  MAX_WRITE_BLOCKS,
-  type Peer,
-} from "../contract.ts";
-import { type BlockImage, Image } from "../image.ts";
-import { SystemCalls } from "../system_calls.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { sleep } from "../../lib/async.ts";
+import { BLOCK_BYTES, type BlockRange, MAX_COPY_BYTES, MAX_LISTED_BLOCKS, type Peer } from "../contract.ts";
+import type { BlockImage } from "../image.ts";
 import { FULL_SPEED } from "../testing/store_node.ts";
-import { blocksOf, countBlocks, endOf, rangesOf, subtract } from "./block_ranges.ts";
+import { blocksOf, countBlocks, endOf, rangesOf, subtract, takeBlocks, unite } from "./block_ranges.ts";
 import { compareParts } from "./comparison.ts";
-import { equalize, fetchDifferences } from "./passes.ts";
-import { pipeline, TransferWindow } from "./pipeline.ts";
-import { extentsOf, send, transfersOf } from "./transfer.ts";
+import { pipeline } from "./pipeline.ts";
+import { extentsOf } from "./differences.ts";
+import { type Channel, type Slice, transfer } from "./transfer.ts";
 
 const { signal } = FULL_SPEED;
+const [DATA, HOLE] = [{ first: 0, count: 5_000 }, { first: 9_000, count: 1 }];
 const EVERYTHING = [{ first: 0, count: MAX_COPY_BYTES / BLOCK_BYTES }];
-
-/** The byte with which each block that is not a hole is filled, by its number. */
-type Contents = Record<number, number>;
-
-const NEWER: Contents = { 1: 1, 2: 2, 3: 0, 4: 4, 2_000: 5, 100_000_000: 6 };
-const OLDER: Contents = { 1: 1, 2: 9, 3: 9, 5: 9, 6: 0, 2_000: 5, 120_000_000: 9 };
-const RESULT: Contents = { 1: 1, 2: 2, 4: 4, 2_000: 5, 100_000_000: 6 };
-
-Deno.test("a catch-up of the largest image takes a few calls, and leaves holes", async () => {
-  using pair = await imagePair([NEWER, OLDER]);
-  await equalize(pair.link, { ...FULL_SPEED, image: pair.image });
-  assert.deepEqual(await contentsOf(pair.other), RESULT);
-  assert.deepEqual(pair.asked, ["list", "checksums", "punch", "write 4", "write 1"]);
-});
-
-Deno.test("a catch-up that finds a full disk frees the holes that it has not reached", async () => {
-  const fullTransfer = blocksOf({ first: 1, count: MAX_WRITE_BLOCKS }).map((block) => [block, 1]);
-  using pair = await imagePair([Object.fromEntries(fullTransfer), { 100_000: 9 }]);
-  const { peer } = pair.link;
-  peer.listData = () => Promise.resolve([...blocksOf({ first: 0, count: 8_192 }), 100_000]);
-  peer.write = () => Promise.reject(new RuntimeError("exhausted", "its disk is full"));
-  await assert.rejects(equalize(pair.link, { ...FULL_SPEED, image: pair.image }), /is full/);
-  assert.deepEqual(await contentsOf(pair.other), {});
-});
-
-Deno.test("a fetch frees the blocks that are holes in the peer's copy", async () => {
-  using pair = await imagePair([OLDER, NEWER]);
-  await fetchDifferences(pair.link.peer, { isOutdated: true, image: pair.image, signal });
-  assert.deepEqual(await contentsOf(pair.image), RESULT);
-});
-
-Deno.test("a trim of the whole image sends no zeros, and keeps the peer's stamp", async () => {
-  using pair = await imagePair([{ 3: 0 }, OLDER]);
-  await pair.sendAll();
-  assert.deepEqual([await contentsOf(pair.other), pair.asked], [{}, ["punch", "punch"]]);
-  assert.ok(await pair.other.stamp());
-});
-
-Deno.test("a file system without holes gets zeros in place of its data", async () => {
-  using pair = await imagePair([{}, { 2: 9, 3_000: 9 }]);
-  pair.calls.punchHole = () => Promise.resolve(false);
-  await pair.sendAll();
-  assert.deepEqual(await contentsOf(pair.other), { 2: 0, 3_000: 0 });
-});
 
 Deno.test("no block is missed between two lists of data", async () => {
   const all = blocksOf({ first: 0, count: 5 * MAX_LISTED_BLOCKS });
@@ -81,15 +30,20 @@ Deno.test("no block is missed between two lists of data", async () => {
     const filled = all.filter((block) => block % own === 0 || block % theirs === 0);
     assert.deepEqual(parts.flatMap(({ blocks }) => blocks), filled);
     assert.deepEqual(parts.flatMap(({ ownHoles }) => ownHoles), filled.filter((block) => block % own !== 0));
-    assert.equal(countBlocks((await extentsOf(image, EVERYTHING)).data), Math.ceil(all.length / own));
+    const { data, holes } = await extentsOf(EVERYTHING, { image, peer, signal });
+    assert.equal(countBlocks(data), Math.ceil(all.length / own));
+    assert.deepEqual(holes.flatMap(blocksOf), filled.filter((block) => block % own !== 0));
   }
 });
 
-Deno.test("ranges are subtracted like sets", () => {
+Deno.test("ranges are subtracted, united and split like sets", () => {
   const setOf = (bits: number) => [0, 1, 2, 3, 4].filter((block) => bits >> block & 1);
   for (let a = 0; a < 32; a++) {
     for (let b = 0; b < 32; b++) {
       assert.deepEqual(subtract(rangesOf(setOf(a)), rangesOf(setOf(b), 2)), rangesOf(setOf(a & ~b)));
+      assert.deepEqual(unite(rangesOf(setOf(a)), rangesOf(setOf(b))).flatMap(blocksOf), setOf(a | b));
+      const parts = takeBlocks(rangesOf(setOf(a)), b).map((part) => part.flatMap(blocksOf));
+      assert.deepEqual(parts, [setOf(a).slice(0, b), setOf(a).slice(b)]);
     }
   }
 });
@@ -106,61 +60,42 @@ Deno.test("a pipeline that fails aborts its pending work, and starts no more", a
   assert.deepEqual(aborted, [2, 3]);
 });
 
-Deno.test("transfers overlap on a long link, but do not queue on a slow one", () => {
-  const full = { blocks: blocksOf({ first: 0, count: MAX_WRITE_BLOCKS }) };
-  const mostPending = (elapsedMs: (pending: number) => number) => {
-    const window = new TransferWindow();
-    return Math.max(...Array.from({ length: 20 }, () => {
-      const pending = [full];
-      while (window.hasRoom(pending)) pending.push(full);
-      window.record(MAX_WRITE_BLOCKS, elapsedMs(pending.length));
-      return pending.length;
-    }));
-  };
-  assert.equal(mostPending(() => 100), 4);
-  assert.equal(mostPending((pending) => 84 * pending), 2, "100 Mbit/s");
-  assert.equal(mostPending((pending) => 840 * pending), 1, "10 Mbit/s");
+Deno.test("a transfer frees the holes before it sends data", async () => {
+  const [first] = await slicesOf({ roundTripMs: 1, blockMs: () => 1 });
+  assert.deepEqual(first.ranges, [HOLE]);
 });
 
-/** Returns the holder's `image`, and a link to the `other` one, which records what it is asked. */
-async function imagePair(contents: Contents[], sizeBytes = MAX_COPY_BYTES) {
-  using stack = new DisposableStack();
-  const dir = stack.adopt(Deno.makeTempDirSync(), (dir) => Deno.removeSync(dir, { recursive: true }));
-  const calls = stack.use(new SystemCalls()), asked: string[] = [];
-  const stamp = { mountId: "m", epoch: 1, counter: 1, atMs: 0 };
-  const [image, other] = await Promise.all(contents.map(async (content, index) => {
-    const image = new Image(`${dir}/${index}`, calls);
-    using file = Deno.createSync(image.path);
-    for (const [block, byte] of Object.entries(content)) {
-      file.seekSync(Number(block) * BLOCK_BYTES, Deno.SeekMode.Start);
-      file.writeSync(Buffer.alloc(BLOCK_BYTES, byte));
-    }
-    await image.setStamp(stamp, sizeBytes);
-    return image;
-  }));
-  const noted = <T>(call: string, result: T) => {
-    asked.push(call);
-    return result;
-  };
-  const address = { host: "127.0.0.1", port: 1, isFast: false };
-  const peer: Peer = {
-    id: "other",
-    open: () => Promise.resolve(address),
-    inspect: () => Promise.resolve({ stamp, sizeBytes, isUninterrupted: true }),
-    track: () => Promise.resolve(),
-    listData: (range) => noted("list", other.listData([range])),
-    checksums: (blocks) => noted("checksums", other.checksums(blocks)),
-    read: ({ blocks }) => other.read(blocks),
-    write: ({ blocks, data }) => noted(`write ${blocks.length}`, other.write(blocks, data)),
-    punch: ({ ranges }) => noted("punch", other.punch(ranges)),
-  };
-  const link = { ...address, peer, key: "" };
-  const sendAll = async () => send(link, transfersOf(await extentsOf(image, EVERYTHING)), { image, signal });
-  return Object.assign(stack.move(), { image, other, link, calls, asked, sendAll });
+Deno.test("a transfer fills a long link, but builds no queue on a slow one", async () => {
+  const lastWindow = async (link: Link) => (await slicesOf(link)).at(-1)!.windowBlocks;
+  assert.equal(await lastWindow({ roundTripMs: 100, blockMs: () => 0.5 }), 192);
+  assert.equal(await lastWindow({ roundTripMs: 1, blockMs: () => 5 }), 11, "100 Mbit/s");
+  assert.equal(await lastWindow({ roundTripMs: 1, blockMs: () => 60 }), 1, "9 Mbit/s");
+});
+
+Deno.test("a slice that a slower link delays is repeated in small parts", async () => {
+  const slices = await slicesOf({ roundTripMs: 1, blockMs: (first) => first < 500 ? 0.1 : 10 });
+  assert.equal(countBlocks(slices.flatMap(({ ranges }) => ranges)), DATA.count + HOLE.count);
+  assert.ok(slices.every(({ ranges, windowBlocks }) => ranges[0].first < 500 || windowBlocks <= 6));
+});
+
+interface Link {
+  roundTripMs: number;
+  /** Returns the time that each block of a slice takes. */
+  blockMs(first: number): number;
 }
 
-async function contentsOf(image: Image): Promise<Contents> {
-  const blocks = await image.listData([{ first: 0, count: await image.dataBlocks() }]);
-  const data = await image.read(blocks);
-  return Object.fromEntries(blocks.map((block, at) => [block, data[at * BLOCK_BYTES]]));
+/** Returns the slices that a transfer has completed. */
+async function slicesOf({ roundTripMs, blockMs }: Link): Promise<Slice[]> {
+  using time = new FakeTime();
+  const slices: Slice[] = [];
+  const copy = async (slice: Slice) => {
+    const { ranges, windowBlocks, limitMs } = slice;
+    const neededMs = countBlocks(ranges) * Math.max(blockMs(ranges[0].first), roundTripMs / windowBlocks);
+    await sleep(Math.min(neededMs, limitMs));
+    if (neededMs <= limitMs) slices.push(slice);
+    return neededMs <= limitMs;
+  };
+  const channel = fake<Channel>({ roundTripMs, copy, flush: () => Promise.resolve() });
+  await time.run(transfer(channel, { data: [DATA], holes: [HOLE] }, FULL_SPEED), { stepMs: 10_000 });
+  return slices;
 }

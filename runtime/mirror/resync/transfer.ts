@@ -1,75 +1,107 @@
 /**
- * Copies blocks of the holder's image to a peer. Holes and zeros travel as ranges, and become holes there.
+ * Divides the blocks that a copy lacks into slices of about a second, which a {@linkcode Channel} moves one after the other. Between two
+ * slices a transfer can pause, record how far it is, and adapt to the link.
  *
  * @module
  */
-import { batchesOf, endOf, rangesOf, subtract } from "./block_ranges.ts";
-import { type BlockRange, MAX_LISTED_BLOCKS, MAX_PUNCH_RANGES, MAX_WRITE_BLOCKS } from "../contract.ts";
-import { type BlockImage, isZero } from "../image.ts";
-import { callPeer, type PeerLink } from "../peer_link.ts";
-import { pipeline, TransferWindow } from "./pipeline.ts";
+import { sleep } from "../../lib/async.ts";
+import { BLOCK_BYTES, type BlockRange, type PassOptions } from "../contract.ts";
+import type { PeerLink } from "../peer_link.ts";
+import type { Stamp } from "../stamp.ts";
+import { countBlocks, takeBlocks, unite } from "./block_ranges.ts";
 
-/** Blocks of an image, divided into those that must be read and those that need not. */
+/** Number of blocks in flight at first, and at most. */
+const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
+/** Size of a slice, in windows. */
+const SLICE_WINDOWS = 12;
+/** Largest factor by which the window grows from one slice to the next. */
+const MAX_GROWTH = 4;
+/** Time for which blocks may queue on the link beyond a round trip, milliseconds. The workload's writes wait behind them. */
+const QUEUE_MS = 50;
+/** Factor by which a slice may exceed its planned time, and the shortest such limit in milliseconds. It is then repeated with a small window. */
+const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
+/** Interval at which a paused pass asks whether it may continue, milliseconds. */
+const PAUSE_MS = 100;
+
+/** Moves blocks between this node's copy and a peer's. Zeros become holes. Failures of the peer are `PeerError`s. */
+export interface Channel {
+  readonly roundTripMs: number;
+  /** Copies blocks. Returns false if it has given up after `limitMs`. */
+  copy(slice: Slice): Promise<boolean>;
+  /** Makes all that was copied durable, and proves that the peer still has the same export. */
+  flush(): Promise<void>;
+  /** Flushes, and then gives the receiving copy a stamp, durably. */
+  setStamp(stamp: Stamp): Promise<void>;
+}
+
+/** Opens a channel for an unmounted copy. Its calls reject when `signal` aborts. */
+export type OpenChannel = (
+  link: PeerLink,
+  options: { direction: "send" | "receive"; signal: AbortSignal },
+) => Promise<Channel & AsyncDisposable>;
+
+export interface Slice {
+  ranges: BlockRange[];
+  /** Number of blocks that may be in flight. */
+  windowBlocks: number;
+  limitMs: number;
+}
+
+/** Blocks that a copy lacks, by what the source has there. */
 export interface Extents {
   data: BlockRange[];
   holes: BlockRange[];
 }
 
-/** What one call carries: the contents of blocks, or holes. */
-export interface Transfer {
-  blocks: number[];
-  holes: BlockRange[];
+interface Options extends PassOptions {
+  /** For the progress: the data that a comparison has covered before, bytes. */
+  comparedBytes?: number;
+  /** Awaited after each slice. `left` returns the blocks that are still to be copied. */
+  afterSlice?(left: () => BlockRange[]): Promise<void>;
 }
 
-/** Finds the holes in ranges of an image. Leaves out the block with the stamp. */
-export async function extentsOf(image: BlockImage, wanted: readonly BlockRange[]): Promise<Extents> {
-  const ranges = subtract(wanted, [{ first: await image.dataBlocks(), count: Infinity }]);
-  const data: BlockRange[] = [];
-  for (let rest = ranges; rest.length > 0;) {
-    const blocks = await image.listData(rest);
-    data.push(...rangesOf(blocks));
-    if (blocks.length < MAX_LISTED_BLOCKS) break;
-    rest = subtract(rest, [{ first: 0, count: endOf(data.at(-1)!) }]);
-  }
-  return { data, holes: subtract(ranges, data) };
-}
-
-/** Divides extents into transfers. The holes go first, because they make room. */
-export function* transfersOf({ data, holes }: Extents): Generator<Transfer> {
-  for (let at = 0; at < holes.length; at += MAX_PUNCH_RANGES) {
-    yield { blocks: [], holes: holes.slice(at, at + MAX_PUNCH_RANGES) };
-  }
-  for (const blocks of batchesOf(data, MAX_WRITE_BLOCKS)) yield { blocks, holes: [] };
-}
-
-/**
- * Resolves when the peer has all transfers on its disk. They can arrive in any order, so no block may be in two of them. Waits for
- * `onSent` after each, with the size of its blocks in bytes. Throws `PeerError`.
- */
-export async function send(
-  link: PeerLink,
-  transfers: AsyncIterable<Transfer> | Iterable<Transfer>,
-  { image, signal, onSent }: {
-    image: BlockImage;
-    signal: AbortSignal;
-    onSent?: (bytes: number) => Promise<void>;
-  },
-): Promise<void> {
-  const { peer, key } = link, window = new TransferWindow();
-  const sent = pipeline(transfers, async ({ blocks, holes }, signal) => {
-    if (holes.length > 0) await sendHoles(link, holes, signal);
-    if (blocks.length === 0) return 0;
-    const data = await image.read(blocks), startedMs = performance.now();
-    if (isZero(data)) await sendHoles(link, rangesOf(blocks), signal);
-    else {
-      await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
-      window.record(blocks.length, performance.now() - startedMs);
+/** Resolves when the extents are on the disk of the receiving copy. The holes go first, because they make room. */
+export async function transfer(channel: Channel, extents: Extents, options: Options): Promise<void> {
+  const left = { ...extents }, pace = pacer(options);
+  let leftBytes = BLOCK_BYTES * countBlocks(left.data), flushed = Promise.resolve();
+  const totalBytes = Math.max(leftBytes, options.comparedBytes ?? 0);
+  const report = () => options.onProgress?.({ doneBytes: totalBytes - leftBytes, totalBytes, leftBytes });
+  await report();
+  for (const kind of ["holes", "data"] as const) {
+    const maxBlocks = kind === "data" ? Math.ceil(options.bytesPerSecond / BLOCK_BYTES) : Infinity;
+    for (let windowBlocks = FIRST_WINDOW; left[kind].length > 0;) {
+      const [ranges, rest] = takeBlocks(left[kind], Math.min(SLICE_WINDOWS * windowBlocks, maxBlocks));
+      const windowMs = 2 * channel.roundTripMs + QUEUE_MS, startedMs = performance.now();
+      const overrunMs = Math.max(MIN_OVERRUN_MS, OVERRUN * SLICE_WINDOWS * windowMs);
+      const limitMs = windowBlocks > FIRST_WINDOW ? overrunMs : Infinity;
+      if (!await channel.copy({ ranges, windowBlocks, limitMs })) {
+        windowBlocks = FIRST_WINDOW;
+        continue;
+      }
+      const count = countBlocks(ranges), bytes = kind === "data" ? count * BLOCK_BYTES : 0;
+      const fitting = Math.ceil(count * windowMs / (performance.now() - startedMs));
+      windowBlocks = Math.min(fitting, MAX_GROWTH * windowBlocks, MAX_WINDOW);
+      left[kind] = rest;
+      leftBytes -= bytes;
+      // The disk writes one slice while the link carries the next.
+      await flushed;
+      flushed = channel.flush();
+      flushed.catch(() => {}); // thrown where it is awaited
+      await options.afterSlice?.(() => unite(left.holes, left.data));
+      await report();
+      await pace(bytes);
     }
-    return data.length;
-  }, { hasRoom: window.hasRoom, signal });
-  for await (const bytes of sent) await onSent?.(bytes);
+  }
+  await flushed;
 }
 
-async function sendHoles({ peer, key }: PeerLink, ranges: BlockRange[], signal: AbortSignal): Promise<void> {
-  await callPeer(peer, (signal) => peer.punch({ key, ranges }, signal), { signal });
+/** Returns a rate limiter: a function that sleeps as long as needed after `bytes` were transferred, and while the pass is paused. */
+export function pacer({ bytesPerSecond, isPaused, signal }: PassOptions): (bytes: number) => Promise<void> {
+  let lastMs = performance.now();
+  return async (bytes) => {
+    const leftMs = lastMs + 1_000 * bytes / bytesPerSecond - performance.now();
+    if (leftMs > 0) await sleep(leftMs, signal);
+    while (isPaused?.()) await sleep(PAUSE_MS, signal);
+    lastMs = performance.now();
+  };
 }

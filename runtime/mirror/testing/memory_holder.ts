@@ -17,24 +17,17 @@ import {
   TRAILER_BYTES,
 } from "../contract.ts";
 import { compareParts } from "../resync/comparison.ts";
-import { equalize, fetchDifferences, sendDifferences } from "../resync/passes.ts";
-import { type CallLimits, callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
+import { equalize, fetchDifferences } from "../resync/passes.ts";
+import { rangesOf, unite } from "../resync/block_ranges.ts";
+import { extentsOf, findDifferences } from "../resync/differences.ts";
+import { type OpenChannel, transfer } from "../resync/transfer.ts";
+import { type CallLimits, callPeer, openLink, type PeerLink } from "../peer_link.ts";
 import { withRecentWrites, WriteTracking } from "../recent/tracking.ts";
 import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
+import { type Exports, MemoryChannel, RETRY_MS } from "./memory_channel.ts";
 import { packDirectory, unpackImage } from "./memory_files.ts";
 import type { MemoryImage } from "./memory_image.ts";
 import { MemorySnapshot } from "./memory_snapshot.ts";
-
-/** Interval at which an unreachable or frozen copy is tried, milliseconds. */
-const RETRY_MS = 50;
-
-/** The way from a holder to the exports of its peers. */
-export interface Exports {
-  /** Returns the image behind the export with a key; undefined if that is closed or unreachable. */
-  connect(key: string): MemoryImage | undefined;
-  /** Timeout of a peer's step in a mount or a switch, milliseconds. Without it, calls have a minute, and an unreachable export fails at once. */
-  stepMs?: number;
-}
 
 interface Copy {
   readonly image: MemoryImage;
@@ -46,10 +39,8 @@ interface Mount {
   links: PeerLink[];
   /** Whether `links` is being replaced. */
   isChanging: boolean;
-  /** Whether writes wait, because a joining peer gets its last blocks. */
-  isPaused?: boolean;
-  /** Ids of the peers that may join. */
-  caughtUp: Set<string>;
+  /** The channels to the peers that get the writes but do not count, by their ids. A new back end has a new map. */
+  learners: Map<string, MemoryChannel>;
   filledBytes: number;
   limitBytes?: number;
   /** The directory of `bind`. */
@@ -62,13 +53,15 @@ export class MemoryHolder implements Holder {
   readonly #copy: Copy;
   readonly #connect: Exports["connect"];
   readonly #stepMs: number | undefined;
+  readonly #exports: Exports;
   readonly #writes = new Semaphore(1);
   readonly #tracking = new WriteTracking();
   #writtenBytes = 0;
   readonly #snapshots = new Set<MemorySnapshot>();
   #mount: Mount | undefined;
 
-  constructor(copy: Copy, { connect, stepMs }: Exports) {
+  constructor(copy: Copy, exports: Exports) {
+    const { connect, stepMs } = this.#exports = exports;
     this.#stepMs = stepMs;
     this.#copy = copy;
     this.#connect = connect;
@@ -92,7 +85,7 @@ export class MemoryHolder implements Holder {
     const mount: Mount = this.#mount = {
       links: [],
       isChanging: true,
-      caughtUp: new Set(),
+      learners: new Map(),
       filledBytes,
       ended,
     };
@@ -143,8 +136,12 @@ export class MemoryHolder implements Holder {
 
   async serve(peers: readonly Peer[]): Promise<void> {
     const mount = this.#requireMount(), { signal } = mount.ended;
-    const behind = peers.find((peer) => !this.#serves(peer) && !mount.caughtUp.has(peer.id));
-    if (behind !== undefined) throw new PeerError(behind.id, "it has not caught up");
+    const added = peers.filter((peer) => !this.#serves(peer));
+    const requireCaughtUp = () => {
+      const behind = added.find(({ id }) => !this.hasCaughtUp(id));
+      if (behind !== undefined) throw new PeerError(behind.id, "it has not caught up");
+    };
+    requireCaughtUp();
     mount.isChanging = true;
     try {
       const links: PeerLink[] = [];
@@ -154,15 +151,15 @@ export class MemoryHolder implements Holder {
         links.unshift(...await this.#open(some, { isContinued: true, signal, timeoutMs: this.#stepMs }));
       }
       await this.#requireReachable(links, signal);
-      mount.isPaused = true;
-      for (const link of links.filter(({ peer }) => mount.caughtUp.delete(peer.id))) {
-        const send = (signal: AbortSignal) =>
-          equalize(link, { image: this.#copy.image, bytesPerSecond: Infinity, signal });
-        await callPeer(link.peer, send, { signal, timeoutMs: this.#stepMs });
-      }
+      requireCaughtUp();
       mount.links = links;
     } finally {
-      mount.isChanging = mount.isPaused = false;
+      mount.isChanging = false;
+      for (const channel of mount.learners.values()) channel.end();
+      mount.learners = new Map();
+    }
+    for (const peer of added) {
+      await callPeer(peer, () => this.#advanceStamp(), { signal, timeoutMs: this.#stepMs });
     }
   }
 
@@ -190,23 +187,46 @@ export class MemoryHolder implements Holder {
 
   async catchUp(peer: Peer, options: PassOptions): Promise<void> {
     if (this.#serves(peer)) throw refusal("the mirror is already in sync");
-    const { image, mirror } = this.#copy, mount = this.#mount, pass = { ...options, image };
+    const { image, mirror } = this.#copy,
+      mount = this.#mount,
+      pass = { ...options, image, openChannel: this.#openChannel };
+    mount?.learners.get(peer.id)?.end();
     await mirror.close();
     const [link] = await this.#open([peer], { isContinued: false, signal: options.signal });
     if (mount === undefined) {
       return await withRecentWrites(equalize, { link, own: mirror.recent, options: pass });
     }
-    await untilAborted(this.#advanceStamp(), options.signal);
-    if (image.layout.hasTrailer) await sendStamp(link, incompleteStamp(crypto.randomUUID()), pass);
-    await sendDifferences(link, pass);
-    mount.caughtUp.add(peer.id);
+    const before = image.clone(), { extents, comparedBytes } = await findDifferences(peer, pass);
+    mount.ended.signal.throwIfAborted();
+    const { learners } = mount, channel = await this.#openChannel(link, { ...options, direction: "send" });
+    try {
+      if (image.layout.hasTrailer) await channel.setStamp(incompleteStamp(crypto.randomUUID()));
+      mount.ended.signal.throwIfAborted();
+      if (image.capacityBytes !== before.capacityBytes) {
+        throw new PeerError(peer.id, "the volume has grown meanwhile");
+      }
+      mount.learners.set(peer.id, channel);
+      const lacking = unite(extents.data, extents.holes, rangesOf(image.writtenSince(before)));
+      await transfer(channel, await extentsOf(lacking, { ...pass, peer }), { ...pass, comparedBytes });
+      await channel.flush();
+      channel.hasCaughtUp = true;
+    } catch (error) {
+      channel.end();
+      if (mount.learners === learners || mount.ended.signal.aborted) throw error;
+      await this.catchUp(peer, options);
+    }
+  }
+
+  hasCaughtUp(peerId: string): boolean {
+    const channel = this.#mount?.learners.get(peerId);
+    return channel !== undefined && channel.isAlive && channel.hasCaughtUp;
   }
 
   async fetch(...[peer, options]: Parameters<Holder["fetch"]>): Promise<void> {
     if (this.isActive) throw refusal("it is mounted");
     await this.#copy.mirror.close();
     this.#copy.mirror.recent = undefined;
-    await fetchDifferences(peer, { ...options, image: this.#copy.image });
+    await fetchDifferences(peer, { ...options, openChannel: this.#openChannel, image: this.#copy.image });
   }
 
   async compare(peer: Peer, options: PassOptions): Promise<number[]> {
@@ -288,12 +308,18 @@ export class MemoryHolder implements Holder {
 
   abort(): Promise<void> {
     const { ended, dir } = this.#mount ?? {};
+    for (const channel of this.#mount?.learners.values() ?? []) channel.end();
     this.#mount = undefined;
     for (const snapshot of this.#snapshots) snapshot.end(SNAPSHOT_REASONS.unmount);
     ended?.abort(refusal("it is being unmounted", "canceled"));
     if (dir !== undefined) rmSync(dir, { recursive: true, force: true });
     return Promise.resolve();
   }
+
+  readonly #openChannel = (...[link, { direction, signal }]: Parameters<OpenChannel>) =>
+    Promise.resolve(
+      new MemoryChannel(link, { ...this.#exports, image: this.#copy.image, direction, signal }),
+    );
 
   async #writeFiles(dir: string): Promise<void> {
     const { blocks, data } = packDirectory(dir);
@@ -307,17 +333,19 @@ export class MemoryHolder implements Holder {
     const last = await this.#copy.image.stamp();
     if (last === undefined) return;
     const next = { ...last, ...identity, counter: last.counter + 1, atMs: Date.now() };
-    await this.#write((image) => image.setStamp(next));
+    await this.#write((image) => image.setStamp(next), { isStamp: true });
   }
 
   /** Repeats a write until all served copies have it. Those that are reachable get it at once, although it is not confirmed. */
-  async #write(apply: (image: MemoryImage) => Promise<void>): Promise<void> {
+  async #write(apply: (image: MemoryImage) => Promise<void>, { isStamp = false } = {}): Promise<void> {
     const mount = this.#requireMount();
     await this.#writes.run(async () => {
       for (;; await sleep(RETRY_MS, mount.ended.signal)) {
         mount.ended.signal.throwIfAborted();
-        if (mount.isPaused) continue;
         const images = [this.#copy.image, ...mount.links.map(({ key }) => this.#connect(key))];
+        for (const channel of mount.learners.values()) {
+          if (channel.isAlive && !isStamp) images.push(channel.reach());
+        }
         const writable = images.filter((image) => image?.isFrozen === false);
         await Promise.all(writable.map((image) => apply(image!)));
         if (writable.length === images.length) return;

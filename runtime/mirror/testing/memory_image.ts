@@ -1,6 +1,6 @@
 import { Buffer } from "node:buffer";
 import { BLOCK_BYTES, type BlockRange, MAX_LISTED_BLOCKS, TRAILER_BYTES } from "../contract.ts";
-import { type BlockImage, blockOf, checkSize, checksum, holeChecksums, isZero } from "../image.ts";
+import { type BlockImage, blockOf, checkSize, checksum, holeChecksums } from "../image.ts";
 import { decodeStamp, encodeStamp, type Stamp, STAMP_BYTES } from "../stamp.ts";
 
 const HOLE = new Uint8Array(BLOCK_BYTES);
@@ -69,15 +69,15 @@ export class MemoryImage implements BlockImage {
 
   write(blocks: readonly number[], data: Uint8Array): Promise<void> {
     for (const [index, block] of blocks.entries()) {
-      if (isZero(blockOf(data, index))) this.#blocks.delete(block);
+      if (Buffer.compare(blockOf(data, index), HOLE) === 0) this.#blocks.delete(block);
       else this.#blocks.set(block, new Uint8Array(blockOf(data, index)));
     }
     return Promise.resolve();
   }
 
-  punch(ranges: readonly BlockRange[]): Promise<void> {
-    for (const block of this.#dataIn(ranges)) this.#blocks.delete(block);
-    return Promise.resolve();
+  /** Takes over a block of another image. */
+  copyBlock(source: MemoryImage, block: number): void {
+    void this.write([block], source.#blocks.get(block) ?? HOLE);
   }
 
   listData(ranges: readonly BlockRange[]): Promise<number[]> {

@@ -1,15 +1,10 @@
 import { RuntimeError } from "../../lib/errors.ts";
 import {
   BLOCK_BYTES,
-  type BlockPunch,
   type BlockRange,
-  type BlockRead,
-  type BlockWrite,
   type CopyReport,
   type ExportRequest,
   MAX_CHECKSUM_BLOCKS,
-  MAX_PUNCH_RANGES,
-  MAX_WRITE_BLOCKS,
   type Mirror,
   type OpenExport,
   type RecentWrites,
@@ -73,25 +68,12 @@ export class MemoryMirror implements Mirror {
   async inspect(): Promise<CopyReport> {
     const { image } = this.#copy, stamp = await image.stamp();
     const isRenewed = stamp !== undefined && !isSameStamp(stamp, this.#firstStamp);
-    return { stamp, isUninterrupted: this.key !== undefined && isRenewed, sizeBytes: image.layout.sizeBytes };
-  }
-
-  async read(request: BlockRead): Promise<Uint8Array> {
-    this.#requireAccess(request);
-    return await this.#copy.image.read(request.blocks);
-  }
-
-  async write(request: BlockWrite): Promise<void> {
-    this.#requireAccess(request);
-    this.#takeRecent();
-    await this.#copy.image.write(request.blocks, request.data);
-  }
-
-  async punch({ key, ranges }: BlockPunch): Promise<void> {
-    this.#requireBlocks(ranges.map(({ first, count }) => first + count - 1), MAX_PUNCH_RANGES);
-    this.#requireAccess({ key, blocks: [] });
-    this.#takeRecent();
-    await this.#copy.image.punch(ranges);
+    return {
+      stamp,
+      isUninterrupted: this.key !== undefined && isRenewed,
+      sizeBytes: image.layout.sizeBytes,
+      ...this.key === undefined && { exportFailure: "its export is closed" },
+    };
   }
 
   track(request: TrackRequest): Promise<void> {
@@ -124,12 +106,6 @@ export class MemoryMirror implements Mirror {
     [this.recent, this.#bitmaps] = [undefined, {}];
     if (settled === undefined) return recent;
     return { backEnd: settled.backEnd, ranges: rangesOf(this.#copy.image.writtenSince(settled.start)) };
-  }
-
-  #requireAccess({ key, blocks }: BlockRead): void {
-    this.#requireBlocks(blocks, MAX_WRITE_BLOCKS);
-    this.#requireOpen();
-    if (key !== this.key) throw refusal("precondition", "its export has another key");
   }
 
   #requireOpen(): void {

@@ -3,13 +3,14 @@ import { RuntimeError } from "../../lib/errors.ts";
 import { exists, writeAtomically } from "../../lib/files.ts";
 import { checkedId } from "../context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
-import { type Exports, MemoryHolder } from "./memory_holder.ts";
+import type { Exports } from "./memory_channel.ts";
+import { MemoryHolder } from "./memory_holder.ts";
 import { MemoryImage } from "./memory_image.ts";
 import { MemoryMirror } from "./memory_mirror.ts";
 
 /**
  * A {@linkcode BlockStore} for tests, which needs neither root nor any program. It passes the same suite as the real one
- * (`store_contract.ts`), and catches up through the same calls of its peers, but always by checksums.
+ * (`store_contract.ts`), and catches up in the same steps, but always by checksums.
  *
  * The blocks are in memory; a copy's file has only the key of its image, so it can be renamed. `bind` unpacks the files into an ordinary directory, and what a
  * test writes there reaches the copies only with `flush`, which thus stands for the workload's `fsync`.
@@ -25,6 +26,8 @@ export class MemoryBlockStore implements BlockStore {
   stepMs: number | undefined;
   /** The images on the disk, by the id of the copy that has created each. */
   protected images = new Map<string, MemoryImage>();
+  /** See {@linkcode Exports.beforeStep}. */
+  beforeStep = () => Promise.resolve();
   readonly #network: Set<MemoryBlockStore>;
   readonly #copies = new Map<string, MemoryCopy>();
 
@@ -38,7 +41,7 @@ export class MemoryBlockStore implements BlockStore {
   copy(id: string, image: string): MemoryCopy {
     const copy = this.#copies.get(checkedId(id)) ??
       new MemoryCopy(
-        { connect: (key) => this.#connect(key), stepMs: this.stepMs },
+        { connect: (key) => this.#connect(key), stepMs: this.stepMs, beforeStep: () => this.beforeStep() },
         { id, images: this.images, hasHeartbeat: (key) => this.#hasHeartbeat(key) },
       );
     this.#copies.set(id, copy);

@@ -68,6 +68,12 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
     return `${this.site.dir}/mirrors/${this.id}/device`;
   }
 
+  /** Returns the number of bytes that have arrived from the first node. */
+  async receivedBytes(): Promise<number> {
+    const { stdout } = await this.host.run("ip", "-json", "-statistics", "link", "show", this.site.cable!);
+    return JSON.parse(stdout)[0].stats64.rx.bytes;
+  }
+
   /** Forgets all that is in the agent's memory. */
   restartAgent(options?: Partial<BlockStoreOptions>): void {
     this.store[Symbol.dispose]();

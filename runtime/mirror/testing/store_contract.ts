@@ -4,9 +4,7 @@ import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import {
   BLOCK_BYTES,
   MAX_CHECKSUM_BLOCKS,
-  MAX_PUNCH_RANGES,
   MAX_SNAPSHOTS,
-  MAX_WRITE_BLOCKS,
   MIN_COPY_BYTES,
   type Peer,
   type Snapshot,
@@ -40,7 +38,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   await step("a catch-up keeps to its rate, and reports its progress", async () => {
     const startedMs = performance.now(), reports: unknown[] = [], bytesPerSecond = 1 << 20;
     await holder.catchUp(b, { bytesPerSecond, signal, onProgress: (progress) => reports.push(progress) });
-    assert.ok(performance.now() - startedMs > 900 * b.asked.writtenBytes / bytesPerSecond);
+    assert.ok(performance.now() - startedMs > 900 * (await b.copy.usage()).allocatedBytes / bytesPerSecond);
     assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes, leftBytes: 0 });
   });
 
@@ -75,18 +73,8 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
 
   await step("invalid requests change nothing", async () => {
     const key = "0".repeat(64), { mirror } = b.copy;
-    const write = (blocks: number[]) =>
-      mirror.write({ key, blocks, data: new Uint8Array(blocks.length * BLOCK_BYTES) });
-    await assert.rejects(write([0]), /another key/);
-    await assert.rejects(mirror.read({ key, blocks: [0] }), /another key/);
-    await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
-    await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
+    await assert.rejects(mirror.checksums([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
     await assert.rejects(mirror.checksums(Array(MAX_CHECKSUM_BLOCKS + 1).fill(0)), /number of blocks/);
-    const punch = (count: number, times = 1) =>
-      mirror.punch({ key, ranges: Array(times).fill({ first: 0, count }) });
-    await assert.rejects(punch(1), /another key/);
-    await assert.rejects(punch(2 * sizeBytes / BLOCK_BYTES), /out of range/);
-    await assert.rejects(punch(1, MAX_PUNCH_RANGES + 1), /the number of/);
     await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });
     await assert.rejects(a.open({ key, sizeBytes, isContinued: false }, signal), /it is mounted/);
     await assert.rejects(holder.grow(sizeBytes / 2, [b]), /can only grow/);
@@ -107,8 +95,13 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.ok(await holder.unmount());
     assert.equal((await stampOf(b))!.counter, counter + 1);
     await restore();
-    const failing = { ...b, read: () => Promise.reject(new Error("it is cut off")) };
+    const failing = { ...b, checksums: () => Promise.reject(new Error("it is cut off")) };
     await assert.rejects(holder.fetch(failing, { isOutdated: true, signal }), { peerId: b.id });
+    assert.ok(!(await stampOf(a))!.isIncomplete, "it is usable until a block is overwritten");
+    const onProgress = async () => {
+      if ((await stampOf(a))!.isIncomplete) throw new Error("it is cut off");
+    };
+    await assert.rejects(holder.fetch(b, { isOutdated: true, onProgress, signal }), /cut off/);
     assert.ok((await stampOf(a))!.isIncomplete);
     await holder.fetch(b, { isOutdated: true, signal });
     await a.assertEqualTo(b);
@@ -134,7 +127,11 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
 
   await step("the former holder is incomplete from its catch-up until it is served", async () => {
     await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not caught up/ });
+    const failing = { ...a, checksums: () => Promise.reject(new Error("it is cut off")) };
+    await assert.rejects(b.copy.holder.catchUp(failing, FULL_SPEED), { peerId: a.id });
+    assert.ok(!(await stampOf(a))!.isIncomplete, "it is usable until a block is overwritten");
     await b.copy.holder.catchUp(a, FULL_SPEED);
+    assert.deepEqual(await b.copy.holder.check(DEADLINE_MS), { kind: "serving", peers: [], stalled: [] });
     assert.ok((await stampOf(a))!.isIncomplete);
     await write(b, "meanwhile");
     await b.copy.holder.serve([a]);
@@ -152,6 +149,16 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
       await b.copy.holder.serve([]);
     };
     await Promise.all([write(b, "waiting").then(() => isConfirmed = true), drop()]);
+  });
+
+  await step("a mirror that fails during its catch-up holds up no write, and cannot join", async () => {
+    const onProgress = async () => {
+      if (!(await stampOf(a))!.isIncomplete) return;
+      await a.copy.mirror.close();
+      await write(b, "waiting");
+    };
+    await assert.rejects(b.copy.holder.catchUp(a, { ...FULL_SPEED, onProgress }), { peerId: a.id });
+    await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not caught up/ });
   });
 
   await step("the files are copied out to a directory", async () => {

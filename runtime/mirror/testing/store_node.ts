@@ -10,7 +10,7 @@ export abstract class StoreNode implements Peer {
   /** Where {@linkcode mount} shows the volume's files. */
   readonly data: string;
   /** What it has been asked for as a peer. */
-  asked = { writtenBytes: 0, checksums: 0 };
+  asked = { checksums: 0 };
   /** Address from which its exports accept connections; by default the other end of its first cable. */
   holderHost: string;
   readonly #address: string;
@@ -52,16 +52,7 @@ export abstract class StoreNode implements Peer {
 
   listData: Peer["listData"] = (range) => this.copy.mirror.listData(range);
 
-  punch: Peer["punch"] = (request) => this.copy.mirror.punch(request);
-
   inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
 
   track: Peer["track"] = (request) => this.copy.mirror.track(request);
-
-  read: Peer["read"] = (request) => this.copy.mirror.read(request);
-
-  write: Peer["write"] = (request) => {
-    this.asked.writtenBytes += request.data.length;
-    return this.copy.mirror.write(request);
-  };
 }

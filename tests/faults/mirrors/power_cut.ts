@@ -24,12 +24,14 @@ const [FREQUENT, NEVER] = [{ heartbeatMs: 50, flushMs: 50, checkpointMs: 200 }, 
 }];
 /** Pause between the probes of the holder, milliseconds. */
 const PROBE_MS = 150;
+/** Time for which they wait, as the agent's do; milliseconds. A stall ends a catch-up. */
+const STALL_MS = 2_500;
 /** Longest duration of a stall, and of a change of the back end that the cut interrupts; milliseconds. */
 const MAX_WAIT_MS = 300;
 /** Most records between the last event and the cut. Few, so that later writes do not make up for what the event has left unflushed. */
 const MAX_LAST_RECORDS = 20;
-/** Time after which the writers wait for a catch-up, which they could outrun on a busy machine; milliseconds. */
-const CATCH_UP_MS = 2_000;
+/** Longest time from the first block of a catch-up to the cut, milliseconds. */
+const MAX_CATCH_UP_MS = 500;
 const EVENTS = ["new back end", "killed back end", "stall", "rejoin"] as const;
 const SOLOISTS = [
   "overwrite",
@@ -53,10 +55,10 @@ export interface CutPlan {
   /** Whether heartbeats, checkpoints and probes are frequent. Otherwise there are none, because their flushes could hide a missing one. */
   isBusy: boolean;
   /** The copies are compared before each but the first. */
-  events: readonly typeof EVENTS[number][];
+  events: readonly (typeof EVENTS[number] | "cut in a catch-up")[];
   /** The only writer that goes on from the last event to the cut, so that no other flushes for it. By default all do. */
   soloist?: typeof SOLOISTS[number];
-  moment: typeof MOMENTS[number];
+  moment: typeof MOMENTS[number] | "during a catch-up";
   /** Whether a snapshot is kept through the events, and others are taken and read until the cut. */
   hasSnapshots?: boolean;
   /** Who mounts the volume afterwards. */
@@ -97,6 +99,17 @@ export function randomPlan(path: PathName, seed: number): CutPlan {
   };
 }
 
+/** Returns a random plan with a cut of a mirror that catches up for each event, and then one of all nodes during a catch-up. */
+export function catchUpPlan(path: PathName, seed: number): CutPlan {
+  const plan = randomPlan(path, seed), events = ["cut in a catch-up", "cut in a catch-up"] as const;
+  return {
+    ...plan,
+    events,
+    moment: "during a catch-up",
+    successor: plan.mirrors.length > 1 ? plan.successor : "holder",
+  };
+}
+
 /** Returns the cheapest plan: two copies, and nothing but the writers. */
 export function plainPlan(path: PathName, seed: number): CutPlan {
   return {
@@ -127,15 +140,22 @@ export async function cutPower(plan: CutPlan): Promise<CutResult> {
     if (index > 0) await volume.assertEqualCopies();
     await volume.suffer(event);
   }
+  if (plan.moment === "during a catch-up") await volume.assertEqualCopies();
   if (plan.soloist !== undefined) await records.keepOnly(plan.soloist);
   const pathAtCut = await volume.checkedPath();
   if (isControl) await volume.dropFlushes();
   await readers?.keepReading(seededRandom(plan.seed + 1));
   await volume.cutPower();
   await readers?.assertRightOrBroken();
-  const found = await Array.fromAsync(nodes, (node) => examine(node, records));
+  // The mirror that was catching up must have all records too, unless its stamp says that it is incomplete.
+  const isExcused = plan.moment === "during a catch-up" &&
+    (await nodes.at(-1)!.copy.mirror.inspect()).stamp!.isIncomplete;
+  const found = await Array.fromAsync(
+    isExcused ? nodes.slice(0, -1) : nodes,
+    (node) => examine(node, records),
+  );
   if (!isControl) {
-    assert.deepEqual(found, nodes.map(() => ({ lost: [], damage: "" })));
+    assert.deepEqual(found, found.map(() => ({ lost: [], damage: "" })));
     await volume.recover();
   }
   return {
@@ -173,21 +193,28 @@ class WrittenVolume implements AsyncDisposable {
   }
 
   /** Causes an event, after which all copies are in sync. */
-  async suffer(event: typeof EVENTS[number]): Promise<void> {
+  async suffer(event: CutPlan["events"][number]): Promise<void> {
     const { holder } = this.#primary.copy;
     if (event === "stall") {
       await this.#stall();
       return await this.nodes.at(-1)!.kill("export", "SIGCONT");
     }
     if (event === "killed back end") await this.#primary.kill("back");
-    if (event === "rejoin") {
-      const node = this.nodes.at(-1)!;
-      await node.kill("export");
-      node.site.disk!.cutPower();
-      await holder.serve(this.#peers.slice(0, -1));
-      await reboot(node);
+    if (event === "cut in a catch-up") {
+      const { ended } = await this.#startCatchUp({ joins: false });
+      await this.#cutMirror();
+      // No change of the back end is needed for that.
       await this.records.eachConfirms(1);
-      await this.records.yieldTo(holder.catchUp(this.#peers.at(-1)!, FULL_SPEED), { afterMs: CATCH_UP_MS });
+      await ended;
+    }
+    if (event === "rejoin") {
+      await this.#cutMirror();
+      await holder.serve(this.#peers.slice(0, -1));
+    }
+    if (event === "rejoin" || event === "cut in a catch-up") {
+      await reboot(this.nodes.at(-1)!);
+      await this.records.eachConfirms(1);
+      await holder.catchUp(this.#peers.at(-1)!, FULL_SPEED);
     }
     await holder.serve(this.#peers);
   }
@@ -240,11 +267,12 @@ class WrittenVolume implements AsyncDisposable {
     // It fails if the cut interrupts it.
     const change = Promise.allSettled(moment === "during a change" ? [holder.serve(this.#peers)] : []);
     if (moment === "during a change") await delay(this.#random.int(MAX_WAIT_MS));
+    const catchUp = moment === "during a catch-up" ? await this.#startCatchUp({ joins: true }) : undefined;
     // First the writers, who could not have told anybody what they hear from now on.
     const failure = this.records.kill();
     for (const { site } of this.nodes) site.disk!.cutPower();
     await this[Symbol.asyncDispose]();
-    await change;
+    await Promise.all([change, catchUp?.ended]);
     assert.equal(await failure, "");
     for (const node of this.nodes) await reboot(node);
   }
@@ -264,8 +292,10 @@ class WrittenVolume implements AsyncDisposable {
     }
     assert.deepEqual(await this.records.lostIn(successor.data), []);
     assert.ok(await holder.unmount());
-    // There is no cable between the mirrors, which a catch-up without a mount does not need.
-    if (successor !== former) { for (const node of mirrors.slice(1)) await holder.catchUp(node, FULL_SPEED); }
+    // There is no cable between the mirrors.
+    if (successor !== former) {
+      for (const node of mirrors.slice(1)) await former.copy.holder.catchUp(node, FULL_SPEED);
+    }
     for (const node of mirrors) await node.assertEqualTo(former);
   }
 
@@ -276,6 +306,35 @@ class WrittenVolume implements AsyncDisposable {
     if (probing.status === "rejected") throw probing.reason;
   }
 
+  /** Lets the last mirror fall behind, and returns at a random moment of its catch-up. The cut may make that fail. */
+  async #startCatchUp({ joins }: { joins: boolean }): Promise<{ ended: Promise<unknown> }> {
+    const { holder } = this.#primary.copy, copying = Promise.withResolvers<void>();
+    await holder.serve(this.#peers.slice(0, -1));
+    await run([
+      "dd",
+      "if=/dev/urandom",
+      `of=${this.#primary.data}/bulk`,
+      "bs=1M",
+      "count=4",
+      "conv=notrunc,fsync",
+    ]);
+    const onProgress = async () => {
+      if ((await this.nodes.at(-1)!.copy.mirror.inspect()).stamp!.isIncomplete) copying.resolve();
+    };
+    const work = holder.catchUp(this.#peers.at(-1)!, { ...FULL_SPEED, onProgress })
+      .then(() => joins ? holder.serve(this.#peers) : undefined);
+    await Promise.race([copying.promise, work]);
+    // Mostly early, because the blocks take less time than the join.
+    await delay(MAX_CATCH_UP_MS * this.#random.float() ** 2);
+    return { ended: Promise.allSettled([work]) };
+  }
+
+  async #cutMirror(): Promise<void> {
+    const node = this.nodes.at(-1)!;
+    await node.kill("export");
+    node.site.disk!.cutPower();
+  }
+
   async #stall(): Promise<void> {
     await this.nodes.at(-1)!.kill("export", "SIGSTOP");
     await delay(this.#random.int(MAX_WAIT_MS));
@@ -284,7 +343,7 @@ class WrittenVolume implements AsyncDisposable {
   /** The probes also start the checkpoints. */
   async #keepProbing(): Promise<void> {
     for (; this.plan.isBusy && !this.#isOver; await delay(PROBE_MS)) {
-      await this.#primary.copy.holder.check(1_000).catch((error) => {
+      await this.#primary.copy.holder.check(STALL_MS).catch((error) => {
         if (!this.#isOver) throw error;
       });
     }

@@ -47,13 +47,6 @@ export class Records {
     await this.#until(() => this.total >= before + count);
   }
 
-  /** Waits for `work`, and pauses the writers if that takes longer than `afterMs`. */
-  async yieldTo(work: Promise<void>, { afterMs }: { afterMs: number }): Promise<void> {
-    const timer = setTimeout(() => this.#signal("SIGSTOP"), afterMs);
-    await work.finally(() => clearTimeout(timer));
-    this.#signal("SIGCONT");
-  }
-
   /** Runs `work` while the writers are stopped. Returns their numbers of confirmed records at that time. */
   async whilePaused(work: () => Promise<unknown>): Promise<Record<string, number>> {
     const tasks = `/proc/${this.#process.pid}/task`;

@@ -8,6 +8,7 @@ import {
   HEARTBEAT_MS,
   type Holder,
   type HolderState,
+  type PassOptions,
   type Peer,
 } from "../../../runtime/mirror/contract.ts";
 import { STEP_MS } from "../../../runtime/mirror/mod.ts";
@@ -22,6 +23,8 @@ import { MAX_RTO_MS, MIN_RTO_MS } from "./os/tcp.ts";
 const SAMPLE_MS = 250;
 /** Shortest and longest start or end of QEMU's daemons, milliseconds. */
 const DAEMON_MS = [20, 300] as const;
+/** Shortest and longest step of a transfer between copies, milliseconds. */
+const TRANSFER_MS = [1, 40] as const;
 
 /** What a machine knows of a copy's writes, by the scheduler's clock. */
 interface Flow {
@@ -56,6 +59,9 @@ export class DataPath extends MemoryBlockStore {
     host.kernel!.run(() => setInterval(() => this.#sample(), SAMPLE_MS));
     host.kernel!.resources.add(() => network.delete(this));
   }
+
+  /** Lets each step of a transfer take time. A story can replace it, to hold a catch-up in the middle. */
+  override beforeStep = () => sleep(between(...TRANSFER_MS));
 
   /** TCP turns the loss of packets into stalls that double in length. */
   override reaches = (other: MemoryBlockStore, key: string): boolean => {
@@ -125,6 +131,12 @@ export class DataPath extends MemoryBlockStore {
           },
         },
       });
+    // A relay ends with the agent.
+    const ofAgent = <T extends Pick<PassOptions, "signal" | "onProgress">>(options: T): T => ({
+      ...options,
+      signal: AbortSignal.any([options.signal, died]),
+      onProgress: (progress) => inAgent(() => options.onProgress?.(progress)),
+    });
     return {
       usage: () => copy.usage(),
       create: (options) => copy.create(options),
@@ -132,6 +144,7 @@ export class DataPath extends MemoryBlockStore {
         around: (call) => outside(call as () => Promise<unknown>),
         own: {
           isIdle: () => false,
+          hasCaughtUp: (peerId) => holder.hasCaughtUp(peerId),
           check: (stallMs?: number) => this.#check(copy, stallMs!),
           unansweredMs: () => Promise.resolve(scheduler.nowMs - flow.heartbeatMs),
           mount: async (peers, identity) => {
@@ -151,22 +164,15 @@ export class DataPath extends MemoryBlockStore {
           unmount: () => slowly(() => holder.unmount()),
           serve: (peers) => slowly(() => holder.serve(peers.map(via))),
           grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
-          fetch: (peer, options) => outside(() => holder.fetch(via(peer), options)),
+          fetch: (peer, options) => outside(() => holder.fetch(via(peer), ofAgent(options))),
           trackWrites: (peers, signal) => outside(() => holder.trackWrites(peers.map(via), signal)),
           compare: (peer, options) => outside(() => holder.compare(via(peer), options)),
-          catchUp: (peer, options) =>
-            outside(() =>
-              holder.catchUp(via(peer), {
-                ...options,
-                onProgress: (progress) => inAgent(() => options.onProgress?.(progress)),
-              })
-            ),
+          catchUp: (peer, options) => outside(() => holder.catchUp(via(peer), ofAgent(options))),
         },
       }),
       mirror: adapt(mirror, {
         own: {
           open: (request) => this.#requireDisk().then(() => slowly(() => mirror.open(request))),
-          write: (request) => this.#requireDisk().then(() => mirror.write(request)),
           idleMs: () => Promise.resolve(mirror.key ? scheduler.nowMs - flow.receivedMs : Infinity),
           state: () =>
             mirror.key && this.#refusesWrites

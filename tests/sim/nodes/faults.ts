@@ -163,6 +163,48 @@ const WITH_MUCH_DATA = {
   },
 } satisfies Record<string, Fault>;
 
+/** A mirror catches up beside the workload only if `min_copies` does not need it. */
+const CATCH_UP = {
+  ...MIRROR_DROPPED,
+  appliesTo: ({ copies, minCopies }) => minCopies < copies,
+} satisfies Partial<Fault>;
+
+const DURING_CATCH_UPS = {
+  "a mirror fails while it catches up": {
+    ...CATCH_UP,
+    async story(world, { holder, mirror }) {
+      using _held = await holdCatchUp(world, { holder, mirror });
+      shuffled([
+        () => mirror.powerOff(),
+        () => mirror.killAgent(),
+        () => mirror.losePackets(1),
+        () => mirror.disk.hangs = true,
+        () => mirror.disk.freeBytes = 0,
+      ])[0]();
+    },
+  },
+  "the holder's agent and a mirror die during its catch-up": {
+    ...CATCH_UP,
+    async story(world, { holder, mirror }) {
+      using _held = await holdCatchUp(world, { holder, mirror });
+      holder.killAgent();
+      mirror.powerOff();
+      await world.pass(AILING_MS);
+      holder.start();
+    },
+  },
+  "the holder dies during a catch-up": {
+    maxWaitMs: Infinity,
+    appliesTo: CATCH_UP.appliesTo,
+    async story(world, { holder, mirror }) {
+      using _held = await holdCatchUp(world, { holder, mirror });
+      holder.powerOff();
+      await world.pass(AILING_MS);
+      assert(world.database.primary !== mirror, "an incomplete copy has taken over");
+    },
+  },
+} satisfies Record<string, Fault>;
+
 const OF_AGENTS = {
   "a mirror suspects the healthy holder": {
     ...FAILOVER,
@@ -395,6 +437,7 @@ const STORM: Fault = {
 export const FAULTS = {
   ...OF_MACHINES,
   ...WITH_MUCH_DATA,
+  ...DURING_CATCH_UPS,
   ...OF_AGENTS,
   ...OF_LINKS,
   ...OF_DISKS,
@@ -415,6 +458,24 @@ function rebootWithMuchData(world: World, machines: readonly Machine[]): void {
 
 function addMuchData({ machines }: World): void {
   for (const { disk } of machines) disk.hasMuchData = true;
+}
+
+/** Lets a mirror fall behind and return. Its catch-up waits at a random step until the disposal, while the database writes. */
+async function holdCatchUp(
+  world: World,
+  { holder: { dataPath }, mirror }: Omit<Roles, "third">,
+): Promise<Disposable> {
+  mirror.powerOff();
+  await world.pass(BRIEF_MS);
+  const { beforeStep } = dataPath;
+  let [stepsLeft] = shuffled([1, 2, 3, 4]);
+  dataPath.beforeStep = async () => {
+    for (stepsLeft--; stepsLeft <= 0 && dataPath.beforeStep !== beforeStep;) await beforeStep();
+  };
+  mirror.start();
+  await world.until("the mirror catches up", () => stepsLeft <= 0);
+  await world.pass(0, 5_000);
+  return { [Symbol.dispose]: () => void (dataPath.beforeStep = beforeStep) };
 }
 
 /** Takes a snapshot of a machine, and later boots it from that. */

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEifgoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0SFgoJc25hcHNob3RzGAUgASgISACIAQFCDAoKX3NuYXBzaG90cyI2ChFTZXRWb2x1bWVSZXNwb25zZRINCgVuYW1lcxgBIAMoCRISCgptaW5fY29waWVzGAIgASgNIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSI9CgxKdWRnZVJlcXVlc3QSLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIgCg1KdWRnZVJlc3BvbnNlEg8KB3ZlcmRpY3QYASABKAkiHwoQSWRsZVRpbWVzUmVxdWVzdBILCgNpZHMYASADKAkiJAoRSWRsZVRpbWVzUmVzcG9uc2USDwoHaWRsZV9tcxgBIAMoASIgCg5SZWxpZXZlUmVxdWVzdBIOCgZob2xkZXIYASABKAkiOQoQUHJvYmVDb3B5UmVxdWVzdBIUCgxuZWVkZWRfYnl0ZXMYASABKAESDwoHY29weV9pZBgCIAEoCSJjChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEhcKCnJvb21fYnl0ZXMYAiABKAFIAIgBARIVCg1yZXNlcnZlX2J5dGVzGAMgASgBQg0KC19yb29tX2J5dGVzIrcBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCBIXCg93YW50c19mYXN0X3BhdGgYCiABKAgSFAoMaXNfcmVhZF9vbmx5GA8gASgIIl0KEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDRIPCgdpc19mYXN0GAogASgIEioKBnJlY2VudBgPIAEoCzIaLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMieQoMUmVjZW50V3JpdGVzEhAKCGJhY2tfZW5kGAEgASgJEjAKBnJhbmdlcxgCIAMoCzIgLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMuUmFuZ2UaJQoFUmFuZ2USDQoFZmlyc3QYASABKA0SDQoFY291bnQYAiABKA0icwoQVHJhY2tDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USEAoIYmFja19lbmQYAiABKAkSDgoGYml0bWFwGAMgASgJEhIKCmlzX3NldHRsZWQYBCABKAgibwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNEg4KBmJsb2NrcxgEIAMoDSIqChVDb3B5Q2hlY2tzdW1zUmVzcG9uc2USEQoJY2hlY2tzdW1zGAEgASgMIlIKE0luc3BlY3RDb3B5UmVzcG9uc2USDQoFc3RhbXAYASABKAkSGAoQaXNfdW5pbnRlcnJ1cHRlZBgCIAEoCBISCgpzaXplX2J5dGVzGAMgASgBIlkKD1JlYWRDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEg4KBmJsb2NrcxgDIAMoDSIgChBSZWFkQ29weVJlc3BvbnNlEgwKBGRhdGEYASABKAwiaAoQV3JpdGVDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEg4KBmJsb2NrcxgDIAMoDRIMCgRkYXRhGAQgASgMIl4KE0xpc3RDb3B5RGF0YVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNIiYKFExpc3RDb3B5RGF0YVJlc3BvbnNlEg4KBmJsb2NrcxgBIAMoDSKnAQoQUHVuY2hDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEjQKBnJhbmdlcxgDIAMoCzIkLmh5cGVyY29yZS52MS5QdW5jaENvcHlSZXF1ZXN0LlJhbmdlGiUKBVJhbmdlEg0KBWZpcnN0GAEgASgNEg0KBWNvdW50GAIgASgNIh4KDVN3aXRjaFJlcXVlc3QSDQoFbmFtZXMYASADKAkiaAoVQ29udmVydFZvbHVtZXNSZXF1ZXN0EisKBm1vdW50cxgBIAMoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50Eg4KBmNvcGllcxgCIAEoDRISCgptaW5fY29waWVzGAMgASgNIiMKEEF3YWl0U3luY1JlcXVlc3QSDwoHdm9sdW1lcxgBIAMoCSIlChFBd2FpdFN5bmNSZXNwb25zZRIQCghwcm9ibGVtcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMyxQkKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USTAoJQXdhaXRTeW5jEh4uaHlwZXJjb3JlLnYxLkF3YWl0U3luY1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuQXdhaXRTeW5jUmVzcG9uc2USRgoHQ29udmVydBIjLmh5cGVyY29yZS52MS5Db252ZXJ0Vm9sdW1lc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEj8KBVRyYWNrEh4uaHlwZXJjb3JlLnYxLlRyYWNrQ29weVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoEUmVhZBIdLmh5cGVyY29yZS52MS5SZWFkQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXNwb25zZRI/CgVXcml0ZRIeLmh5cGVyY29yZS52MS5Xcml0ZUNvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lElEKCExpc3REYXRhEiEuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuTGlzdENvcHlEYXRhUmVzcG9uc2USPwoFUHVuY2gSHi5oeXBlcmNvcmUudjEuUHVuY2hDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdQcmVwYXJlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUmVsZWFzZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEkAKBUp1ZGdlEhouaHlwZXJjb3JlLnYxLkp1ZGdlUmVxdWVzdBobLmh5cGVyY29yZS52MS5KdWRnZVJlc3BvbnNlEj8KB1JlbGlldmUSHC5oeXBlcmNvcmUudjEuUmVsaWV2ZVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSTwoMR2V0SWRsZVRpbWVzEh4uaHlwZXJjb3JlLnYxLklkbGVUaW1lc1JlcXVlc3QaHy5oeXBlcmNvcmUudjEuSWRsZVRpbWVzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEifgoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0SFgoJc25hcHNob3RzGAUgASgISACIAQFCDAoKX3NuYXBzaG90cyI2ChFTZXRWb2x1bWVSZXNwb25zZRINCgVuYW1lcxgBIAMoCRISCgptaW5fY29waWVzGAIgASgNIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSI9CgxKdWRnZVJlcXVlc3QSLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIgCg1KdWRnZVJlc3BvbnNlEg8KB3ZlcmRpY3QYASABKAkiHwoQSWRsZVRpbWVzUmVxdWVzdBILCgNpZHMYASADKAkiJAoRSWRsZVRpbWVzUmVzcG9uc2USDwoHaWRsZV9tcxgBIAMoASIgCg5SZWxpZXZlUmVxdWVzdBIOCgZob2xkZXIYASABKAkiOQoQUHJvYmVDb3B5UmVxdWVzdBIUCgxuZWVkZWRfYnl0ZXMYASABKAESDwoHY29weV9pZBgCIAEoCSJjChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEhcKCnJvb21fYnl0ZXMYAiABKAFIAIgBARIVCg1yZXNlcnZlX2J5dGVzGAMgASgBQg0KC19yb29tX2J5dGVzIrcBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCBIXCg93YW50c19mYXN0X3BhdGgYCiABKAgSFAoMaXNfcmVhZF9vbmx5GA8gASgIIl0KEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDRIPCgdpc19mYXN0GAogASgIEioKBnJlY2VudBgPIAEoCzIaLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMieQoMUmVjZW50V3JpdGVzEhAKCGJhY2tfZW5kGAEgASgJEjAKBnJhbmdlcxgCIAMoCzIgLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMuUmFuZ2UaJQoFUmFuZ2USDQoFZmlyc3QYASABKA0SDQoFY291bnQYAiABKA0icwoQVHJhY2tDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USEAoIYmFja19lbmQYAiABKAkSDgoGYml0bWFwGAMgASgJEhIKCmlzX3NldHRsZWQYBCABKAgibwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNEg4KBmJsb2NrcxgEIAMoDSIqChVDb3B5Q2hlY2tzdW1zUmVzcG9uc2USEQoJY2hlY2tzdW1zGAEgASgMIoIBChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoARIbCg5leHBvcnRfZmFpbHVyZRgUIAEoCUgAiAEBQhEKD19leHBvcnRfZmFpbHVyZSJeChNMaXN0Q29weURhdGFSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRINCgVmaXJzdBgCIAEoDRINCgVjb3VudBgDIAEoDSImChRMaXN0Q29weURhdGFSZXNwb25zZRIOCgZibG9ja3MYASADKA0iHgoNU3dpdGNoUmVxdWVzdBINCgVuYW1lcxgBIAMoCSJoChVDb252ZXJ0Vm9sdW1lc1JlcXVlc3QSKwoGbW91bnRzGAEgAygLMhsuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTW91bnQSDgoGY29waWVzGAIgASgNEhIKCm1pbl9jb3BpZXMYAyABKA0iIwoQQXdhaXRTeW5jUmVxdWVzdBIPCgd2b2x1bWVzGAEgAygJIiUKEUF3YWl0U3luY1Jlc3BvbnNlEhAKCHByb2JsZW1zGAEgAygJMsUCCg1NaXJyb3JTZXJ2aWNlEkYKA1NldBIeLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNldFZvbHVtZVJlc3BvbnNlElIKB0NvbXBhcmUSIi5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlc3BvbnNlElAKCkdldERlZmF1bHQSJS5oeXBlcmNvcmUudjEuR2V0RGVmYXVsdENvcGllc1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllcxJGCgpTZXREZWZhdWx0EhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllczL8BwoLQ29weVNlcnZpY2USSAoFUHJvYmUSHi5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVxdWVzdBofLmh5cGVyY29yZS52MS5Qcm9iZUNvcHlSZXNwb25zZRJMCglBd2FpdFN5bmMSHi5oeXBlcmNvcmUudjEuQXdhaXRTeW5jUmVxdWVzdBofLmh5cGVyY29yZS52MS5Bd2FpdFN5bmNSZXNwb25zZRJGCgdDb252ZXJ0EiMuaHlwZXJjb3JlLnYxLkNvbnZlcnRWb2x1bWVzUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI9CgZDcmVhdGUSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJFCgRPcGVuEh0uaHlwZXJjb3JlLnYxLk9wZW5Db3B5UmVxdWVzdBoeLmh5cGVyY29yZS52MS5PcGVuQ29weVJlc3BvbnNlElQKCUNoZWNrc3VtcxIiLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVxdWVzdBojLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVzcG9uc2USSQoHSW5zcGVjdBIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlGiEuaHlwZXJjb3JlLnYxLkluc3BlY3RDb3B5UmVzcG9uc2USPwoFVHJhY2sSHi5oeXBlcmNvcmUudjEuVHJhY2tDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJRCghMaXN0RGF0YRIhLmh5cGVyY29yZS52MS5MaXN0Q29weURhdGFSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlc3BvbnNlEj4KB1ByZXBhcmUSGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdSZWxlYXNlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSQAoFSnVkZ2USGi5oeXBlcmNvcmUudjEuSnVkZ2VSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkp1ZGdlUmVzcG9uc2USPwoHUmVsaWV2ZRIcLmh5cGVyY29yZS52MS5SZWxpZXZlUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJPCgxHZXRJZGxlVGltZXMSHi5oeXBlcmNvcmUudjEuSWRsZVRpbWVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -563,6 +563,11 @@ export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & 
    * @generated from field: double size_bytes = 3;
    */
   sizeBytes: number;
+
+  /**
+   * @generated from field: optional string export_failure = 20;
+   */
+  exportFailure?: string | undefined;
 };
 
 /**
@@ -571,82 +576,6 @@ export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & 
  */
 export const InspectCopyResponseSchema: GenMessage<InspectCopyResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 21);
-
-/**
- * @generated from message hypercore.v1.ReadCopyRequest
- */
-export type ReadCopyRequest = Message<"hypercore.v1.ReadCopyRequest"> & {
-  /**
-   * @generated from field: hypercore.v1.CopyReference copy = 1;
-   */
-  copy?: CopyReference | undefined;
-
-  /**
-   * @generated from field: string key = 2;
-   */
-  key: string;
-
-  /**
-   * @generated from field: repeated uint32 blocks = 3;
-   */
-  blocks: number[];
-};
-
-/**
- * Describes the message hypercore.v1.ReadCopyRequest.
- * Use `create(ReadCopyRequestSchema)` to create a new message.
- */
-export const ReadCopyRequestSchema: GenMessage<ReadCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 22);
-
-/**
- * @generated from message hypercore.v1.ReadCopyResponse
- */
-export type ReadCopyResponse = Message<"hypercore.v1.ReadCopyResponse"> & {
-  /**
-   * @generated from field: bytes data = 1;
-   */
-  data: Uint8Array;
-};
-
-/**
- * Describes the message hypercore.v1.ReadCopyResponse.
- * Use `create(ReadCopyResponseSchema)` to create a new message.
- */
-export const ReadCopyResponseSchema: GenMessage<ReadCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 23);
-
-/**
- * @generated from message hypercore.v1.WriteCopyRequest
- */
-export type WriteCopyRequest = Message<"hypercore.v1.WriteCopyRequest"> & {
-  /**
-   * @generated from field: hypercore.v1.CopyReference copy = 1;
-   */
-  copy?: CopyReference | undefined;
-
-  /**
-   * @generated from field: string key = 2;
-   */
-  key: string;
-
-  /**
-   * @generated from field: repeated uint32 blocks = 3;
-   */
-  blocks: number[];
-
-  /**
-   * @generated from field: bytes data = 4;
-   */
-  data: Uint8Array;
-};
-
-/**
- * Describes the message hypercore.v1.WriteCopyRequest.
- * Use `create(WriteCopyRequestSchema)` to create a new message.
- */
-export const WriteCopyRequestSchema: GenMessage<WriteCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 24);
 
 /**
  * @generated from message hypercore.v1.ListCopyDataRequest
@@ -673,7 +602,7 @@ export type ListCopyDataRequest = Message<"hypercore.v1.ListCopyDataRequest"> & 
  * Use `create(ListCopyDataRequestSchema)` to create a new message.
  */
 export const ListCopyDataRequestSchema: GenMessage<ListCopyDataRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 25);
+  messageDesc(file_hypercore_v1_mirror, 22);
 
 /**
  * @generated from message hypercore.v1.ListCopyDataResponse
@@ -690,56 +619,7 @@ export type ListCopyDataResponse = Message<"hypercore.v1.ListCopyDataResponse"> 
  * Use `create(ListCopyDataResponseSchema)` to create a new message.
  */
 export const ListCopyDataResponseSchema: GenMessage<ListCopyDataResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 26);
-
-/**
- * @generated from message hypercore.v1.PunchCopyRequest
- */
-export type PunchCopyRequest = Message<"hypercore.v1.PunchCopyRequest"> & {
-  /**
-   * @generated from field: hypercore.v1.CopyReference copy = 1;
-   */
-  copy?: CopyReference | undefined;
-
-  /**
-   * @generated from field: string key = 2;
-   */
-  key: string;
-
-  /**
-   * @generated from field: repeated hypercore.v1.PunchCopyRequest.Range ranges = 3;
-   */
-  ranges: PunchCopyRequest_Range[];
-};
-
-/**
- * Describes the message hypercore.v1.PunchCopyRequest.
- * Use `create(PunchCopyRequestSchema)` to create a new message.
- */
-export const PunchCopyRequestSchema: GenMessage<PunchCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 27);
-
-/**
- * @generated from message hypercore.v1.PunchCopyRequest.Range
- */
-export type PunchCopyRequest_Range = Message<"hypercore.v1.PunchCopyRequest.Range"> & {
-  /**
-   * @generated from field: uint32 first = 1;
-   */
-  first: number;
-
-  /**
-   * @generated from field: uint32 count = 2;
-   */
-  count: number;
-};
-
-/**
- * Describes the message hypercore.v1.PunchCopyRequest.Range.
- * Use `create(PunchCopyRequest_RangeSchema)` to create a new message.
- */
-export const PunchCopyRequest_RangeSchema: GenMessage<PunchCopyRequest_Range> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 27, 0);
+  messageDesc(file_hypercore_v1_mirror, 23);
 
 /**
  * @generated from message hypercore.v1.SwitchRequest
@@ -756,7 +636,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 28);
+  messageDesc(file_hypercore_v1_mirror, 24);
 
 /**
  * The fields are those of a VmSpawnRequest.
@@ -785,7 +665,7 @@ export type ConvertVolumesRequest = Message<"hypercore.v1.ConvertVolumesRequest"
  * Use `create(ConvertVolumesRequestSchema)` to create a new message.
  */
 export const ConvertVolumesRequestSchema: GenMessage<ConvertVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 29);
+  messageDesc(file_hypercore_v1_mirror, 25);
 
 /**
  * @generated from message hypercore.v1.AwaitSyncRequest
@@ -802,7 +682,7 @@ export type AwaitSyncRequest = Message<"hypercore.v1.AwaitSyncRequest"> & {
  * Use `create(AwaitSyncRequestSchema)` to create a new message.
  */
 export const AwaitSyncRequestSchema: GenMessage<AwaitSyncRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 30);
+  messageDesc(file_hypercore_v1_mirror, 26);
 
 /**
  * @generated from message hypercore.v1.AwaitSyncResponse
@@ -821,7 +701,7 @@ export type AwaitSyncResponse = Message<"hypercore.v1.AwaitSyncResponse"> & {
  * Use `create(AwaitSyncResponseSchema)` to create a new message.
  */
 export const AwaitSyncResponseSchema: GenMessage<AwaitSyncResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 31);
+  messageDesc(file_hypercore_v1_mirror, 27);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
@@ -946,36 +826,12 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * @generated from rpc hypercore.v1.CopyService.Read
-   */
-  read: {
-    methodKind: "unary";
-    input: typeof ReadCopyRequestSchema;
-    output: typeof ReadCopyResponseSchema;
-  },
-  /**
-   * @generated from rpc hypercore.v1.CopyService.Write
-   */
-  write: {
-    methodKind: "unary";
-    input: typeof WriteCopyRequestSchema;
-    output: typeof CopyDoneSchema;
-  },
-  /**
    * @generated from rpc hypercore.v1.CopyService.ListData
    */
   listData: {
     methodKind: "unary";
     input: typeof ListCopyDataRequestSchema;
     output: typeof ListCopyDataResponseSchema;
-  },
-  /**
-   * @generated from rpc hypercore.v1.CopyService.Punch
-   */
-  punch: {
-    methodKind: "unary";
-    input: typeof PunchCopyRequestSchema;
-    output: typeof CopyDoneSchema;
   },
   /**
    * To the holder, before a move: returns when the caller has copies in sync.

@@ -1,0 +1,245 @@
+/**
+ * Catch-ups of a mounted volume. The outdated mirror first gets each new write, and then the blocks that it lacks, so one pass suffices
+ * under any writer. See docs/explanations/mirrors.md.
+ *
+ * ```text
+ * back end: quorum ─┬─ copies in sync
+ *                   └─ branch ─┬─ reads: local image
+ *                              └─ writes ─┬─ relay ─ NBD with TLS-PSK → export → the outdated image
+ *                      backup job ────────┘
+ * ```
+ *
+ * The branch reports each write as failed, and the quorum's threshold stays. So it can neither confirm a write nor fail one.
+ *
+ * @module
+ */
+import { allDone } from "../../lib/async.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { directories } from "../../lib/files.ts";
+import { Semaphore } from "../../lib/locks.ts";
+import { type BackEnds, RELAY_PREFIX } from "../back_end.ts";
+import type { CopyContext } from "../context.ts";
+import { type BlockRange, type PassOptions, type Peer, PeerError } from "../contract.ts";
+import { Daemon } from "../daemon.ts";
+import type { FrontEnd } from "../front_end.ts";
+import type { Image } from "../image.ts";
+import { openLink, type PeerLink } from "../peer_link.ts";
+import { type Stamp, STAMP_BYTES } from "../stamp.ts";
+import type { Stamper } from "../stamper.ts";
+import { unite } from "./block_ranges.ts";
+import { CopyJob, failing, type JobNodes } from "./copy_job.ts";
+import { extentsOf, findDifferences } from "./differences.ts";
+import { Relay, RELAY_EXPORT } from "./relay.ts";
+import { type Channel, transfer } from "./transfer.ts";
+
+/** Default interval at which a catch-up records how far it is, milliseconds. */
+const CHECKPOINT_MS = 5_000;
+
+/** The parts of a mounted volume. */
+interface Parts {
+  image: Image;
+  front: FrontEnd;
+  backs: BackEnds;
+  stamper: Stamper;
+  /** Runs `work` while the back end is not being replaced. */
+  whileSteady<T>(work: () => Promise<T>): Promise<T>;
+}
+
+/** A peer that gets the writes, but does not count. */
+interface Learner {
+  relay: Relay;
+  hasCaughtUp: boolean;
+}
+
+/** Ends a catch-up that continues with the next back end. */
+class BackEndReplaced extends RuntimeError {}
+
+/** The peers of a mounted volume that catch up, or have done so and are not served yet. */
+export class CatchUps {
+  readonly #context: CopyContext;
+  readonly #parts: Parts;
+  /** By the id of the peer. One is removed as its relay ends. */
+  readonly #learners = new Map<string, Learner>();
+  readonly #monitor = new Semaphore(1);
+  readonly #sweeping = new Semaphore(1);
+  /** Whether a relay may have ended since the last sweep, also one of an earlier agent. */
+  #needsSweep = true;
+
+  constructor(context: CopyContext, parts: Parts) {
+    this.#context = context;
+    this.#parts = parts;
+  }
+
+  /** Whether writes wait for a peer that is not served. */
+  get isActive(): boolean {
+    return this.#learners.size > 0;
+  }
+
+  /** Returns the relay of a peer that has all blocks and still gets each write; otherwise undefined. */
+  completed(peerId: string): Relay | undefined {
+    const learner = this.#learners.get(peerId);
+    return learner?.hasCaughtUp ? learner.relay : undefined;
+  }
+
+  /** See `Holder.catchUp`. Afterwards the peer gets the writes until `lifetime` aborts. Calls for one peer must not overlap. */
+  async run(peer: Peer, options: PassOptions & { lifetime: AbortSignal }): Promise<void> {
+    for (;;) {
+      await this.#learners.get(peer.id)?.relay.end();
+      try {
+        return await this.#attempt(peer, options);
+      } catch (error) {
+        if (!(error instanceof BackEndReplaced)) throw error;
+      }
+    }
+  }
+
+  /** Takes all peers but `kept` out of the data path, before the back end is replaced. Their catch-ups continue afterwards. */
+  async suspend(kept: readonly Peer[] = []): Promise<void> {
+    const reason = new BackEndReplaced("unavailable", "Cannot catch up: the volume's mirrors change");
+    const others = [...this.#learners].filter(([id]) => !kept.some((peer) => peer.id === id));
+    await allDone(others.map(([, { relay }]) => relay.end(reason)));
+  }
+
+  /** Takes all peers out of the data path, and lets their catch-ups fail. */
+  async fail(reason: string): Promise<void> {
+    await allDone([...this.#learners].map(([id, { relay }]) => relay.end(new PeerError(id, reason))));
+  }
+
+  /** Removes the relays that have ended, and their branches in the running back end. Never throws. */
+  async sweep(signal: AbortSignal): Promise<void> {
+    if (!this.#needsSweep) return;
+    this.#needsSweep = false;
+    await this.#sweeping.run(async () => {
+      for (const daemon of await this.#endedRelays()) {
+        await daemon.signal("SIGKILL");
+        await (await this.#jobOf(daemon, signal)).remove();
+        await daemon.remove();
+      }
+    }, signal).catch((error) => {
+      this.#needsSweep = true;
+      this.#context.log.debug("cannot remove the rest of a catch-up yet", { reason: reasonOf(error) });
+    });
+  }
+
+  /** Removes the relays that have ended. No back end may have their branches any more. */
+  async removeRelays(): Promise<void> {
+    for (const daemon of await this.#endedRelays()) await daemon.remove();
+  }
+
+  async #attempt(peer: Peer, options: PassOptions & { lifetime: AbortSignal }): Promise<void> {
+    const { image, stamper, whileSteady } = this.#parts, { signal, lifetime } = options;
+    const layout = await image.layout();
+    const link = await openLink(peer, { ...layout, isContinued: false }, { signal });
+    let comparedBytes = 0;
+    const pending = await stamper.beginCatchUp(peer, {
+      signal,
+      compare: async () => {
+        const found = await findDifferences(peer, { ...options, image });
+        comparedBytes = found.comparedBytes;
+        return unite(found.extents.data, found.extents.holes);
+      },
+    });
+    const learner = await whileSteady(async () => {
+      if (await image.sizeBytes() !== layout.sizeBytes) {
+        throw new PeerError(peer.id, "the volume has grown meanwhile");
+      }
+      signal.throwIfAborted();
+      return this.#add(link, lifetime);
+    });
+    const { relay } = learner;
+    try {
+      await relay.start();
+      await this.#copy(peer, { ...options, relay, pending, comparedBytes, signal: relay.signal });
+      learner.hasCaughtUp = true;
+    } catch (error) {
+      // What fails after the end of the relay is only a consequence.
+      if (!(error instanceof PeerError)) await relay.requireAlive().catch((cause) => relay.end(cause));
+      await relay.end(error);
+      throw relay.signal.reason;
+    }
+  }
+
+  #add(link: PeerLink, signal: AbortSignal): Learner {
+    const { id } = link.peer, patienceMs = this.#context.stepMs / 2;
+    const relay = new Relay(this.#context, { link, direction: "send", patienceMs, signal });
+    const learner = { relay, hasCaughtUp: false };
+    this.#learners.set(id, learner);
+    relay.signal.addEventListener("abort", () => {
+      this.#learners.delete(id);
+      this.#needsSweep = true;
+    });
+    return learner;
+  }
+
+  /** Lets a peer join the data path, and copies the blocks that are `pending` or in its bitmap. */
+  async #copy(
+    peer: Peer,
+    options: PassOptions & { relay: Relay; pending: BlockRange[]; comparedBytes: number },
+  ): Promise<void> {
+    const { image, front, stamper } = this.#parts, { relay, pending, signal } = options;
+    const layout = await image.layout(), setStamp = (stamp: Stamp) => relay.setStamp(stamp, layout.sizeBytes);
+    const job = await this.#jobOf(relay.daemon, signal);
+    const nodes = branchTo(relay, { path: image.path, ...layout });
+    await job.create(nodes);
+    await stamper.markIncomplete(peer.id, { pending, setStamp });
+    await job.attach("all", nodes.target);
+    // A block becomes dirty only when its write completes.
+    await front.flush(signal);
+    const dirty = await front.dirtyRanges((await front.bitmapOf(peer.id))!, signal);
+    const extents = await extentsOf(unite(pending, dirty), { image, peer, signal });
+    const channel: Channel = {
+      roundTripMs: relay.roundTripMs,
+      copy: (slice) => job.copy(slice),
+      flush: () => relay.flush(),
+      setStamp,
+    };
+    let recordedMs = performance.now();
+    const afterSlice = async (left: () => BlockRange[]) => {
+      if (performance.now() - recordedMs < (this.#context.checkpointMs ?? CHECKPOINT_MS)) return;
+      await stamper.recordCatchUp(peer.id, { pending: left(), channel, signal });
+      recordedMs = performance.now();
+    };
+    await transfer(channel, extents, { ...options, afterSlice });
+    await stamper.recordCatchUp(peer.id, { pending: [], channel, signal });
+  }
+
+  async #jobOf(relay: Daemon, signal: AbortSignal): Promise<CopyJob> {
+    const back = await this.#parts.backs.current();
+    if (back === undefined) {
+      throw new RuntimeError("unavailable", "Cannot catch up: the volume is not mounted");
+    }
+    return new CopyJob(relay.name, {
+      daemon: new Daemon(this.#context, back.name),
+      turn: this.#monitor,
+      signal,
+    });
+  }
+
+  async #endedRelays(): Promise<Daemon[]> {
+    const isUsed = (name: string) => this.#learners.values().some(({ relay }) => relay.daemon.name === name);
+    return (await directories(this.#context.dir))
+      .filter((name) => name.startsWith(RELAY_PREFIX) && !isUsed(name))
+      .map((name) => new Daemon(this.#context, name));
+  }
+}
+
+/** Returns the branch as the source of a job, and a second connection to the relay as its target: a quorum shares no child. */
+function branchTo(
+  { daemon }: Relay,
+  { path, sizeBytes, hasTrailer }: { path: string; sizeBytes: number; hasTrailer: boolean },
+): JobNodes {
+  const server = { type: "unix", path: `../${daemon.name}/nbd` };
+  const target = { driver: "nbd", server, export: RELAY_EXPORT, discard: "unmap" };
+  const local = failing(
+    { driver: "file", filename: path, locking: "off", discard: "ignore" },
+    ["write", "write-zeroes", "discard", "flush", "block-status"].map((iotype) => ({ iotype })),
+  );
+  // No commit waits for the peer's disk, and no stamp makes its copy look complete. Zeros take another way; see `CopyJob.attach`.
+  const stamps = hasTrailer ? [{ iotype: "write", sector: sizeBytes / STAMP_BYTES - 1 }] : [];
+  const children = [local, failing(target, [{ iotype: "flush" }, { iotype: "write-zeroes" }, ...stamps])];
+  return {
+    source: { driver: "quorum", children, "vote-threshold": 2, "read-pattern": "fifo" },
+    target,
+    sizeBytes,
+  };
+}

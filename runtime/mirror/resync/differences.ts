@@ -1,0 +1,63 @@
+/**
+ * Finds the blocks that a transfer must copy. Nothing here changes a copy.
+ *
+ * @module
+ */
+import { BLOCK_BYTES, type BlockRange, MAX_LISTED_BLOCKS, type PassOptions, type Peer } from "../contract.ts";
+import type { BlockImage } from "../image.ts";
+import { countBlocks, endOf, rangesOf, subtract } from "./block_ranges.ts";
+import { compareParts, listPeerData } from "./comparison.ts";
+import { type Extents, pacer } from "./transfer.ts";
+
+/** Compares all data with a peer's. With `isReceiving`, the peer is the source. Throws `PeerError`. */
+export async function findDifferences(
+  peer: Peer,
+  options: PassOptions & { image: BlockImage; isReceiving?: boolean },
+): Promise<{ extents: Extents; comparedBytes: number }> {
+  const extents: Extents = { data: [], holes: [] }, pace = pacer(options);
+  let totalBytes = options.dataBytes ?? BLOCK_BYTES * await options.image.dataBlocks();
+  let seenBytes = 0, differingBytes = 0;
+  for await (const part of compareParts(peer, { ...options, skipsHoles: true })) {
+    const { blocks, differing, ownHoles, peerHoles } = part;
+    const [freed, missing] = options.isReceiving ? [peerHoles, ownHoles] : [ownHoles, peerHoles];
+    const data = rangesOf([...differing, ...missing].sort((a, b) => a - b));
+    extents.data.push(...data);
+    extents.holes.push(...rangesOf(freed));
+    seenBytes += (blocks.length - freed.length) * BLOCK_BYTES;
+    differingBytes += countBlocks(data) * BLOCK_BYTES;
+    totalBytes = Math.max(totalBytes, seenBytes);
+    // The rest is assumed to differ as much as what has been compared.
+    const leftBytes = totalBytes * differingBytes / Math.max(1, seenBytes);
+    await options.onProgress?.({ doneBytes: seenBytes - differingBytes, totalBytes, leftBytes });
+    await pace(0);
+  }
+  return { extents, comparedBytes: totalBytes };
+}
+
+/** Divides blocks into the image's data and holes. Leaves out the stamp, and holes that the peer has too. Throws `PeerError`. */
+export async function extentsOf(
+  wanted: readonly BlockRange[],
+  { image, peer, signal }: { image: BlockImage; peer: Peer; signal: AbortSignal },
+): Promise<Extents> {
+  const ranges = subtract(wanted, [{ first: await image.dataBlocks(), count: Infinity }]);
+  const data = await listAll(ranges, (rest) => image.listData(rest)), holes = subtract(ranges, data);
+  const theirs = await listAll(holes, ([{ first }]) => {
+    return listPeerData(peer, { first, count: endOf(holes.at(-1)!) - first }, signal);
+  });
+  return { data, holes: subtract(holes, subtract(holes, theirs)) };
+}
+
+/** Calls `list` until it has covered the ranges, and returns all that it has listed. */
+async function listAll(
+  ranges: BlockRange[],
+  list: (rest: BlockRange[]) => Promise<number[]>,
+): Promise<BlockRange[]> {
+  const found: BlockRange[] = [];
+  for (let rest = ranges; rest.length > 0;) {
+    const blocks = await list(rest);
+    found.push(...rangesOf(blocks));
+    if (blocks.length < MAX_LISTED_BLOCKS) break;
+    rest = subtract(rest, [{ first: 0, count: blocks.at(-1)! + 1 }]);
+  }
+  return found;
+}

@@ -1,0 +1,229 @@
+import { Buffer } from "node:buffer";
+import { closeSync, constants, openSync, writeSync } from "node:fs";
+import { AbortScope, sleep, untilAborted } from "../../lib/async.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { Semaphore } from "../../lib/locks.ts";
+import { RECONNECTING_CLIENT, RELAY_PREFIX } from "../back_end.ts";
+import type { CopyContext } from "../context.ts";
+import { BLOCK_BYTES, PeerError } from "../contract.ts";
+import { Daemon } from "../daemon.ts";
+import type { Image } from "../image.ts";
+import { LOCAL_SERVER, NbdClient } from "../nbd.ts";
+import { CALL_TIMEOUT_MS, callPeer, type PeerLink } from "../peer_link.ts";
+import { MONITOR_OPTIONS } from "../qmp.ts";
+import { encodeStamp, type Stamp } from "../stamp.ts";
+import { CopyJob, failing } from "./copy_job.ts";
+import type { OpenChannel } from "./transfer.ts";
+
+/** Name of the block node and export through which a relay reaches the peer. */
+export const RELAY_EXPORT = "peer";
+/** Pause between the probes of the peer, and between the lines for the guard; milliseconds. */
+const PROBE_MS = 250;
+/** Kills the relay $1 as soon as the agent has ended, or has written no line to descriptor 3 for $2 seconds. */
+const GUARD = /* bash */ `
+echo $$ >ready
+while read -r -t "$2" -u 3; do :; done
+[ "/proc/$1/cwd" -ef .. ] && kill -9 "$1"`;
+
+interface Options {
+  link: PeerLink;
+  direction: "send" | "receive";
+  /** Time for which a request may wait for the peer, milliseconds. A stalled agent has twice that. */
+  patienceMs: number;
+  signal: AbortSignal;
+}
+
+/**
+ * A daemon that holds the connection to a peer's export during a transfer. QEMU's NBD client has no timeout, but killing this daemon
+ * fails all requests to it at once and for good. It never answers with an error. So while it lives, the peer has missed no write.
+ */
+export class Relay {
+  readonly daemon: Daemon;
+  /** Shortest time that a probe has taken. */
+  roundTripMs = Infinity;
+  readonly #context: CopyContext;
+  readonly #options: Options;
+  readonly #ended = new AbortController();
+  readonly #scope: AbortScope;
+  readonly #probing = new AbortController();
+
+  constructor(context: CopyContext, options: Options) {
+    this.#context = context;
+    this.#options = options;
+    this.#scope = new AbortScope([options.signal, this.#ended.signal]);
+    this.daemon = new Daemon(context, RELAY_PREFIX + crypto.randomUUID().slice(0, 8));
+  }
+
+  /** Aborts when the relay ends: with a {@linkcode PeerError} if the peer has failed or is too slow. */
+  get signal(): AbortSignal {
+    return this.#scope.signal;
+  }
+
+  /** Connects to the peer, and begins to probe it. Call {@linkcode end} also after a failure. */
+  async start(): Promise<void> {
+    const { link: { peer, key, host, port }, direction } = this.#options, writable = direction === "send";
+    const server = { type: "inet", host, port: String(port) };
+    const client = { ...RECONNECTING_CLIENT, server, export: "disk", "tls-creds": "tls" };
+    // A quorum reads from the outdated copy after an error of the local disk. That must end the transfer.
+    const node = failing(client, [{ iotype: writable ? "read" : "block-status" }]);
+    const credentials = await this.daemon.credentials("tls", { key, endpoint: "client" });
+    using scope = new AbortScope([this.signal], { timeoutMs: 2 * this.#context.stepMs, ignoresStalls: true });
+    await this.daemon.start([
+      ...MONITOR_OPTIONS,
+      LOCAL_SERVER,
+      ["object", credentials],
+      ["blockdev", { ...node, "node-name": RELAY_EXPORT, "read-only": !writable }],
+      ["export", { type: "nbd", id: RELAY_EXPORT, "node-name": RELAY_EXPORT, writable }],
+    ], { stopsOnError: true, signal: scope.signal }).catch((error) => {
+      this.signal.throwIfAborted();
+      throw new PeerError(peer.id, scope.signal.aborted ? `its port ${port} does not answer` : error);
+    });
+    await this.#startGuard();
+    await this.#probe();
+    this.#keepProbing().catch((error) => this.#probing.signal.aborted || this.#ended.abort(error));
+  }
+
+  /** Resolves when all writes that the relay has answered are on the peer's disk. */
+  flush(): Promise<void> {
+    return this.#ask((client) => client.flush());
+  }
+
+  /** Like {@linkcode flush}, and then writes a stamp to the end of a copy of `sizeBytes`. */
+  async setStamp(stamp: Stamp, sizeBytes: number): Promise<void> {
+    await this.flush();
+    await this.#checkExport(this.signal);
+    const block = Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0"));
+    await this.#ask((client) => client.write(sizeBytes - BLOCK_BYTES, block));
+    await this.flush();
+  }
+
+  /** Throws {@linkcode PeerError} unless the export that this relay has connected to still answers. */
+  requireAnswer(): Promise<void> {
+    return this.#probe();
+  }
+
+  /** Lets requests wait from now on, because the peer is about to replace its export. */
+  stopProbing(): void {
+    this.#probing.abort();
+  }
+
+  /** Throws {@linkcode PeerError} if the relay has ended, so that the peer may have missed a write. */
+  async requireAlive(): Promise<void> {
+    // A process that is being killed closes its connections before it has ended.
+    using connection = await this.daemon.connect("nbd").catch(() => undefined);
+    if (connection !== undefined && !this.signal.aborted) return;
+    const { reason } = this.signal;
+    if (reason instanceof PeerError) throw reason;
+    throw new PeerError(this.#options.link.peer.id, "its catch-up was interrupted");
+  }
+
+  /** Kills the daemon, and lets all calls reject with `reason`. Its directory stays. */
+  async end(reason: unknown = new RuntimeError("canceled", "Cannot copy blocks: canceled")): Promise<void> {
+    this.#ended.abort(reason);
+    await this.daemon.signal("SIGKILL");
+  }
+
+  async #startGuard(): Promise<void> {
+    const path = `${this.daemon.dir}/agent`, pid = (await this.daemon.process())?.pid;
+    this.signal.throwIfAborted();
+    this.#context.calls.makeFifo(path);
+    const pipe = openSync(path, constants.O_RDWR | constants.O_NONBLOCK);
+    const feed = async () => {
+      for (;; await sleep(PROBE_MS, this.signal)) writeSync(pipe, "\n");
+    };
+    using stack = new DisposableStack();
+    feed().finally(() => closeSync(pipe)).catch((error) => this.#ended.abort(error));
+    const inherited = [stack.adopt(openSync(path, constants.O_RDONLY), closeSync)];
+    const args = [String(pid), String(2 * this.#options.patienceMs / 1_000)];
+    await new Daemon(this.#context, `${this.daemon.name}/guard`)
+      .startProgram(["bash", "-c", GUARD, "hypercore-relay-guard", ...args], { inherited });
+  }
+
+  async #keepProbing(): Promise<void> {
+    for (
+      await sleep(PROBE_MS, this.signal);
+      !this.#probing.signal.aborted;
+      await sleep(PROBE_MS, this.signal)
+    ) {
+      await this.#probe();
+    }
+  }
+
+  /** Waits in the same queue as the workload's writes. Meanwhile it asks the peer's agent, which may know that no answer will come. */
+  async #probe(): Promise<void> {
+    const { link: { peer }, direction, patienceMs } = this.#options, done = new AbortController();
+    using scope = new AbortScope([this.signal, done.signal], { timeoutMs: patienceMs, ignoresStalls: true });
+    const watch = async () => {
+      for (;; await this.#checkExport(scope.signal)) await sleep(PROBE_MS, scope.signal);
+    };
+    const answer = this.#ask(async (client) => {
+      const startedMs = performance.now();
+      await (direction === "send" ? client.probeWrite() : client.probeRead());
+      this.roundTripMs = Math.min(this.roundTripMs, performance.now() - startedMs);
+    });
+    try {
+      await Promise.race([answer, watch()]);
+    } catch (error) {
+      if (this.signal.aborted || !scope.signal.aborted) throw error;
+      const reason = "it has failed, or its link or disk is too slow for what is written";
+      throw new PeerError(peer.id, `it has not answered within ${patienceMs / 1_000} s: ${reason}`);
+    } finally {
+      done.abort();
+    }
+  }
+
+  /** Throws {@linkcode PeerError} if the peer's agent reports a failure of the export. A transfer goes on without that agent. */
+  async #checkExport(signal: AbortSignal): Promise<void> {
+    const { peer } = this.#options.link, { log, stepMs: timeoutMs } = this.#context;
+    const report = await callPeer(peer, (signal) => peer.inspect(signal), { signal, timeoutMs }).catch((
+      error,
+    ) => void log.debug("a mirror does not tell the state of its export", { reason: reasonOf(error) }));
+    if (report?.exportFailure !== undefined) throw new PeerError(peer.id, report.exportFailure);
+  }
+
+  #ask(work: (client: NbdClient) => Promise<void>): Promise<void> {
+    return callPeer(this.#options.link.peer, async (signal) => {
+      using client = await NbdClient.open(this.daemon, { name: RELAY_EXPORT, signal });
+      await untilAborted(work(client), signal);
+    }, { signal: this.signal });
+  }
+}
+
+/** Returns what opens the channels of an unmounted image. Their jobs run in the relay itself. */
+export function unmountedChannels(context: CopyContext, image: Image): OpenChannel {
+  return async (link, { direction, signal }) => {
+    await using stack = new AsyncDisposableStack();
+    // Opened now, because fsync reports only errors since the open.
+    const file = stack.use(await Deno.open(image.path)), sizeBytes = await image.sizeBytes();
+    const relay = new Relay(context, { link, direction, signal, patienceMs: CALL_TIMEOUT_MS });
+    stack.defer(() => relay.end().then(() => relay.daemon.remove()));
+    await relay.start();
+    const isSending = direction === "send";
+    const [from, to] = isSending
+      ? [failing(image.blockdev, [{ iotype: "block-status" }]), RELAY_EXPORT]
+      : [RELAY_EXPORT, image.blockdev];
+    const job = new CopyJob("copy", { daemon: relay.daemon, turn: new Semaphore(1), signal: relay.signal });
+    await job.create({
+      // A quorum takes all for data if its child cannot tell.
+      source: {
+        driver: "quorum",
+        children: [from],
+        "vote-threshold": 1,
+        "read-pattern": "fifo",
+        "read-only": true,
+      },
+      target: { driver: "raw", file: to },
+      sizeBytes,
+    });
+    const flush = () => isSending ? relay.flush() : file.sync().then(() => relay.requireAnswer());
+    const kept = stack.move();
+    return {
+      roundTripMs: relay.roundTripMs,
+      copy: (slice) => job.copy(slice),
+      flush,
+      setStamp: (stamp) =>
+        isSending ? relay.setStamp(stamp, sizeBytes) : flush().then(() => image.setStamp(stamp, sizeBytes)),
+      [Symbol.asyncDispose]: () => kept.disposeAsync(),
+    };
+  };
+}
