@@ -118,7 +118,7 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   async #takePart(task: RestoreTask, participant: Participant): Promise<Report> {
-    const { nodeId, manager, replacements, volumeRecords, restorer, backups } = this.#options;
+    const { nodeId, replacements, volumeRecords, restorer, backups } = this.#options;
     using scope = new AbortScope([participant.signal, this.#closing.signal]);
     const { signal } = scope;
     await untilAborted(this.#loaded.promise, signal);
@@ -162,7 +162,7 @@ export class InPlaceRestores implements AsyncDisposable {
       await barrier();
     }).catch(explain);
     const stalled = Promise.withResolvers<never>();
-    const keptAs = await Promise.race([
+    const { keptAs, problems } = await Promise.race([
       this.#track(this.#finish(replacement, stalled.reject)),
       stalled.promise,
     ]);
@@ -173,11 +173,8 @@ export class InPlaceRestores implements AsyncDisposable {
         `Cannot restore volume "${left}": ${reason}; repeat the restore`,
       );
     }
-    const problems = await Promise.all([
-      manager.awaitUsers(names, signal),
-      this.#options.copies.mirrors?.awaitCopies(names, signal) ?? [],
-    ]);
-    return { keptAs, problems: problems.flat() };
+    problems.push(...await this.#options.copies.mirrors?.awaitCopies(names, signal) ?? []);
+    return { keptAs, problems };
   }
 
   /** Stops the workloads, and returns the offers of their volumes. After a failure they start again. */
@@ -194,19 +191,23 @@ export class InPlaceRestores implements AsyncDisposable {
     }
   }
 
-  /** Follows the decision of the registers, and starts the workloads again. Returns {@linkcode RestoredInPlace.keptAs}; empty after an abort. */
+  /** Follows the decision of the registers, and starts the workloads again. The result is empty after an abort. */
   async #finish(
     replacement: Replacement,
     onStall?: (error: unknown) => void,
-  ): Promise<Record<string, string>> {
-    const { replacements, backups } = this.#options, keptAs = {};
+  ): Promise<RestoredInPlace> {
+    const { replacements, manager, backups } = this.#options, keptAs: Record<string, string> = {};
     await this.#retry(async () => {
       await replacements.finish(replacement, keptAs);
       await replacements.drop(replacement.id);
     }, onStall);
-    backups.restored(replacement.volumes.map(({ name }) => name));
-    await this.#resume(replacement);
-    return keptAs;
+    try {
+      await this.#resume(replacement);
+      return { keptAs, problems: await manager.awaitUsers(Object.keys(keptAs), this.#closing.signal) };
+    } finally {
+      backups.restored(replacement.volumes.map(({ name }) => name));
+      await replacements.openKept(Object.values(keptAs));
+    }
   }
 
   #suspend({ volumes }: Replacement): Promise<void> {

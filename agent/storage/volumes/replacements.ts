@@ -13,6 +13,7 @@ import { randomId } from "./vote_store.ts";
 
 /** Prefix of the directory with the new copies of a restore, beside the volumes. No valid name begins with it. */
 const PREFIX = ".restore-";
+const JUST_REPLACED = "the restore that has replaced it still waits for its workloads";
 
 /** A restore of volumes that this node holds. */
 export interface Replacement {
@@ -191,6 +192,8 @@ export class Replacements {
         keptAs[name] ??= "";
         if (old?.isMirrored && !await images!.retire(old)) await copies.discard(name);
         else if (old !== undefined) keptAs[name] = await copies.setAside(old, "was replaced");
+        // Its mount would compete with the start of the workloads.
+        if (old?.isMirrored && keptAs[name] !== "") copies.reserved.set(keptAs[name], JUST_REPLACED);
         await images?.adopt(staged.path(name), restored.copy!);
         await Deno.rename(staged.path(name), store.path(name));
         await syncDirectory(store.dir);
@@ -198,6 +201,19 @@ export class Replacements {
         cluster.note(restoreNotice({ name, restoredAtMs: replacement.atMs }));
       })
     ));
+  }
+
+  /** Makes the images usable that {@linkcode finish} has kept under these names. Never throws: a failed mount is repeated. */
+  async openKept(names: readonly string[]): Promise<void> {
+    const { copies, copies: { reserved }, log } = this.#options;
+    await allDone(
+      names.filter((name) => reserved.get(name) === JUST_REPLACED).map(async (name) => {
+        reserved.delete(name);
+        await copies.mirrors?.open(name).catch((error) =>
+          log.warn("cannot mount a replaced image yet", { name, reason: reasonOf(error) })
+        );
+      }),
+    );
   }
 
   /** Forgets a restore. Its unused data is deleted in the background. */
