@@ -19,8 +19,8 @@ import type { Offer } from "../volumes/core/restore_steps.ts";
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
 /** Time for which a step is retried before the client is told that the restore continues in the background, milliseconds. */
 const PATIENCE_MS = 60_000;
-/** Round after which the holders have all data, and stop the workloads. */
-const STAGED_ROUND = 4;
+/** Round after which the holders have all data, and stop the workloads; and the one that tells them all offers. */
+const [STAGED_ROUND, OFFERED_ROUND] = [4, 5];
 
 export interface InPlaceRestoresOptions {
   nodeId: string;
@@ -82,18 +82,19 @@ export class InPlaceRestores implements AsyncDisposable {
   ): Promise<RestoredInPlace> {
     const order = { case: "restore" as const, value: { id: randomId(), atMs: BigInt(atMs), holders } };
     const tasks = new Map(Object.values(holders).map((nodeId) => [nodeId, { order }]));
-    let mayCommit = false;
-    const onRound = (round: number) => mayCommit = round >= STAGED_ROUND;
+    let round = 0;
+    const onRound = (next: number) => round = next;
     const run = async () => {
       // Once workloads stop, the restore goes on without its client.
       const canceled = new AbortController();
       signal.throwIfAborted();
-      signal.addEventListener("abort", () => mayCommit || canceled.abort(signal.reason));
+      signal.addEventListener("abort", () => round >= STAGED_ROUND || canceled.abort(signal.reason));
       using scope = new AbortScope([canceled.signal, this.#closing.signal]);
       return await runJointly(tasks, { connect: this.#options.connect, onRound, signal: scope.signal });
     };
     const reports = await untilAborted(this.#track(run()), signal).catch(
       (cause) => {
+        const mayCommit = round >= (signal.aborted ? STAGED_ROUND : OFFERED_ROUND);
         if (!mayCommit || (cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
         const message = `Cannot follow the restore to its end (${reasonOf(cause)}): ` +
           "the nodes complete it for all volumes or for none, which `hypercore apps` will show";

@@ -175,7 +175,7 @@ Deno.test("all volumes are restored or none, at whichever step a holder dies", a
       const killed = at.killAt("n2", step);
       await assert.rejects(
         at.restore(),
-        step === "fill" ? /: Cannot reach node "n2"$/ : /for all volumes or for none/,
+        isDecided ? /for all volumes or for none/ : /: Cannot reach node "n2"$/,
       );
       await killed;
       if (isDecided) assert.notEqual(await at.textsOn("n1"), "new");

@@ -62,15 +62,15 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
   // The agent of the database dies after it has prepared the restore, while the other node still stops the client.
   const interrupted = n3.cli(["restore", "till"]);
   const dir = `${n1.dataDir}/volumes`;
-  await cluster.until(
-    "n1 is prepared",
-    () => Deno.readDirSync(dir).some(({ name }) => existsSync(`${dir}/${name}/.prepared.json`)),
-  );
+  const isPrepared = () =>
+    Deno.readDirSync(dir).some(({ name }) => existsSync(`${dir}/${name}/.prepared.json`));
+  await cluster.until("n1 is prepared", isPrepared);
   await cluster.until("n2 stops the client", () => existsSync(`${receipts}/stopping`));
   await n1.end("SIGKILL");
-  assert.match((await interrupted).err, /for all volumes or for none/);
-  await mayStop();
   await n1.run();
+  await cluster.until("n1 has withdrawn from the restore", () => !isPrepared());
+  await mayStop();
+  assert.match((await interrupted).err, /node "n1"/);
   await cluster.isWhole();
   await cluster.until("both services run with their former data", async () => {
     const { status, services } = JSON.parse(await n2.ok("apps", "till", "--json"));
