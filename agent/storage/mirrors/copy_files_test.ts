@@ -11,7 +11,9 @@ Deno.test("a node whose mirrors have all ports takes no further one; a holder ne
     create: () => Promise.resolve(),
     mirror: { state: () => Promise.resolve({ kind: held.has(id) ? "closed" : "open" } as const) },
   });
-  const files = await CopyFiles.open(fake<CopyFilesOptions>({ blocks: { copy }, store: { dir } }));
+  const files = await CopyFiles.open(
+    fake<CopyFilesOptions>({ blocks: { copy, active: () => Promise.resolve([]) }, store: { dir } }),
+  );
   for (const n of EXPORT_PORTS.keys()) {
     await files.create({ id: idOf(n), volumeId: idOf(n), generation: 1, epoch: 1 }, { sizeBytes: 1 });
   }

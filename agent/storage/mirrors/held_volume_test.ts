@@ -13,6 +13,7 @@ Deno.test("a holder with a bad disk seldom retries its mount, but at once when t
   const held = new HeldVolume(
     fake<MirrorContext>({
       nodeId: "a",
+      directories: { reserved: new Map() },
       nodes: { canStore: () => canStore },
       registers: { records: { get: () => value } },
       files: { has: () => Promise.reject(new Error("input/output error")) },

@@ -10,7 +10,7 @@ import { copiesOf, growsByItself, minCopiesOf, stagedOf } from "../volumes/core/
 import type { MirrorCopy, Mirroring, Register } from "../volumes/core/register.ts";
 import type { DiskImage } from "../volumes/core/restore_steps.ts";
 import type { ImageRestores } from "../volumes/mirrored_volumes.ts";
-import type { VolumeContent } from "../volumes/restores.ts";
+import type { VolumeContent } from "../volumes/volume_content.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { imageIn } from "./copy_files.ts";

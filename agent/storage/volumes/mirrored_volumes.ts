@@ -5,7 +5,7 @@ import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import type { MirrorCopy, Mirroring, Register } from "./core/register.ts";
 import type { DiskImage } from "./core/restore_steps.ts";
-import type { VolumeContent } from "./restores.ts";
+import type { VolumeContent } from "./volume_content.ts";
 
 /** What a workload asks of its volumes. */
 export interface MirrorRequest {

@@ -18,7 +18,7 @@ import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloa
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
-import { createCopy, restoreNotice, Restores, type VolumeContent } from "./restores.ts";
+import { createCopy, restoreNotice, Restores } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
@@ -27,6 +27,7 @@ import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
+import type { VolumeContent } from "./volume_content.ts";
 
 /** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
 const REPLACED_KEPT_MS = 7 * 86_400_000;

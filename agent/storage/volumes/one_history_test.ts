@@ -5,6 +5,8 @@ import { abandon, nextCopy } from "./core/epochs.ts";
 import type { Restore } from "./restores.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
+import { withImage } from "./core/restore_steps.ts";
+import { copiesOf } from "./core/mirroring.ts";
 
 const PG: ContainerMount[] = [{ type: "volume", name: "pg", target: "/data", isReadOnly: false }];
 const { signal } = new AbortController();
@@ -95,6 +97,16 @@ Deno.test("a failover whose workload does not start gives the volume back", asyn
   await n1.volumes.requireCurrent(PG);
   const { restoredAtMs, replacedUntilMs } = registerOn(n1);
   assert.deepEqual([await textsOn(n1), restoredAtMs, replacedUntilMs], ["pg=first", 0, 0]);
+});
+
+Deno.test("a disk image that is given back is the volume's copy again", async () => {
+  await using at = await scene();
+  await at.stop("n1");
+  await at.n2.registers.change(registerOn(at.n2), (value) => withImage(value, { sizeBytes: 1, mirrors: [] }));
+  const backup = backupFor(at.n2);
+  await at.n2.volumes.restores.failOver([backup], () => {});
+  await at.n2.volumes.restores.giveBack([backup.register], () => false);
+  assert.deepEqual(copiesOf(registerOn(at.n2)).map(({ id }) => id), [backup.register.copyId]);
 });
 
 Deno.test("a restored copy that any workload has used is not given back", async () => {

@@ -6,14 +6,7 @@ import type { Mirroring, Register, Update } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 import { type DiskImage, withImage } from "./core/restore_steps.ts";
-
-/** The data of a volume that is about to be created. */
-export interface VolumeContent extends Pick<StoredVolume, "workload" | "target"> {
-  /** Space that the data needs, if it is known. */
-  sizeBytes?: number;
-  /** Writes the data to the subdirectory `data` of a directory. That may be a mount point already; `signal` aborts if its mount fails. */
-  fill: (dir: string, signal?: AbortSignal) => Promise<void>;
-}
+import type { VolumeContent } from "./volume_content.ts";
 
 /** A backup from which to restore a volume. */
 export interface Restore {

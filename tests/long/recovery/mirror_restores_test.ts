@@ -27,7 +27,8 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   await using stack = new AsyncDisposableStack();
   const { copyFiles } = MemoryHolder.prototype;
   stack.defer(() => void (MemoryHolder.prototype.copyFiles = copyFiles));
-  MemoryHolder.prototype.copyFiles = () => assert.fail("restored files are copied a second time");
+  const forbidden = MemoryHolder.prototype.copyFiles = () =>
+    assert.fail("restored files are copied a second time");
   const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const { recoveryKey } = await cli(holder, `offsite set ${target}`);
   await cli(holder, `volume set ${VOLUME} --min-copies 2`);
@@ -102,7 +103,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
 
   await t.step("`node lost` restores it into an image when all its copies are gone", async () => {
     await using lost = new MirroredShop();
+    MemoryHolder.prototype.copyFiles = copyFiles;
     const { holder, mirror, voter } = await lost.start();
+    MemoryHolder.prototype.copyFiles = forbidden;
     await lost.commit(holder, "saved");
     await cli(holder, `offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
     await cli(holder, "offsite backup");
