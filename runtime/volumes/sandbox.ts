@@ -84,9 +84,10 @@ export function sandboxed(
   ];
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
   const args = [...namespaces, "--", "sh", "-c", ENTER, cwd, ...mounts, "--", program, ...command.args];
-  if (opened === undefined) return { program: "unshare", args };
   // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
-  return { program: "env", args: [`--chdir=${opened.path}`, "unshare", ...args] };
+  const enter = opened === undefined ? [] : ["env", `--chdir=${opened.path}`];
+  // The copy of a killed agent must not go on writing beside that of the next one.
+  return { program: "setpriv", args: ["--pdeathsig", "KILL", ...enter, "unshare", ...args] };
 }
 
 /** Kills the {@linkcode sandboxed} programs that have a file system mounted, also those of an earlier agent. `device` is `MAJOR:MINOR`. */

@@ -15,7 +15,7 @@ export interface Write {
   expected(version: number): string;
 }
 
-const BASE_IMAGE = "test/base:1";
+export const BASE_IMAGE = "test/base:1";
 const RUN = ["run", "--rm", "--cpu", "0.5", "--mem", "64"];
 const PRINT_DATA = "cat /data/* | sha256sum";
 
