@@ -35,7 +35,7 @@ export async function planCopyRecord(
   };
   return [{
     paragraph: { text: formatLines(deleted), needsConsent: false },
-    async prepare({ interrupt }) {
+    async record(interrupt) {
       const signal = AbortSignal.any([held.signal, interrupt.signal]);
       const stream = client.beginCopy(request, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
       sources.copyId = (await stream.next().catch(api.failure(action, interrupt))).value.copyId;

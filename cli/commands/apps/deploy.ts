@@ -158,7 +158,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
     );
   }
   const changesData = seeds.length + builds.length + (options.overwrite?.length ?? 0) > 0 ||
-    tasks.some(({ stop, fill }) => stop ?? fill);
+    tasks.some(({ record, stop, fill }) => record ?? stop ?? fill);
   const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
   if (!isValidated && !changesData && keptFiles.length === 0) return;
   using interrupt = untilInterrupted(io);
@@ -177,6 +177,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   for (const task of tasks) await task.check?.({ interrupt, volumeNodes, room });
   if (builds.length > 0 && !isDryRun) await build(builds, preparation);
   if (tasks.some(({ stopsServices }) => stopsServices)) await validate(preparation, { onlyConverts: true });
+  for (const task of tasks) await task.record?.(interrupt);
   for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);
   for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });

@@ -62,6 +62,8 @@ export interface DeployTask {
   accept?(): Promise<void>;
   /** Throws for what cannot work on the nodes that the agent plans. The only method that a dry run calls too. */
   check?(filling: Filling & { room: Room }): Promise<void>;
+  /** Tells the cluster which volumes the following steps fill. */
+  record?(interrupt: Interrupt): Promise<void>;
   /** Does what takes long and needs no downtime, after the builds. */
   prepare?(filling: Filling): Promise<void>;
   /** Stops what writes the data. */
