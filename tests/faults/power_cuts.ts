@@ -28,14 +28,15 @@ const LATEST = 1.3;
 const LOG_CHARACTERS = 10_000;
 
 /**
- * `deno task power-cuts [--path short|fast] [--catch-ups] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
- * both paths, after cutting that of an agent. `--catch-ups` selects only the cuts during catch-ups.
+ * `deno task power-cuts [--path short|fast] [--catch-ups] [--snapshots] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
+ * both paths, after cutting that of an agent. `--catch-ups` and `--snapshots` select only the cuts during those.
  * Exits with 1 if anything confirmed is missing or damaged. Needs root.
  */
 async function main(): Promise<void> {
   const { values } = parseArgs({
     options: {
       "catch-ups": { type: "boolean" },
+      snapshots: { type: "boolean" },
       path: { type: "string" },
       cuts: { type: "string" },
       seed: { type: "string" },
@@ -50,17 +51,25 @@ async function main(): Promise<void> {
   }
   console.log(`seed ${seed}`);
   const series = { cuts, seed, signal: stopSignal() };
-  if (!values["catch-ups"]) {
+  const runsAll = !values["catch-ups"] && !values.snapshots;
+  if (runsAll) {
     if (values.path === undefined) await cutAgent(series);
     for (const path of paths) await cutMirrors(path, series);
     for (const path of paths) await cutHolders(path, series);
   }
-  for (const path of paths) await cutCatchUps(path, series);
+  for (const path of paths) {
+    if (runsAll || values["catch-ups"]) await cutCatchUps(path, series);
+    if (values.snapshots) await cutMirrors(path, series, { hasSnapshots: true });
+  }
   series.signal.throwIfAborted();
 }
 
 /** Runs the control, and then random plans until enough cuts were on this path. Each has the next seed. */
-async function cutMirrors(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
+async function cutMirrors(
+  path: PathName,
+  { cuts, seed, signal }: Series,
+  { hasSnapshots = false } = {},
+): Promise<void> {
   const control = await cutPower({ ...plainPlan(path, seed), isControl: true });
   const losses = control.lost.map(({ length }) => length);
   console.log(
@@ -73,6 +82,7 @@ async function cutMirrors(path: PathName, { cuts, seed, signal }: Series): Promi
   while (totals.onPath < cuts) {
     signal.throwIfAborted();
     const plan = randomPlan(path, seed + totals.all++);
+    plan.hasSnapshots ||= hasSnapshots;
     console.log(`cut ${totals.all}: ${JSON.stringify(plan)}`);
     const result = await cutPower(plan);
     console.log(`  ${result.path} path, ${result.confirmed} confirmed records, ${result.trims} trims`);
