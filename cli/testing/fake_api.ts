@@ -9,6 +9,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { BeaconService } from "../../proto/gen/hypercore/v1/beacon_pb.ts";
+import { BackupFileService } from "../../proto/gen/hypercore/v1/backup_files_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { HistoryService } from "../../proto/gen/hypercore/v1/history_pb.ts";
@@ -46,6 +47,7 @@ export interface FakeApi {
   volumes?: Partial<ServiceImpl<typeof VolumeService>>;
   stats?: Partial<ServiceImpl<typeof StatsService>>;
   backups?: Partial<ServiceImpl<typeof BackupService>>;
+  backupFiles?: Partial<ServiceImpl<typeof BackupFileService>>;
   files?: Partial<ServiceImpl<typeof FileService>>;
   schedules?: Partial<ServiceImpl<typeof ScheduleService>>;
   apps?: Partial<ServiceImpl<typeof AppService>>;
@@ -79,6 +81,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(VolumeService, fake.volumes ?? {});
       router.service(StatsService, fake.stats ?? {});
       router.service(BackupService, fake.backups ?? {});
+      router.service(BackupFileService, fake.backupFiles ?? {});
       router.service(FileService, fake.files ?? {});
       router.service(ScheduleService, fake.schedules ?? {});
       router.service(AppService, {

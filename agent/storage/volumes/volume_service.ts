@@ -15,7 +15,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
-import { packFiles, unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { isAnonymous, isOfSlot, isVolumeName } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -36,6 +36,7 @@ import {
 import { reachOf } from "./core/node_reach.ts";
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
+import { VolumeExports, type VolumeExportsOptions } from "./volume_export.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
@@ -56,7 +57,7 @@ export interface LocalVolumesOptions {
   nodeId: string;
   nodeName: string;
   core: { nodes(): readonly KnownNode[] };
-  manager: UsedVolumes;
+  manager: UsedVolumes & VolumeExportsOptions["manager"];
   volumes: Pick<
     NodeVolumes,
     "create" | "checkRoom" | "requireRoom" | "giveUp" | "restores" | "copies" | "operations" | "store"
@@ -226,8 +227,12 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const nodes = volumes.map(({ node }) => node).join(" and ");
       throw refusal(action, name, `${nodes} each have a volume with this name; choose with --node`);
     }
-    const [{ node, nodeId }] = volumes;
-    return { node, live: core.nodes().find((each) => each.id === nodeId && each.life === "live") };
+    const [{ node, nodeId, usedBy }] = volumes;
+    return {
+      node,
+      isUsed: usedBy !== "",
+      live: core.nodes().find((each) => each.id === nodeId && each.life === "live"),
+    };
   };
   return {
     ...clusterArchives(options, { local, find }),
@@ -317,23 +322,12 @@ type Archives = Pick<ServiceImpl<typeof VolumeService>, "export" | "import">;
 /** Returns the methods that export and import volumes of this node. */
 function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Archives {
   const slots = new Slots("volume archives", MAX_ARCHIVES);
+  const exports = new VolumeExports({ manager, volumes });
   return {
-    async *export({ name }, context) {
+    async *export({ name, fromSnapshot }, context) {
       using _slot = slots.take(slotHolder(context));
-      const { signal } = context;
-      const volume = (await manager.volumes()).find((each) => each.name === name);
-      if (volume?.path === undefined) {
-        throw refusal("export", name, volume?.mirror?.problem ?? "its data is missing");
-      }
-      if (volume.usedBy !== undefined) {
-        throw refusal("export", name, `workload ${volume.usedBy} is using it; stop it first`);
-      }
-      try {
-        for await (const data of packFiles(volume.path, signal)) {
-          yield { data: data as Uint8Array<ArrayBuffer> };
-        }
-      } catch (cause) {
-        throw refusal("export", name, reasonOf(cause));
+      for await (const data of exports.archive(name, { fromSnapshot, signal: context.signal })) {
+        yield { data: data as Uint8Array<ArrayBuffer> };
       }
     },
     async import(requests, context) {
@@ -363,11 +357,11 @@ type FindVolume = (
   action: string,
   volume: { name: string; node: string },
   context: HandlerContext,
-) => Promise<{ node: string; live?: KnownNode }>;
+) => Promise<{ node: string; isUsed: boolean; live?: KnownNode }>;
 
 /**
  * Returns the methods that export and import volumes of any node. During a transfer, a distributed lock prevents workloads
- * from starting with the volume.
+ * from starting with the volume. The export of a volume in use reads a snapshot instead, so that it holds up no update or failover.
  */
 function clusterArchives(
   { view, network, locks }: ClusterVolumesOptions,
@@ -380,14 +374,15 @@ function clusterArchives(
   };
   return {
     async *export(request, context) {
-      const { node, live } = await find("export", request, context);
+      const { node, isUsed, live } = await find("export", request, context);
       if (live === undefined) throw refusal("export", request.name, `node "${node}" is unreachable`);
-      const locked = await lock("export", request.name);
+      const sent = { ...request, fromSnapshot: isUsed };
+      const locked = isUsed ? undefined : await lock("export", request.name);
       try {
-        if (live.isSelf) yield* local.export(request, context);
-        else yield* network.client(VolumeService, live.id).export(request, forwarded(context));
+        if (live.isSelf) yield* local.export(sent, context);
+        else yield* network.client(VolumeService, live.id).export(sent, forwarded(context));
       } finally {
-        await locked.release();
+        await locked?.release();
       }
     },
     async import(requests, context) {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { ConnectError } from "@connectrpc/connect";
 import { against } from "../../testing/against.ts";
 import { makeWritable } from "./cp.ts";
 
@@ -69,5 +70,41 @@ Deno.test("cp writes only the requested name, whatever the archive contains", as
     const files = { read: () => ReadableStream.from([{ data }]) };
     await against({ files }, ["cp", "web:/conf", `${dir}/target`]);
     assert.deepEqual([namesIn("target"), namesIn("outside")], [["conf"], []], name);
+    const backupFiles = { read: () => ReadableStream.from([{ backup: {} }, { data }]) };
+    await Deno.mkdir(`${dir}/empty`);
+    await against({ backupFiles }, ["cp", "--at", "latest", "web:/conf", `${dir}/empty`]);
+    assert.deepEqual(
+      [...namesIn("empty"), ...namesIn("outside")].filter((each) => each !== "conf"),
+      [],
+      name,
+    );
+    await Deno.remove(`${dir}/empty`, { recursive: true });
   }
+});
+
+Deno.test("a copy from a backup that breaks off fails, and leaves no local file", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  await Deno.writeFile(`${dir}/conf`, new Uint8Array(50_000));
+  const { stdout } = await new Deno.Command("tar", { args: ["-c", "--remove-files", "conf"], cwd: dir })
+    .output();
+  const backupFiles = {
+    async *read() {
+      yield* [{ backup: {} }, { data: stdout.subarray(0, 30_000) }];
+      throw new ConnectError("Cannot read it: a file is lost");
+    },
+  };
+  const files = {
+    stat: ({ path }: { path: string }) => ({ type: path === "/" ? "directory" : "" }),
+    write: (requests: AsyncIterable<unknown>) => Array.fromAsync(requests).then(() => ({})),
+  };
+  const copyTo = (target: string) =>
+    against({ backupFiles, files }, ["cp", "--offsite", "web:/conf", target]);
+  assert.deepEqual(await copyTo(dir), {
+    code: 1,
+    out: "",
+    err: "hypercore: Cannot read it: a file is lost\n",
+  });
+  assert.deepEqual([...Deno.readDirSync(dir)], []);
+  assert.match((await copyTo("web:/")).err, /a file is lost; if "web:\/conf" exists now, it is incomplete/);
 });

@@ -1,0 +1,109 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { counted } from "../../../runtime/lib/progress.ts";
+import { imageUsage, packFiles } from "../../../runtime/volumes/file_tools.ts";
+import { adviseSnapshots } from "../../spec/advice.ts";
+import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
+import type { VolumeSnapshots } from "./mirrored_volumes.ts";
+import type { NodeVolumes } from "./node_volumes.ts";
+
+/** Size of the end of an archive that is sent only after its snapshot was verified, bytes. It is more than tar's padding. */
+const HELD_BYTES = 16 << 10;
+
+export interface VolumeExportsOptions {
+  manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
+  volumes: Pick<NodeVolumes, "copies" | "operations">;
+}
+
+/** Writes this node's volumes as tar archives. */
+export class VolumeExports {
+  readonly #options: VolumeExportsOptions;
+  /** Names of the volumes being exported. Several exports of one could take all its snapshots, and leave none for backups. */
+  readonly #running = new Set<string>();
+
+  constructor(options: VolumeExportsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Yields the archive of a volume. It reads a snapshot if the volume is in use, or with `fromSnapshot`; otherwise the caller must keep
+   * workloads from starting. Throws `precondition`, also for a plain folder in use, and if the snapshot breaks.
+   */
+  async *archive(
+    name: string,
+    { fromSnapshot, signal }: { fromSnapshot: boolean; signal: AbortSignal },
+  ): AsyncGenerator<Uint8Array> {
+    using stack = new DisposableStack();
+    try {
+      const volume = (await this.#options.manager.volumes()).find((each) => each.name === name);
+      if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
+      if (this.#running.has(name)) throw new Error("another export of it is running");
+      stack.adopt(this.#running.add(name), (running) => running.delete(name));
+      // An unused volume needs no snapshot, so it can be rescued from a full disk.
+      if (fromSnapshot || volume.usedBy !== undefined) yield* this.#packSnapshot(volume, signal);
+      else yield* this.#pack(name, { path: volume.path, signal });
+    } catch (cause) {
+      const message = `Cannot export volume "${name.slice(0, 128)}": ${reasonOf(cause)}`;
+      throw new RuntimeError("precondition", message, { cause });
+    }
+  }
+
+  async *#packSnapshot(volume: NodeVolume, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    const { name, usedBy } = volume, { mirrors } = this.#options.volumes.copies;
+    if (mirrors === undefined || !await mirrors.hasSnapshots(name)) {
+      const user = usedBy === undefined ? "a workload" : `workload ${usedBy}`;
+      const remedy = volume.isMirrored ? "" : `, or ${adviseSnapshots(name)}`;
+      throw new Error(`${user} is using it, and it has no snapshots; stop the workload first${remedy}`);
+    }
+    await using snapshots = await mirrors.prepareSnapshots([name], signal);
+    await this.#take(volume, snapshots);
+    const path = `${await snapshots.open(name)}/data`;
+    yield* verified(this.#pack(name, { path, signal: snapshots.broken }), snapshots);
+  }
+
+  /** Takes the snapshot in a pause of the volume's workloads. */
+  async #take({ name, usedBy }: NodeVolume, snapshots: VolumeSnapshots): Promise<void> {
+    const { manager } = this.#options;
+    const users = [...manager.usersOf(name).map(({ id }) => id), usedBy ?? []].flat();
+    if (users.length === 0) return await snapshots.take(snapshots.broken);
+    await manager.whilePaused(users, async (limit) => {
+      using scope = new AbortScope([limit, snapshots.broken]);
+      await snapshots.take(scope.signal);
+    });
+  }
+
+  async *#pack(
+    name: string,
+    { path, signal }: { path: string; signal: AbortSignal },
+  ): AsyncGenerator<Uint8Array> {
+    // To measure a plain folder would visit each file once more.
+    const totalBytes = (await imageUsage(path))?.bytes;
+    using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
+    yield* counted(packFiles(path, signal), operation.report);
+  }
+}
+
+/** Passes on the archive of a snapshot, but its end only if the snapshot is intact. tar can read a broken one without an error. */
+async function* verified(
+  archive: AsyncIterable<Uint8Array>,
+  snapshots: VolumeSnapshots,
+): AsyncGenerator<Uint8Array> {
+  const held: Uint8Array[] = [];
+  let heldBytes = 0;
+  try {
+    for await (const data of archive) {
+      held.push(data);
+      heldBytes += data.length;
+      while (heldBytes - held[0].length >= HELD_BYTES) {
+        heldBytes -= held[0].length;
+        yield held.shift()!;
+      }
+    }
+  } catch (error) {
+    // The errors of tar do not name the cause.
+    await snapshots.verify();
+    throw error;
+  }
+  await snapshots.verify();
+  yield* held;
+}
