@@ -82,8 +82,8 @@ export interface MirrorStatus {
   problem?: string;
   /** Error messages of failing repairs, conversions and comparisons. */
   warnings: string[];
-  /** Progress of the copies that catch up, by their id. `ratio` is the share of `totalBytes` that is done. */
-  progress: ReadonlyMap<string, { ratio: number; totalBytes: number }>;
+  /** Progress of the copies that catch up, from 0 to 1, by their id. */
+  progress: ReadonlyMap<string, number>;
   /** How its writes reach the copies, and why; absent without a mount. */
   dataPath?: { kind: string; reason: string };
 }

@@ -139,7 +139,7 @@ export interface Holder {
    */
   fetch(
     peer: Peer,
-    options: { isOutdated: boolean } & Pick<PassOptions, "onProgress" | "signal">,
+    options: { isOutdated: boolean } & Pick<PassOptions, "dataBytes" | "onProgress" | "signal">,
   ): Promise<void>;
   /**
    * Keeps the {@linkcode RecentWrites} of two or more served peers known and few. They must be in sync. Call it every few seconds; it

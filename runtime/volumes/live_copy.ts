@@ -109,9 +109,12 @@ export class LiveCopy implements Disposable {
     });
     await changed.read(list, start).finally(() => list.return(undefined));
     await changed.distrust(this.#target, signal);
-    const onBytes = (doneBytes: number) =>
-      this.#onProgress?.({ doneBytes, ...sinceMs > 0 && { totalBytes: 0 } });
+    let doneBytes = 0;
+    const onBytes = (bytes: number) =>
+      this.#onProgress?.({ doneBytes: doneBytes = bytes, ...sinceMs > 0 && { totalBytes: 0 } });
     const code = await this.#rsync(["--delete", "--info=progress2"], { accepted, onBytes, signal });
+    // The expected total counts whole blocks and folders, so it would leave a rest.
+    if (doneBytes > 0) this.#onProgress?.({ doneBytes, totalBytes: doneBytes });
     return [0, VANISHED].includes(code) && changed.isComplete;
   }
 

@@ -94,7 +94,7 @@ export class HeldVolume {
     return {
       problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
-      progress: filling ? new Map([[filling.mirror.id, filling]]) : repairs.progress,
+      progress: filling ? new Map([[filling.mirror.id, filling.ratio]]) : repairs.progress,
       dataPath: mount.dataPath,
     };
   }

@@ -50,7 +50,7 @@ export function registerMetrics(
     ({ mount, repairs }) =>
       copiesOf(mount.value).map(({ id, nodeName }) => ({
         copy: nodeName,
-        value: repairs.progress.get(id)?.ratio,
+        value: repairs.progress.get(id),
       })),
   );
   gauge(

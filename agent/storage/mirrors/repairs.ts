@@ -51,7 +51,7 @@ interface Plan {
 /** Keeps the wanted number of a mounted volume's copies in sync: adds copies, lets them catch up, compares and removes them. */
 export class Repairs {
   /** Progress of the copies that catch up, by their id; see `MirrorStatus`. */
-  readonly progress = new Map<string, { ratio: number; totalBytes: number }>();
+  readonly progress = new Map<string, number>();
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
   /** Times since which copies are not in sync, by their id. All times are of a monotonic clock, in milliseconds. */
@@ -182,9 +182,20 @@ export class Repairs {
     const mirrors = mirrorsInSync(mount.value);
     if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
     using scope = mount.whileOpen(signal);
-    const pass = { ...this.#pace, signal: scope.signal };
+    const { allocatedBytes: totalBytes } = await mount.copy.usage();
     const differences = new Map<string, number[]>();
     for (const mirror of mirrors) {
+      using operation = this.#context.operations.begin(name, {
+        kind: "comparison",
+        node: mirror.nodeName,
+        totalBytes,
+      });
+      const pass = {
+        ...this.#pace,
+        dataBytes: totalBytes,
+        onProgress: operation.report,
+        signal: scope.signal,
+      };
       differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
     }
     const { outvoted, undecided } = verdictOf(differences);
@@ -356,6 +367,7 @@ export class Repairs {
     }
     const { allocatedBytes: dataBytes } = await mount.copy.usage();
     await this.#context.nodes.requireRoom(copy, { dataBytes, signal: scope.signal });
+    using operation = this.#context.operations.begin(mount.name, { kind: "catch-up", node: copy.nodeName });
     // The data path may still have the copy, after a change of the register that was interrupted.
     await mount.dropFailedMirrors();
     let lackingBytes = Infinity;
@@ -365,7 +377,8 @@ export class Repairs {
         bytesPerSecond: CATCH_UP_BYTES_PER_SECOND,
         dataBytes,
         onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
-          this.progress.set(copy.id, { ratio: doneBytes / Math.max(1, totalBytes), totalBytes });
+          operation.report({ doneBytes, totalBytes });
+          this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes));
           lackingBytes = leftBytes;
           while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
             await sleep(POLL_MS, scope.signal);

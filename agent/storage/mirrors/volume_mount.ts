@@ -59,7 +59,7 @@ export class VolumeMount {
   readonly primary: Primary;
   readonly directory: VolumeDirectory;
   /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
-  filling: { mirror: MirrorCopy; ratio: number; totalBytes: number; canceled: AbortController } | undefined;
+  filling: { mirror: MirrorCopy; ratio: number; canceled: AbortController } | undefined;
   /** The mirror whose data this copy gets before the mount. `sinceMs` is monotonic. */
   fetching: { mirror: MirrorCopy; sinceMs: number; canceled: AbortController } | undefined;
   /** Set while the volume is mounted. Its reason names the node of the mirror that it is about. */
@@ -425,7 +425,14 @@ export class VolumeMount {
     this.fetching = { mirror, sinceMs: performance.now(), canceled: new AbortController() };
     using scope = new AbortScope([signal, this.fetching.canceled.signal]);
     try {
-      await this.copy.holder.fetch(this.peer(mirror), { isOutdated, signal: scope.signal });
+      using operation = this.#context.operations.begin(this.name, { kind: "catch-up" });
+      const { allocatedBytes: dataBytes } = await this.copy.usage();
+      await this.copy.holder.fetch(this.peer(mirror), {
+        isOutdated,
+        dataBytes,
+        onProgress: operation.report,
+        signal: scope.signal,
+      });
     } finally {
       this.fetching = undefined;
     }
@@ -451,7 +458,8 @@ export class VolumeMount {
   /** Makes a mirror equal, however long that takes. A change of `min_copies` ends it. */
   async #fill(mirror: MirrorCopy): Promise<void> {
     const minCopies = minCopiesOf(this.value), canceled = new AbortController();
-    const filling = this.filling = { mirror, ratio: 0, totalBytes: 0, canceled };
+    using operation = this.#context.operations.begin(this.name, { kind: "catch-up", node: mirror.nodeName });
+    const filling = this.filling = { mirror, ratio: 0, canceled };
     using scope = new AbortScope([this.#context.signal, canceled.signal]);
     try {
       const { allocatedBytes: dataBytes } = await this.copy.usage();
@@ -466,7 +474,7 @@ export class VolumeMount {
         dataBytes,
         onProgress: ({ doneBytes, totalBytes }) => {
           filling.ratio = doneBytes / Math.max(1, totalBytes);
-          filling.totalBytes = totalBytes;
+          operation.report({ doneBytes, totalBytes });
           if (minCopiesOf(this.value) !== minCopies) {
             canceled.abort(this.#unavailable("its min_copies has changed"));
           }

@@ -291,7 +291,7 @@ function mirrorFields(
     copies: (isMirrored(register) ? copies : []).map((copy) => ({
       node: copy.nodeName,
       state: mirrorState(copy, { register, reach }),
-      progress: status?.progress.get(copy.id)?.ratio,
+      progress: status?.progress.get(copy.id),
       nodeId: copy.nodeId,
     })),
     warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],

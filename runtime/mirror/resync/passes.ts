@@ -67,7 +67,11 @@ async function copyDifferences(
 /** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */
 export async function compare(peer: Peer, front: FrontEnd, options: Options): Promise<number[]> {
   const { signal } = options, pace = pacer(options), found: number[] = [];
+  let doneBytes = 0;
   for await (const { blocks, differing, readCount } of compareParts(peer, options)) {
+    doneBytes += readCount * BLOCK_BYTES;
+    const totalBytes = Math.max(doneBytes, options.dataBytes ?? 0);
+    await options.onProgress?.({ doneBytes, totalBytes, leftBytes: totalBytes - doneBytes });
     if (readCount > 0) await pace(readCount * BLOCK_BYTES);
     if (differing.length === 0) continue;
     const bitmap = await front.addBitmap(`compare-${peer.id}`, { signal });
