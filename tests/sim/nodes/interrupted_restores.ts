@@ -36,7 +36,8 @@ export async function interruptRestores(world: World): Promise<void> {
       await scheduler.passEvents(between(0, count > 1 ? EXCHANGE_EVENTS : COPY_EVENTS));
       await interrupt(world, shuffled([holder, ...world.machines])[0]);
     }
-    await world.heal();
+    // A holder with a full disk moves its workloads away.
+    await world.heal({ allowsExtraCopy: true });
     await world.until("the restore has left nothing behind", () => world.machines.every(isTidy));
     const isRestored = world.database.restoredAtMs === atMs;
     record("world", isRestored ? "the data is restored" : "the data is unchanged");
