@@ -1,7 +1,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
-import { imageUsage, packFiles } from "../../../runtime/volumes/file_tools.ts";
+import { packFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { adviseSnapshots } from "../../spec/advice.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { VolumeSnapshots } from "./mirrored_volumes.ts";
@@ -39,26 +39,32 @@ export class VolumeExports {
       if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
       if (this.#running.has(name)) throw new Error("another export of it is running");
       stack.adopt(this.#running.add(name), (running) => running.delete(name));
+      const needsSnapshot = fromSnapshot || volume.usedBy !== undefined;
+      if (needsSnapshot) await this.#requireSnapshots(volume);
+      const totalBytes = await volumeSize(volume.path, signal);
+      using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
       // An unused volume needs no snapshot, so it can be rescued from a full disk.
-      if (fromSnapshot || volume.usedBy !== undefined) yield* this.#packSnapshot(volume, signal);
-      else yield* this.#pack(name, { path: volume.path, signal });
+      const archive = needsSnapshot ? this.#packSnapshot(volume, signal) : packFiles(volume.path, signal);
+      yield* counted(archive, operation.report);
     } catch (cause) {
       const message = `Cannot export volume "${name.slice(0, 128)}": ${reasonOf(cause)}`;
       throw new RuntimeError("precondition", message, { cause });
     }
   }
 
+  async #requireSnapshots({ name, usedBy, isMirrored }: NodeVolume): Promise<void> {
+    if (await this.#options.volumes.copies.mirrors?.hasSnapshots(name)) return;
+    const user = usedBy === undefined ? "a workload" : `workload ${usedBy}`;
+    const remedy = isMirrored ? "" : `, or ${adviseSnapshots(name)}`;
+    throw new Error(`${user} is using it, and it has no snapshots; stop the workload first${remedy}`);
+  }
+
   async *#packSnapshot(volume: NodeVolume, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-    const { name, usedBy } = volume, { mirrors } = this.#options.volumes.copies;
-    if (mirrors === undefined || !await mirrors.hasSnapshots(name)) {
-      const user = usedBy === undefined ? "a workload" : `workload ${usedBy}`;
-      const remedy = volume.isMirrored ? "" : `, or ${adviseSnapshots(name)}`;
-      throw new Error(`${user} is using it, and it has no snapshots; stop the workload first${remedy}`);
-    }
-    await using snapshots = await mirrors.prepareSnapshots([name], signal);
+    const { name } = volume;
+    await using snapshots = await this.#options.volumes.copies.mirrors!.prepareSnapshots([name], signal);
     await this.#take(volume, snapshots);
     const path = `${await snapshots.open(name)}/data`;
-    yield* verified(this.#pack(name, { path, signal: snapshots.broken }), snapshots);
+    yield* verified(packFiles(path, snapshots.broken), snapshots);
   }
 
   /** Takes the snapshot in a pause of the volume's workloads. */
@@ -70,16 +76,6 @@ export class VolumeExports {
       using scope = new AbortScope([limit, snapshots.broken]);
       await snapshots.take(scope.signal);
     });
-  }
-
-  async *#pack(
-    name: string,
-    { path, signal }: { path: string; signal: AbortSignal },
-  ): AsyncGenerator<Uint8Array> {
-    // To measure a plain folder would visit each file once more.
-    const totalBytes = (await imageUsage(path))?.bytes;
-    using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
-    yield* counted(packFiles(path, signal), operation.report);
   }
 }
 
