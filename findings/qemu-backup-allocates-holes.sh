@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# qemu-storage-daemon 7.2.22: a request to write zeros that may unmap leaves a sparse file empty. While a backup job runs on the disk, the
-# same request allocates the whole range, although the disk has discard=unmap.
+# qemu-storage-daemon 7.2.22: a request to write zeros that may unmap leaves a sparse file empty. While a backup job runs on the file below a raw node, the
+# same request allocates the whole range, although both nodes have discard=unmap.
 #
 # Seen:  0 MiB allocated without a job, 16 MiB with one
 #
 # Needs root, Debian 12, ext4, and the libraries of qemu-system-common and qemu-utils.
 set -euo pipefail
 work=$(mktemp -d)
-trap 'cd /; [ ! -e "$work/pid" ] || kill -9 "$(cat "$work/pid")"; rm -rf "$work"' EXIT
+trap 'cd /; [ ! -e "$work/pid" ] || kill "$(cat "$work/pid")"; rm -rf "$work"' EXIT
 cd "$work"
 apt-get -qq -o APT::Sandbox::User=root download {qemu-system-common,qemu-utils}=1:7.2+dfsg-7+deb12u18+b3
 for package in ./*.deb; do dpkg -x "$package" root; done
@@ -16,10 +16,11 @@ mkfifo qmp.in
 touch qmp.out
 root/usr/bin/qemu-storage-daemon --pidfile "$work/pid" --chardev pipe,id=qmp,path=qmp --monitor qmp \
   --blockdev driver=file,node-name=disk,filename=image,discard=unmap --blockdev driver=null-co,node-name=target,size=16777216 \
-  --nbd-server addr.type=unix,addr.path=nbd --export type=nbd,id=e,node-name=disk,writable=on 2>log &
+  --blockdev driver=raw,node-name=top,file=disk,discard=unmap \
+  --nbd-server addr.type=unix,addr.path=nbd --export type=nbd,id=e,node-name=top,writable=on 2>log &
 until [ -e pid ]; do kill -0 $!; sleep 0.1; done
 allocated_by_zeros() {
-  root/usr/bin/qemu-io -f raw -c 'write -q -z -u 0 16M' 'nbd+unix:///disk?socket=nbd'
+  root/usr/bin/qemu-io -f raw -c 'write -q -z -u 0 16M' 'nbd+unix:///top?socket=nbd'
   echo $(($(stat -c %b image) / 2048))
 }
 

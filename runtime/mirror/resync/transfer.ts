@@ -14,6 +14,8 @@ import { countBlocks, takeBlocks, unite } from "./block_ranges.ts";
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
 /** Size of a slice, in windows. */
 const SLICE_WINDOWS = 12;
+/** Factor by which a window must be too small for it to grow by {@linkcode MAX_GROWTH}. Short slices understate the rate. */
+const FAR_TOO_SMALL = 1.5;
 /** Largest factor by which the window grows from one slice to the next. */
 const MAX_GROWTH = 4;
 /** Time for which blocks may queue on the link beyond a round trip, milliseconds. The workload's writes wait behind them. */
@@ -80,7 +82,8 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
       }
       const count = countBlocks(ranges), bytes = kind === "data" ? count * BLOCK_BYTES : 0;
       const fitting = Math.ceil(count * windowMs / (performance.now() - startedMs));
-      windowBlocks = Math.min(fitting, MAX_GROWTH * windowBlocks, MAX_WINDOW);
+      const isFarTooSmall = fitting > FAR_TOO_SMALL * windowBlocks + 1;
+      windowBlocks = Math.min(isFarTooSmall ? MAX_GROWTH * windowBlocks : fitting, MAX_WINDOW);
       left[kind] = rest;
       leftBytes -= bytes;
       // The disk writes one slice while the link carries the next.
