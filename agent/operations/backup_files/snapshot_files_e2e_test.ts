@@ -8,12 +8,12 @@ import { listFiles, openArchive, type Selection } from "./snapshot_files.ts";
 const { signal } = new AbortController();
 const LARGE_BYTES = 16 << 20;
 
-const CREATE = /* sh */ `mkdir -p copy 'data/a [*]/empty' data/b data/c; cd data
+const CREATE = `mkdir -p copy 'data/a [*]/empty' data/b data/c; cd data
 head -c ${LARGE_BYTES} /dev/urandom >b/large; touch "c/$(printf 'caf\\351')"; cd 'a [*]'
 head -c 300001 /dev/urandom >"é$(printf %0200d 0)"; echo secret >closed; touch nothing; ln -s /etc/passwd link; mkfifo pipe
 chown 3000000:300000 . closed; chmod 0 closed; chmod 2750 .; touch -hd 2020-01-01 . ./*; touch -d 2040-01-01 nothing`;
 const DESCRIBE =
-  /* sh */ `find . ! -type p -printf '%p %M %U:%G %T@ %l\\n' | sort; find . -type f -exec md5sum {} + | sort`;
+  `find . ! -type p -printf '%p %M %U:%G %T@ %l\\n' | sort; find . -type f -exec md5sum {} + | sort`;
 
 async function shell(script: string, cwd: string): Promise<string> {
   const { code, stdout, stderr } = await runCommand({

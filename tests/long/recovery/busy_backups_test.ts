@@ -20,13 +20,13 @@ const CONTROL_ATTEMPTS = 10;
 const COMMAND_TIMEOUT_MS = 600_000;
 
 /** Runs pgbench until /tmp/enough exists. Without the frequent checkpoints, the log would repair any copy of so small a database. */
-const LOAD = /* sh */ `echo checkpoint >/tmp/checkpoint.sql
+const LOAD = `echo checkpoint >/tmp/checkpoint.sql
 pgbench --no-vacuum --client 2 --rate 40 --time 3600 --builtin tpcb-like@5 --file /tmp/checkpoint.sql@1 &
 until [ -e /tmp/enough ]; do sleep 0.2; done
 rm /tmp/enough; kill $!`;
 
 /** Starts a restored database, and prints its number of transactions, or why it is inconsistent. */
-const CHECK = /* sh */ `test -s ${DATA}/PG_VERSION; rm ${DATA}/postmaster.pid
+const CHECK = `test -s ${DATA}/PG_VERSION; rm ${DATA}/postmaster.pid
 inconsistent() { echo "inconsistent: $*"; exit 0; }
 start-postgres -c fsync=off >/tmp/log 2>&1 &
 until psql -c select >/dev/null 2>&1; do kill -0 $! || inconsistent "$(tail -n 5 /tmp/log)"; sleep 0.2; done
@@ -37,7 +37,7 @@ sums=$(psql -Atc 'select sum(abalance) from pgbench_accounts union select sum(tb
 psql -Atc 'select count(*) from pgbench_history'`;
 
 /** Backs up the directory $1 into the repository $2, and writes that backup to the archive $3. Exit code 3 means that files have vanished. */
-const READ_LIVE = /* sh */ `export RESTIC_PASSWORD=control RESTIC_REPOSITORY="$2"
+const READ_LIVE = `export RESTIC_PASSWORD=control RESTIC_REPOSITORY="$2"
 [ -e "$2" ] || restic --no-cache init
 cd "$1"; restic --no-cache backup --force . || [ $? = 3 ]
 restic --no-cache dump latest / >"$3"`;
