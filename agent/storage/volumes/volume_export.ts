@@ -7,9 +7,6 @@ import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { VolumeSnapshots } from "./mirrored_volumes.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 
-/** Size of the end of an archive that is sent only after its snapshot was verified, bytes. It is more than tar's padding. */
-const HELD_BYTES = 16 << 10;
-
 export interface VolumeExportsOptions {
   manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
   volumes: Pick<NodeVolumes, "copies" | "operations">;
@@ -64,7 +61,12 @@ export class VolumeExports {
     await using snapshots = await this.#options.volumes.copies.mirrors!.prepareSnapshots([name], signal);
     await this.#take(volume, snapshots);
     const path = `${await snapshots.open(name)}/data`;
-    yield* verified(packFiles(path, snapshots.broken), snapshots);
+    try {
+      yield* packFiles(path, snapshots.broken);
+    } finally {
+      // tar can read a broken snapshot without an error, and its errors do not name the cause.
+      if (!signal.aborted) await snapshots.verify();
+    }
   }
 
   /** Takes the snapshot in a pause of the volume's workloads. */
@@ -77,29 +79,4 @@ export class VolumeExports {
       await snapshots.take(scope.signal);
     });
   }
-}
-
-/** Passes on the archive of a snapshot, but its end only if the snapshot is intact. tar can read a broken one without an error. */
-async function* verified(
-  archive: AsyncIterable<Uint8Array>,
-  snapshots: VolumeSnapshots,
-): AsyncGenerator<Uint8Array> {
-  const held: Uint8Array[] = [];
-  let heldBytes = 0;
-  try {
-    for await (const data of archive) {
-      held.push(data);
-      heldBytes += data.length;
-      while (heldBytes - held[0].length >= HELD_BYTES) {
-        heldBytes -= held[0].length;
-        yield held.shift()!;
-      }
-    }
-  } catch (error) {
-    // The errors of tar do not name the cause.
-    await snapshots.verify();
-    throw error;
-  }
-  await snapshots.verify();
-  yield* held;
 }

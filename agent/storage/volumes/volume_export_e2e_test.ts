@@ -50,14 +50,12 @@ Deno.test("a volume in use is exported from a snapshot", async (t) => {
     assert.equal(steps.splice(0).at(-1), "dispose");
   });
 
-  await t.step("a broken snapshot is an error, and its archive lacks the end", async () => {
+  await t.step("a broken snapshot is an error, although tar has read it", async () => {
     isIntact = false;
-    let bytes = 0;
     await assert.rejects(
-      Array.fromAsync(open("image"), ({ length }) => bytes += length),
+      Array.fromAsync(open("image")),
       /Cannot export volume "image": the disk is filling up/,
     );
-    assert(bytes < FILE_BYTES);
     assert.equal(steps.splice(0).at(-1), "dispose");
   });
 

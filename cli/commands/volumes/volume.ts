@@ -10,6 +10,7 @@ import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { writeArchive } from "../../output/archive.ts";
 import {
   formatAge,
   formatBytes,
@@ -165,10 +166,7 @@ export async function volumeExport(
   await using _progress = showProgress(api, { io, volume: name, kinds: ["export"] });
   const request = { name, node: options.node };
   try {
-    const { signal } = interrupt;
-    for await (const { data } of api.client(VolumeService).export(request, { signal, timeoutMs: 0 })) {
-      await io.out(data);
-    }
+    await writeArchive(api.client(VolumeService).export(request, interrupt.callOptions), io);
   } catch (error) {
     const action = `Cannot export volume "${name}"`;
     throw interrupt.error(action, () => apiError(action, api, error));

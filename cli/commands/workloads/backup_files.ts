@@ -15,6 +15,7 @@ import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { writeArchive } from "../../output/archive.ts";
 import { formatBytes, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { parsePlace, type Place } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
@@ -126,13 +127,7 @@ function standardOutput(name: string, io: Io): Destination {
   if (io.stdoutIsTerminal) {
     throw new UsageError("cannot write an archive to a terminal: redirect standard output to a file");
   }
-  return {
-    name,
-    needsFolder: false,
-    async write(archive) {
-      for await (const { data } of archive) await io.out(data);
-    },
-  };
+  return { name, needsFolder: false, write: (archive) => writeArchive(archive, io) };
 }
 
 /** Returns a local destination, which appears only once it is complete. `name` is that of the source. */

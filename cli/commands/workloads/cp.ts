@@ -7,6 +7,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { extract, type ExtractOptions, pack } from "../../local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { writeArchive } from "../../output/archive.ts";
 import { printable } from "../../output/mod.ts";
 import { parsePlace, type Place } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
@@ -67,10 +68,7 @@ async function download(
   async function* archive() {
     yield* api.client(FileService).read({ id, path }, { signal, timeoutMs: 0 });
   }
-  if (target === "-") {
-    for await (const { data } of archive()) await io.out(data);
-    return;
-  }
+  if (target === "-") return await writeArchive(archive(), io);
   const place = await local(localTarget(target));
   await withExtracted(archive(), { directory: place.directory, keepsOwners, signal }, async (draft) => {
     const name = lastPart(path);
