@@ -70,10 +70,10 @@ export interface ContainerEngine extends AsyncDisposable {
    * for {@linkcode KEPT_DISK_MS}.
    */
   remove(id: string, options?: { graceMs?: number; signal?: AbortSignal }): Promise<void>;
-  /** Freezes all processes of a container until {@linkcode resume}, or the end of this process. Throws `precondition` if it is not running. */
+  /** Freezes all processes of a container until {@linkcode resume}, or until this process ends or hangs. Throws `precondition` if it is not running. */
   pause(id: string, options?: { signal?: AbortSignal }): Promise<void>;
-  /** Continues a paused container. Idempotent. */
-  resume(id: string): Promise<void>;
+  /** Continues a paused container. Idempotent; `wasRunning` says that it was not paused any more. */
+  resume(id: string): Promise<{ wasRunning: boolean }>;
   /** Returns all containers, including those that are being removed, but not those that are still being created. */
   list(): Promise<ContainerInfo[]>;
   /** Returns a container. Throws `not-found`. */

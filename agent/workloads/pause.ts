@@ -18,7 +18,7 @@ export type ResumingWork = (signal: AbortSignal, resume: ResumeEarly) => Promise
 /**
  * Runs `work` while workloads and all that share their volumes are paused and their health checks are suspended. Other
  * operations on these workloads wait until `work` has ended. `work` receives a signal that aborts after {@linkcode MAX_PAUSE_MS}.
- * `onIdle` is awaited when nothing but it delays the pause. Throws `not-found`.
+ * `onIdle` is awaited when nothing but it delays the pause. Throws `not-found`, and `unavailable` if one has run too early.
  */
 export async function whilePaused(
   context: WorkloadContext,
@@ -71,7 +71,7 @@ async function pauseAll(
 ): Promise<void> {
   const { workloads, options: { engine } } = context;
   const running = ids.filter((id) => workloads.get(id)?.phase === "running");
-  const resumed = new Map<string, Promise<void>>();
+  const resumed = new Map<string, Promise<{ wasRunning: boolean }>>();
   const resumeOnce: ResumeEarly = (some) => {
     for (const id of running) if (some.includes(id) && !resumed.has(id)) resumed.set(id, resume(context, id));
     return Promise.all(resumed.values());
@@ -82,17 +82,24 @@ async function pauseAll(
   } finally {
     await resumeOnce(running);
   }
+  for (const [id, result] of resumed) {
+    if (!(await result).wasRunning) continue;
+    const reason = "it was resumed because its node's agent did not respond; try again";
+    throw new RuntimeError("unavailable", `Cannot keep workload "${id}" paused: ${reason}`);
+  }
 }
 
 /**
  * Resumes a paused workload, with retries until it succeeds. If the agent stops before that, the next agent resumes the workload.
  */
-async function resume({ options, closing }: WorkloadContext, id: string): Promise<void> {
+async function resume({ options, closing }: WorkloadContext, id: string): Promise<{ wasRunning: boolean }> {
   for (;;) {
     try {
       return await options.engine.resume(id);
     } catch (error) {
-      if (closing.signal.aborted || (error instanceof RuntimeError && error.code === "not-found")) return;
+      if (closing.signal.aborted || (error instanceof RuntimeError && error.code === "not-found")) {
+        return { wasRunning: false };
+      }
       options.log.error("cannot resume a workload yet", { id, error: reasonOf(error) });
       await new Promise<void>((resolve) => options.setTimer(resolve, RESUME_RETRY_MS));
     }

@@ -23,6 +23,13 @@ Deno.test("rule 8: a workload is paused for a limited time, and then continues",
   await assert.rejects(manager.whilePaused("000000000009", () => Promise.resolve()), /it has ended/);
 });
 
+Deno.test("work fails if its pause has ended without the agent", async () => {
+  const { manager, engine } = await startManager();
+  await using _manager = manager;
+  const { id } = await manager.spawn(request());
+  await assert.rejects(manager.whilePaused(id, () => engine.resume(id)), /Cannot keep workload ".*" paused/);
+});
+
 Deno.test("a workload that a killed agent has left paused continues when the next one starts", async () => {
   const { manager, engine, clock } = await startManager();
   const { id } = await manager.spawn(request());

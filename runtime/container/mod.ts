@@ -218,7 +218,7 @@ export class ContainerdEngine implements ContainerEngine {
     });
   }
 
-  resume(id: string): Promise<void> {
+  resume(id: string): Promise<{ wasRunning: boolean }> {
     return this.#change("resume", id, {
       work: async (signal) => {
         const { status } = await this.get(id).catch(async (error) => {
@@ -227,6 +227,7 @@ export class ContainerdEngine implements ContainerEngine {
         });
         if (status === "paused") await this.#context.client.tasks.resume({ containerId: id }, { signal });
         await this.#pauseGuards.remove(id);
+        return { wasRunning: status === "running" };
       },
     });
   }

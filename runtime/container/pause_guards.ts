@@ -1,18 +1,23 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
 
-/** Waits for the end of its input, and resumes a task. Its arguments are containerd's socket, the namespace and the container's id. */
+/** Interval at which the agent shows the guards that it runs, milliseconds. */
+const HEARTBEAT_MS = 1_000;
+/** Time without a heartbeat after which a container is resumed, seconds. */
+const SILENCE_SECONDS = 10;
+
+/** Resumes a task when its input ends or is silent. Its arguments are containerd's socket, the namespace and the container's id. */
 const GUARD = /* sh */ `trap '' HUP INT TERM
-read -r _
+while [ -n "$(timeout -s KILL ${SILENCE_SECONDS} head -c 1)" ]; do :; done
 exec ctr --address "$1" --namespace "$2" tasks resume "$3"`;
 
 /**
- * Keeps a killed agent from leaving containers paused. Each paused container has a process that reads from a pipe of the agent, and
- * resumes the container when the kernel closes that pipe. Without containerd's `ctr`, only the next agent resumes it.
+ * Keeps an agent that is killed or hangs from leaving containers paused. Each paused container has a process that reads the agent's
+ * heartbeats from a pipe, and resumes the container when they end. Without containerd's `ctr`, only an agent resumes it.
  */
 export class PauseGuards implements AsyncDisposable {
   readonly #client: Pick<ContainerdClient, "socket" | "namespace">;
-  readonly #guards = new Map<string, Deno.ChildProcess>();
+  readonly #guards = new Map<string, { process: Deno.ChildProcess; heartbeats: AsyncDisposable }>();
 
   constructor(client: Pick<ContainerdClient, "socket" | "namespace">) {
     this.#client = client;
@@ -29,7 +34,8 @@ export class PauseGuards implements AsyncDisposable {
       stdout: "null",
       stderr: "null",
     });
-    this.#guards.set(id, command.spawn());
+    const process = command.spawn();
+    this.#guards.set(id, { process, heartbeats: sendHeartbeats(process.stdin) });
   }
 
   /** Ends the guard of a container that is no longer paused, if it has one. */
@@ -37,17 +43,26 @@ export class PauseGuards implements AsyncDisposable {
     const guard = this.#guards.get(id);
     if (guard === undefined) return;
     this.#guards.delete(id);
-    killChild(guard);
-    await guard.stdin.close();
-    await guard.status;
+    killChild(guard.process);
+    await guard.heartbeats[Symbol.asyncDispose]();
+    await guard.process.status;
   }
 
   /** Lets the guards resume their containers. Does not wait for that, because containerd may hang. */
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const guard of this.#guards.values()) {
-      guard.unref();
-      await guard.stdin.close();
+    for (const { process, heartbeats } of this.#guards.values()) {
+      process.unref();
+      await heartbeats[Symbol.asyncDispose]();
     }
     this.#guards.clear();
   }
+}
+
+/** Writes to a guard's pipe until the disposal, which closes it. */
+function sendHeartbeats(pipe: WritableStream<Uint8Array>): AsyncDisposable {
+  const writer = pipe.getWriter(), beat = new TextEncoder().encode(".");
+  // The pipe breaks when the guard has ended.
+  const stop = () => clearInterval(timer);
+  const timer = setInterval(() => writer.write(beat).catch(stop), HEARTBEAT_MS);
+  return { [Symbol.asyncDispose]: () => writer.close().then(stop, stop) };
 }

@@ -187,8 +187,8 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     const { pid } = await engine.create(spec(a));
     await engine.pause(a);
     assert.equal((await engine.get(a)).status, "paused");
-    await engine.resume(a);
-    await engine.resume(a);
+    assert.deepEqual(await engine.resume(a), { wasRunning: false });
+    assert.deepEqual(await engine.resume(a), { wasRunning: true });
     const { status, pid: same } = await engine.get(a);
     assert.deepEqual([status, same], ["running", pid]);
   },

@@ -54,8 +54,7 @@ export abstract class MemoryMeasures {
     return Promise.resolve();
   }
 
-  resume(id: string): Promise<void> {
-    this.paused.delete(id);
-    return Promise.resolve();
+  resume(id: string): Promise<{ wasRunning: boolean }> {
+    return Promise.resolve({ wasRunning: !this.paused.delete(id) });
   }
 }
