@@ -155,6 +155,8 @@ export interface Holder {
   grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
   /** Reports whether the copy is mounted, and by a build that has {@linkcode prepareSnapshot}. A mount outlasts an upgrade. */
   hasSnapshots(): Promise<boolean>;
+  /** Whether a snapshot exists, which {@linkcode grow} would break. */
+  readonly isSnapshotInUse: boolean;
   /**
    * Does the slow part of a snapshot while the workload runs, and keeps flushing the volume until it is taken. Throws like a
    * {@linkcode Snapshot}, and `exhausted` beyond {@linkcode MAX_SNAPSHOTS}.

@@ -271,6 +271,10 @@ export class HolderStack implements Holder {
     return this.#fileSystem.isMounted && (await this.#front.mode())?.hasSlots === true;
   }
 
+  get isSnapshotInUse(): boolean {
+    return this.#snapshots.inUse.aborted;
+  }
+
   async prepareSnapshot(signal: AbortSignal): Promise<Snapshot> {
     if (!this.#fileSystem.isMounted) throw new RuntimeError("unavailable", SNAPSHOT_REASONS.unmount);
     return await this.#snapshots.prepare(signal);

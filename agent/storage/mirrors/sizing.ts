@@ -39,9 +39,10 @@ export class Sizing {
     const mirrors = mirrorsInSync(value), state = await mount.copy.holder.fileSystem();
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);
     if (!isComplete || state === undefined || state.isDamaged) return;
-    if (state.filledBytes < value.mirroring!.sizeBytes || !(state.growsMounted || isNearlyFull(level))) {
-      return;
-    }
+    if (state.filledBytes < value.mirroring!.sizeBytes) return;
+    // A growth that restarts the workloads, or ends a backup, waits while there is room.
+    const isHarmless = state.growsMounted && !mount.copy.holder.isSnapshotInUse;
+    if (!isHarmless && !isNearlyFull(level)) return;
     const { roomBytes } = await files.room(value.copyId);
     if (nextSize({ sizeBytes, level }, [roomBytes]) === undefined) return;
     const rooms = await Promise.all(mirrors.map(async (each) => await this.#room(each) ?? 0));

@@ -266,6 +266,10 @@ export class MemoryHolder implements Holder {
     return Promise.resolve(this.isActive);
   }
 
+  get isSnapshotInUse(): boolean {
+    return this.#snapshots.size > 0;
+  }
+
   async prepareSnapshot(signal: AbortSignal): Promise<Snapshot> {
     await this.flush(signal);
     if (!this.isActive) throw new RuntimeError("unavailable", SNAPSHOT_REASONS.unmount);

@@ -170,6 +170,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   await step("each snapshot keeps its instant through new back ends, until the unmount", async () => {
     const { holder } = b.copy, names = readdirSync(b.data).sort();
     assert.deepEqual([await a.copy.holder.hasSnapshots(), await holder.hasSnapshots()], [false, true]);
+    assert.ok(!holder.isSnapshotInUse);
     await using older = await takeSnapshot(b), newer = await holder.prepareSnapshot(signal);
     await Deno.writeTextFile(`${b.data}/written`, contentOf("written"));
     assert.deepEqual(await newer.take(signal), { isFlushed: true });
@@ -182,6 +183,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     await older[Symbol.asyncDispose]();
     assertFiles(`${await newer.open()}/data`, [...names, "written"]);
     await newer.verify();
+    assert.ok(holder.isSnapshotInUse);
 
     for (let count = 1; count < MAX_SNAPSHOTS; count++) await holder.prepareSnapshot(signal);
     await assert.rejects(holder.prepareSnapshot(signal), { code: "exhausted" });

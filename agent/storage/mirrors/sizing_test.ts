@@ -1,0 +1,35 @@
+import assert from "node:assert/strict";
+import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { NO_LIMIT, PLAIN } from "../volumes/core/mirroring.ts";
+import type { MirrorContext } from "./context.ts";
+import type { Repairs } from "./repairs.ts";
+import { Sizing } from "./sizing.ts";
+import type { VolumeMount } from "./volume_mount.ts";
+
+Deno.test("a growth waits for a snapshot, unless the volume is nearly full", async () => {
+  assert.ok(await grows({ isSnapshotInUse: false, freeShare: 0.5 }));
+  assert.ok(!await grows({ isSnapshotInUse: true, freeShare: 0.5 }));
+  assert.ok(await grows({ isSnapshotInUse: true, freeShare: 0.05 }));
+});
+
+/** Reports whether a volume grows whose disk has room for twice its size. */
+async function grows({ isSnapshotInUse, freeShare }: { isSnapshotInUse: boolean; freeShare: number }) {
+  const sizeBytes = 2 ** 30, notes: string[] = [];
+  const value = { mirroring: { ...PLAIN, sizeBytes, limitBytes: NO_LIMIT } };
+  const fileSystem = () => Promise.resolve({ filledBytes: sizeBytes, growsMounted: true });
+  const mount = fake<VolumeMount>({
+    value,
+    copy: { holder: { isSnapshotInUse, fileSystem } },
+    change: () => Promise.resolve(value),
+  });
+  const context = fake<MirrorContext>({
+    files: { room: () => Promise.resolve({ roomBytes: 2 * sizeBytes }) },
+    note: (text: string) => void notes.push(text),
+  });
+  const level = { total: { bytes: sizeBytes, inodes: 1 }, free: { bytes: freeShare * sizeBytes, inodes: 1 } };
+  await new Sizing(context, { mount, repairs: fake<Repairs>({}) }).review(
+    fake<CopyUsage>({ sizeBytes, level }),
+  );
+  return notes.length > 0;
+}
