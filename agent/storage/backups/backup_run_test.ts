@@ -104,6 +104,7 @@ async function scene() {
   return {
     n1: nodes.get("n1")!,
     n2: nodes.get("n2")!,
+    dir,
     both: scopeOf("n1", "n2"),
     steps,
     times,
@@ -224,6 +225,14 @@ Deno.test("the workload of a folder that is too large reports the remedy", async
   await assert.rejects(at.n1.lead(at.both, { signal }), PauseTooLong);
   assert.match(at.problems.n2, /hypercore volume set n2 --snapshots/);
   assert(at.steps.includes("prune n2"), "its drafts do not pile up");
+});
+
+Deno.test("a new agent reports the remedy before it tries another backup", async () => {
+  await using at = await scene();
+  await Deno.writeTextFile(`${at.dir}/n1/pause-exceeded-nodes`, "");
+  at.n1.start();
+  await until("it has planned the backups", () => "n1" in at.problems);
+  assert.match(at.problems.n1, /hypercore volume set n1 --snapshots/);
 });
 
 Deno.test("a backup whose volume has moved away says so", async () => {

@@ -14,7 +14,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
-import { PauseTooLong } from "./folder_backup.ts";
+import { earlierOverrun, PauseTooLong } from "./folder_backup.ts";
 import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_BACKUP_WAIT_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
 import { commonTimes } from "./catalog.ts";
@@ -290,11 +290,15 @@ export class Backups implements AsyncDisposable {
     const { id, workload } = scheduled;
     let newestMs: number | undefined;
     let isUrgent = false;
+    let overrun: PauseTooLong | undefined;
     try {
       const held = await manager.volumes();
       const times: number[][] = [];
       for (const { name } of scopesOf(workload).group.volumes) {
         const volume = held.find((each) => each.name === name);
+        if (volume?.path !== undefined && !volume.isMirrored) {
+          overrun ??= await earlierOverrun(name, volume.path);
+        }
         const catalogs = volume === undefined
           ? []
           : await repositories.catalogs(volume.id, this.#closing.signal);
@@ -313,7 +317,7 @@ export class Backups implements AsyncDisposable {
     if (this.#schedule.has(id)) return;
     isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
-    manager.backedUp(id, { atMs: newestMs, problem: "" });
+    manager.backedUp(id, { atMs: newestMs, problem: overrun?.message ?? "" });
   }
 
   async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {

@@ -1,3 +1,4 @@
+import { dirname } from "node:path";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, ignoreMissing, syncFileSystem } from "../../../runtime/lib/files.ts";
@@ -176,8 +177,13 @@ async function lastPass(drafts: readonly Draft[], options: FolderBackupOptions):
   }
 }
 
+/** Returns the error of the latest backup on nodes of the plain folder at `path`, if its pause was too long. */
+export async function earlierOverrun(volume: string, path: string): Promise<PauseTooLong | undefined> {
+  return await exists(overrunMark({ dir: dirname(path) }, "nodes")) ? new PauseTooLong(volume) : undefined;
+}
+
 /** Returns the path of the file that exists if a folder's latest pause was too long. It is empty, so that it fits on a full disk. */
-function overrunMark({ dir }: VolumeSource, destination: Destination): string {
+function overrunMark({ dir }: { dir: string }, destination: Destination): string {
   return `${dir}/pause-exceeded-${destination}`;
 }
 
