@@ -53,16 +53,22 @@ export class AppBackups {
   }
 
   /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
-  async backUp(name: string, signal: AbortSignal): Promise<RestorePoint & { folders: string[] }> {
+  async backUp(
+    name: string,
+    signal: AbortSignal,
+  ): Promise<RestorePoint & { folders: string[]; warnings: string[] }> {
     const action = `back up "${name}"`;
     const volumes = this.#reachable(name, action);
-    const { atMs, nodes } = await this.#options.backups.lead({ volumes, isWhole: true }, { signal });
+    const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
+      signal,
+    });
     // The holders have written where the backups are, which the next command may ask this node.
     const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId));
     await Promise.all(Array.from(holders, (id) => this.#options.recordSync.catchUpAll(id)));
     return {
       atMs,
       nodes: nodes.sort(),
+      warnings,
       volumes: volumes.map(({ name }) => name),
       folders: this.#folders(name),
     };

@@ -141,8 +141,8 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return options.imageUpdates.pull(request, optionsOf(context));
     },
     async backup({ application }, { signal }) {
-      const { folders, ...restorePoint } = await backups.backUp(application, signal);
-      return { moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) }, folders };
+      const { folders, warnings, ...restorePoint } = await backups.backUp(application, signal);
+      return { moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) }, folders, warnings };
     },
     async listBackups({ application }, { signal }) {
       const { restorePoints, unreachable } = await backups.list(application, signal);

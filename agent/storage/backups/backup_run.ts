@@ -25,6 +25,8 @@ export interface CompletedBackup {
   clockMs: number;
   /** Names of the nodes that store the backup. */
   nodes: string[];
+  /** What it may lack. */
+  warnings: string[];
 }
 
 /** Does this node's part of a backup to other nodes. */
@@ -74,6 +76,7 @@ export class BackupRuns {
     return {
       atMs: made.atMs,
       clockMs: made.clockMs,
+      warnings: made.warnings,
       nodes: [...new Set(open.flatMap(({ places }) => places.map(({ nodeName }) => nodeName)))],
     };
   }

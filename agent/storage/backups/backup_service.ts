@@ -27,8 +27,8 @@ export function localBackups(
 ): ServiceImpl<typeof BackupService> {
   return {
     async create({ volume }, { signal }) {
-      const { atMs, nodes } = await backups.backUp(volume, signal);
-      return { atMs: BigInt(atMs), nodes };
+      const { atMs, nodes, warnings } = await backups.backUp(volume, signal);
+      return { atMs: BigInt(atMs), nodes, warnings };
     },
     async restore({ volume, atMs, newName }, { signal }) {
       const options = { atMs: Number(atMs) || undefined, newName: newName || undefined, signal };

@@ -141,7 +141,8 @@ export class Backups implements AsyncDisposable {
       const reports = await runJointly(tasksOf(scope), { connect, onRound, signal });
       this.counters.completed++;
       const nodes = [...new Set(reports.flatMap(({ nodes }) => nodes))];
-      return { atMs: Number(reports[0].atMs), clockMs: Number(reports[0].clockMs), nodes };
+      const warnings = reports.flatMap(({ problems }) => problems);
+      return { atMs: Number(reports[0].atMs), clockMs: Number(reports[0].clockMs), nodes, warnings };
     } catch (error) {
       if (!signal.aborted && !(error instanceof Superseded)) this.counters.failed++;
       throw error;
@@ -159,7 +160,7 @@ export class Backups implements AsyncDisposable {
     return await this.#withLocks(names, {
       signal,
       work: async () => {
-        const { atMs, clockMs, nodes } = await this.#runs.run(task, { barrier, signal });
+        const { atMs, clockMs, nodes, warnings } = await this.#runs.run(task, { barrier, signal });
         for (const name of names) this.#urgent.delete(name);
         for (
           const { id, spec: { backup, mounts } } of new Set(names.flatMap((name) => manager.usersOf(name)))
@@ -168,7 +169,7 @@ export class Backups implements AsyncDisposable {
           manager.backedUp(id, { atMs: clockMs, problem: "" });
           this.#schedule.included({ id, everyMs: backup.everySeconds * 1000 }, clockMs);
         }
-        return { atMs: BigInt(atMs), clockMs: BigInt(clockMs), nodes };
+        return { atMs: BigInt(atMs), clockMs: BigInt(clockMs), nodes, problems: warnings };
       },
     }).catch((error) => {
       part.canceled.signal.throwIfAborted();

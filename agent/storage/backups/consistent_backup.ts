@@ -4,13 +4,13 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { bootId } from "../../../runtime/mirror/daemon.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { PauseWork, ResumeEarly } from "../../workloads/pause.ts";
-import type { VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
+import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { backUpFiles, type VolumeSource } from "./backup_pass.ts";
 import { backUpFolders, type Destination } from "./folder_backup.ts";
 import type { Participant, Report } from "./joint_run.ts";
-import { MAX_PAUSED_WAIT_MS } from "./limits.ts";
+import { MAX_PAUSED_WAIT_MS, MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 
 /**
@@ -60,6 +60,8 @@ export interface ConsistentBackup {
   clockMs: number;
   /** In the order of the requests. */
   backups: VolumeBackup[];
+  /** What they may lack. */
+  warnings: string[];
 }
 
 /**
@@ -82,7 +84,7 @@ export async function backUpConsistently(
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
     kind.push({ ...repository, volume: name, dir: path!.slice(0, -"/data".length), parent, operations });
   }
-  const { written, ...times } = await new Capture({ images, folders }, options).run();
+  const { written, ...made } = await new Capture({ images, folders }, options).run();
   // Another node can take hours longer, or fail.
   await untilAborted(options.barrier(), signal);
   for (const [i, { volume }] of requests.entries()) {
@@ -98,7 +100,7 @@ export async function backUpConsistently(
     snapshot: written.get(volume.name)!,
     mount: mounts[i],
   }));
-  return { ...times, backups };
+  return { ...made, backups };
 }
 
 /** One reading of this node's volumes. All participants pass the same barriers, whichever kinds of volumes they have. */
@@ -120,17 +122,13 @@ class Capture {
     this.#options = options;
   }
 
-  /** Returns the times, and the id of restic's snapshot by the name of each volume. */
-  async run(): Promise<{ atMs: number; clockMs: number; written: Map<string, string> }> {
-    const { volumes, restic, destination, isAlone, nowMs, signal } = this.#options;
+  /** `written` has the id of restic's snapshot by the name of each volume. */
+  async run(): Promise<Omit<ConsistentBackup, "backups"> & { written: Map<string, string> }> {
+    const { restic, destination, isAlone, nowMs, signal } = this.#options;
     const images = this.#images, folders = this.#folders;
     await using stack = new AsyncDisposableStack();
-    const onDrafted = async () => {
-      await this.#barrier();
-      if (images.length === 0) return;
-      const names = images.map(({ volume }) => volume);
-      this.#snapshots = stack.use(await volumes.copies.mirrors!.prepareSnapshots(names, signal));
-    };
+    stack.defer(() => this.#snapshots?.[Symbol.asyncDispose]());
+    const onDrafted = () => this.#barrier().then(() => this.#prepareSnapshots());
     const isUsed = (await this.#usersOf([...images, ...folders])).size > 0;
     const written = new Map<string, string>();
     if (isAlone && !isUsed && images.length === 0) {
@@ -138,7 +136,7 @@ class Capture {
       for (const folder of folders) written.set(folder.volume, await backUpFiles(folder, { restic, signal }));
       await this.#requireOnly([], folders);
     } else {
-      const whilePaused = (readFolders: PauseWork) => this.#pause(readFolders);
+      const whilePaused = (readFolders: PauseWork) => this.#pauseUntilFlushed(readFolders);
       const ids = await backUpFolders(folders, {
         restic,
         destination,
@@ -151,22 +149,44 @@ class Capture {
       folders.forEach(({ volume }, i) => written.set(volume, ids[i]));
       for (const image of images) written.set(image.volume, await this.#readSnapshot(image));
     }
-    return { atMs: this.#atMs, clockMs: this.#clockMs, written };
+    const warnings = this.#snapshots?.unflushed.map(unflushedWarning) ?? [];
+    return { atMs: this.#atMs, clockMs: this.#clockMs, written, warnings };
   }
 
-  async #pause(readFolders: PauseWork): Promise<void> {
+  /** Replaces the snapshots of an earlier attempt. */
+  async #prepareSnapshots(): Promise<void> {
+    const { volumes, signal } = this.#options, names = this.#images.map(({ volume }) => volume);
+    await this.#snapshots?.[Symbol.asyncDispose]();
+    if (names.length > 0) this.#snapshots = await volumes.copies.mirrors!.prepareSnapshots(names, signal);
+  }
+
+  async #pauseUntilFlushed(readFolders: PauseWork): Promise<void> {
+    for (let attempt = 1;; attempt++) {
+      // This barrier also keeps another node's preparations out of the time limit of the pause.
+      const mayRetry = await this.#anyRetries(this.#images.length > 0 && attempt < MAX_SNAPSHOT_ATTEMPTS);
+      if (await this.#pause(readFolders, { mayRetry })) return;
+      await this.#prepareSnapshots();
+    }
+  }
+
+  /** Returns whether the pause counts. With `mayRetry` it does not, and reads no folder, if any participant could not flush an image. */
+  async #pause(readFolders: PauseWork, { mayRetry }: { mayRetry: boolean }): Promise<boolean> {
     const { manager, signal } = this.#options;
-    // The time limit of the pause must not include another node's preparations.
-    await this.#barrier();
     const users = [...(await this.#usersOf([...this.#images, ...this.#folders])).keys()];
+    let counts = true;
     const paused = async (limit: AbortSignal, resume?: ResumeEarly) => {
       using pause = new AbortScope([limit, signal, this.#snapshots?.broken]);
       const allPaused = this.#agreeOnTime();
       allPaused.catch(() => {}); // awaited below
-      await Promise.all([
-        readFolders(pause.signal),
-        this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal }),
-      ]);
+      await this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal });
+      if (mayRetry) {
+        await inTime(allPaused, pause.signal);
+        // Only the users of folders are still paused, so without them another node may take its time.
+        const wait = this.#folders.length > 0 ? inTime : untilAborted;
+        counts = !await wait(this.#anyRetries(Boolean(this.#snapshots?.unflushed.length)), pause.signal);
+        if (!counts) return;
+      }
+      await readFolders(pause.signal);
       await inTime(allPaused, pause.signal);
       await this.#requireOnly(users, this.#folders);
     };
@@ -174,6 +194,7 @@ class Capture {
     const allIdle = (limit: AbortSignal) => untilAborted(this.#barrier(), limit);
     if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
     else await allIdle(signal).then(() => paused(signal));
+    return counts;
   }
 
   /** Takes the snapshots, and resumes those of the paused `users` that have no folder. */
@@ -188,11 +209,6 @@ class Capture {
     await this.#requireOnly(users, this.#images);
     const staying = await this.#usersOf(this.#folders);
     await resume?.(users.filter((id) => !staying.has(id)));
-    for (const volume of snapshots.unflushed) {
-      this.#options.log.info("a backup of a busy volume may lack its latest writes that were not synced", {
-        volume,
-      });
-    }
   }
 
   async #readSnapshot(image: VolumeSource): Promise<string> {
@@ -212,6 +228,11 @@ class Capture {
     const ownMs = Math.max(this.#clockMs, earliestMs);
     const reports = await this.#barrier({ atMs: BigInt(ownMs) });
     this.#atMs = Math.max(ownMs, ...reports.map(({ atMs }) => Number(atMs)));
+  }
+
+  /** A barrier that reports whether this participant or another one retries. */
+  async #anyRetries(retries: boolean): Promise<boolean> {
+    return (await this.#barrier({ retries })).some((report) => report.retries) || retries;
   }
 
   #barrier(report?: Report) {

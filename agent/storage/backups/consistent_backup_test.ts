@@ -13,6 +13,7 @@ import {
   type VolumeBackup,
 } from "./consistent_backup.ts";
 import type { Report } from "./joint_run.ts";
+import { MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
 
 const { signal } = new AbortController();
@@ -21,6 +22,9 @@ const { signal } = new AbortController();
 class Scene implements Disposable {
   steps: string[] = [];
   before: (step: string) => unknown = () => {};
+  /** The number of further snapshots that cannot be flushed, here and on another node. */
+  busy = { own: 0, other: 0 };
+  warnings: string[] = [];
   nowMs = Date.now();
   readonly broken = new AbortController();
   readonly lineage = { mountId: "first" };
@@ -34,7 +38,9 @@ class Scene implements Disposable {
     const requests = names.map((name) =>
       fake<BackupRequest>({ volume: { id: name, name, path: `${this.#dir}/${name}/data` }, files, previous })
     );
-    return (await backUpConsistently(requests, this.#options())).backups;
+    const { backups, warnings } = await backUpConsistently(requests, this.#options());
+    this.warnings = warnings;
+    return backups;
   }
 
   [Symbol.dispose](): void {
@@ -51,12 +57,12 @@ class Scene implements Disposable {
       open: () => Promise.resolve("/snapshot"),
       broken: this.broken.signal,
       verify: () => Promise.try(() => this.broken.signal.throwIfAborted()),
-      unflushed: [],
       [Symbol.asyncDispose]: () => step("release"),
     };
     const mirrors = {
       hasSnapshots: (name: string) => Promise.resolve(name === "image"),
-      prepareSnapshots: () => Promise.resolve(snapshots),
+      prepareSnapshots: () =>
+        Promise.resolve({ ...snapshots, unflushed: this.busy.own-- > 0 ? ["image"] : [] }),
     };
     return fake<ConsistentBackupOptions>({
       manager: {
@@ -78,9 +84,10 @@ class Scene implements Disposable {
           return { isComplete: true, snapshots: ["1"] };
         },
       },
-      async barrier(report?: Report) {
+      barrier: async (report?: Report) => {
         if (report?.atMs !== undefined) await step("all nodes pause");
-        return [];
+        const pauses = this.steps.filter((each) => each === "resume all").length;
+        return [{ atMs: 0n, retries: pauses < this.busy.other }];
       },
       destination: "nodes",
       nowMs: () => this.nowMs,
@@ -110,6 +117,31 @@ Deno.test("the user of an image waits for the other nodes' pause, but for no rea
     "read all of snapshot",
     "release",
   ]);
+});
+
+Deno.test("all nodes repeat a pause in which an image was not flushed, and warn at last", async () => {
+  const rows = [
+    { names: ["folder", "image"], busy: { own: 1, other: 0 }, pauses: 2, warnings: 0 },
+    { names: ["folder"], busy: { own: 0, other: 1 }, pauses: 2, warnings: 0 },
+    {
+      names: ["folder", "image"],
+      busy: { own: Infinity, other: 0 },
+      pauses: MAX_SNAPSHOT_ATTEMPTS,
+      warnings: 1,
+    },
+  ];
+  for (const { names, busy, pauses, warnings } of rows) {
+    using at = new Scene();
+    at.busy = busy;
+    await at.backUp(names);
+    const count = (step: string) => at.steps.filter((each) => each === step).length;
+    assert.deepEqual([count("resume all"), count("release"), at.warnings.length], [
+      pauses,
+      count("take"),
+      warnings,
+    ]);
+    assert(at.steps.indexOf("read changes of folder") > at.steps.lastIndexOf(`pause ${names.toReversed()}`));
+  }
 });
 
 Deno.test("a broken snapshot fails the backup with its reason, whatever restic says", async () => {

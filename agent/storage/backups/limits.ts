@@ -24,6 +24,8 @@ export const MAX_PAUSED_SILENCE_MS = 3_000;
  * then fails.
  */
 export const MAX_PAUSED_WAIT_MS = 5_000;
+/** Number of pauses in which a backup tries to flush a busy disk image. The last snapshot counts even without that, with a warning. */
+export const MAX_SNAPSHOT_ATTEMPTS = 3;
 /** Time for which a restore or the removal of a node waits for a backup of its volumes, milliseconds. The backup is then canceled. */
 export const MAX_BACKUP_WAIT_MS = 30_000;
 

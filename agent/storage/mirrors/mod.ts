@@ -220,7 +220,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store, files, registers, signal: closing }: MirrorContext,
+  { store, files, registers, note, signal: closing }: MirrorContext,
   { held, settings, images }: { held: HeldVolumes; settings: SettingsManager; images: RestoredImages },
 ): MirroredVolumes {
   const holderOf = (name: string) => {
@@ -253,7 +253,8 @@ function mirroredVolumes(
       return problems.filter((problem) => problem !== undefined);
     },
     hasSnapshots: async (name) => await holderOf(name)?.hasSnapshots() ?? false,
-    prepareSnapshots: (names, signal) => prepareSnapshots(names, { holderOf, signals: [signal, closing] }),
+    prepareSnapshots: (names, signal) =>
+      prepareSnapshots(names, { holderOf, note, signals: [signal, closing] }),
     status: (name) =>
       held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
     async closedMirrors() {

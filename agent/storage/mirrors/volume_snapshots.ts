@@ -1,19 +1,21 @@
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Holder, Snapshot } from "../../../runtime/mirror/contract.ts";
-import type { VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
+import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
 import { refusal } from "./context.ts";
 
 /** Implements `MirroredVolumes.prepareSnapshots`. `holderOf` returns the mount of a volume, if this node has one. */
 export async function prepareSnapshots(
   names: readonly string[],
-  { holderOf, signals }: {
+  { holderOf, signals, note }: {
     holderOf: (name: string) => Pick<Holder, "prepareSnapshot"> | undefined;
     /** Each of them ends the snapshots. */
     signals: readonly AbortSignal[];
+    /** Publishes an event. */
+    note: (text: string) => void;
   },
 ): Promise<VolumeSnapshots> {
-  const group = new SnapshotGroup(signals);
+  const group = new SnapshotGroup(signals, note);
   try {
     await allDone([...new Set(names)].map((name) => group.add(name, holderOf(name))));
     return group;
@@ -29,8 +31,10 @@ class SnapshotGroup implements VolumeSnapshots {
   readonly #snapshots = new Map<string, Snapshot>();
   readonly #failed = new AbortController();
   readonly #scope: AbortScope;
+  readonly #note: (text: string) => void;
 
-  constructor(signals: readonly AbortSignal[]) {
+  constructor(signals: readonly AbortSignal[], note: (text: string) => void) {
+    this.#note = note;
     this.#scope = new AbortScope([...signals, this.#failed.signal]);
   }
 
@@ -55,6 +59,7 @@ class SnapshotGroup implements VolumeSnapshots {
   }
 
   open(name: string): Promise<string> {
+    if (this.unflushed.includes(name)) this.#note(unflushedWarning(name));
     return this.#use(name, (snapshot) => snapshot.open());
   }
 

@@ -111,3 +111,9 @@ export interface VolumeSnapshots extends AsyncDisposable {
   /** Throws unless all reads so far were right. Call it after the last one, also if that has failed: its error has the reason. */
   verify(): Promise<void>;
 }
+
+/** Returns what the operator is told about a volume in {@linkcode VolumeSnapshots.unflushed}. */
+export function unflushedWarning(name: string): string {
+  return `volume "${name}" was written faster than it could be flushed, so its snapshot may lack the latest writes that were not synced, ` +
+    "as after a power cut; repeat the backup or export when it is less busy";
+}

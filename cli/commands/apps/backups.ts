@@ -15,7 +15,7 @@ type Options = ClientOptions & { json?: true };
 export async function backup(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   await using _progress = showProgress(connectApi(options, io), { io, application, kinds: BACKING_UP });
-  const { moment, folders } = await call((apps, call) => apps.backup({ application }, call), {
+  const { moment, folders, warnings } = await call((apps, call) => apps.backup({ application }, call), {
     action: `Cannot back up "${application}"`,
     options,
     io,
@@ -29,6 +29,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
   await io.err(
     formatLines(folders.map((path) => `note: ${path} is a bind mount from a node, and is not backed up`)),
   );
+  await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
   return exitCode.ok;
 }
 

@@ -108,7 +108,7 @@ export async function volumeBackup(
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: BACKING_UP });
-  const { atMs, nodes } = await api.client(BackupService).create(
+  const { atMs, nodes, warnings } = await api.client(BackupService).create(
     { volume, node: options.node },
     interrupt.callOptions,
   )
@@ -117,6 +117,7 @@ export async function volumeBackup(
   await io.out(
     options.json ? `${JSON.stringify({ volume, at, nodes })}\n` : `${at} on ${nodes.join(", ")}\n`,
   );
+  await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
   return exitCode.ok;
 }
 
