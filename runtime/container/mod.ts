@@ -50,6 +50,7 @@ import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { areApart } from "./network_modes.ts";
 import { PauseGuards } from "./pause_guards.ts";
+import { pauseTask } from "./pause_task.ts";
 import { processAgeMs } from "./processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import { renewResolvers } from "./resolver_watch.ts";
@@ -213,7 +214,7 @@ export class ContainerdEngine implements ContainerEngine {
           throw new RuntimeError("precondition", `Cannot pause container "${id}": it is not running`);
         }
         this.#pauseGuards.add(id);
-        await this.#context.client.tasks.pause({ containerId: id }, { signal });
+        await pauseTask(this.#context.client, id, { signal });
       },
     });
   }

@@ -1,0 +1,31 @@
+import type { ContainerdClient } from "../containerd/client.ts";
+import { sleep } from "../lib/async.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { retry } from "../lib/retry.ts";
+
+/** Time for which a freeze is repeated, and the delay between the attempts; milliseconds. Other containers may be paused meanwhile. */
+const [FREEZE_MS, FREEZE_AGAIN_MS] = [5_000, 20];
+
+/**
+ * Pauses a container's task. A process cannot freeze while it waits for a disk. With cgroups v1, runc then soon gives up and lets the
+ * container run, so this tries again. Throws `unavailable` if that does not help.
+ */
+export async function pauseTask(
+  { tasks }: Pick<ContainerdClient, "tasks">,
+  id: string,
+  { signal }: { signal?: AbortSignal } = {},
+): Promise<void> {
+  await retry(() => tasks.pause({ containerId: id }, { signal }), {
+    isRetryable: isBusy,
+    giveUpAfterMs: FREEZE_MS,
+    pause: () => sleep(FREEZE_AGAIN_MS, signal),
+  }).catch((cause) => {
+    if (!isBusy(cause)) throw cause;
+    const reason = "a process in it keeps waiting for a disk; try again when that is less busy";
+    throw new RuntimeError("unavailable", `Cannot pause container "${id}": ${reason}`, { cause });
+  });
+}
+
+function isBusy(error: unknown): boolean {
+  return reasonOf(error).includes("unable to freeze");
+}
