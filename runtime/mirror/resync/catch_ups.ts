@@ -30,7 +30,7 @@ import { unite } from "./block_ranges.ts";
 import { CopyJob, failing, type JobNodes } from "./copy_job.ts";
 import { extentsOf, findDifferences } from "./differences.ts";
 import { Relay, RELAY_EXPORT } from "./relay.ts";
-import { type Channel, transfer } from "./transfer.ts";
+import { type Channel, type Extents, transfer } from "./transfer.ts";
 
 /** Default interval at which a catch-up records how far it is, milliseconds. */
 const CHECKPOINT_MS = 5_000;
@@ -194,12 +194,12 @@ export class CatchUps {
       setStamp,
     };
     let recordedMs = performance.now();
-    const afterSlice = async (left: () => BlockRange[]) => {
+    const afterFlush = async ({ data, holes }: Extents) => {
       if (performance.now() - recordedMs < (this.#context.checkpointMs ?? CHECKPOINT_MS)) return;
-      await stamper.recordCatchUp(peer.id, { pending: left(), channel, signal });
+      await stamper.recordCatchUp(peer.id, { pending: unite(data, holes), channel, signal });
       recordedMs = performance.now();
     };
-    await transfer(channel, extents, { ...options, afterSlice });
+    await transfer(channel, extents, { ...options, afterFlush });
     await stamper.recordCatchUp(peer.id, { pending: [], channel, signal });
   }
 

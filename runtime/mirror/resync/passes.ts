@@ -61,7 +61,7 @@ async function copyDifferences(
     await channel.setStamp(incompleteStamp(crypto.randomUUID()));
   }
   await transfer(channel, extents, { ...options, comparedBytes });
-  if (stamp !== undefined) await channel.setStamp(stamp);
+  await (stamp === undefined ? channel.flush() : channel.setStamp(stamp));
 }
 
 /** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */

@@ -8,7 +8,7 @@ import { sleep } from "../../lib/async.ts";
 import { BLOCK_BYTES, type BlockRange, type PassOptions } from "../contract.ts";
 import type { PeerLink } from "../peer_link.ts";
 import type { Stamp } from "../stamp.ts";
-import { countBlocks, takeBlocks, unite } from "./block_ranges.ts";
+import { countBlocks, takeBlocks } from "./block_ranges.ts";
 
 /** Number of blocks in flight at first, and at most. */
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
@@ -22,6 +22,8 @@ const MAX_GROWTH = 4;
 const QUEUE_MS = 50;
 /** Factor by which a slice may exceed its planned time, and the shortest such limit in milliseconds. It is then repeated with a small window. */
 const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
+/** Amount that is copied during a flush before the transfer waits for it, bytes. It bounds the duration of the next one. */
+const MAX_UNFLUSHED_BYTES = 64 << 20;
 /** Interval at which a paused pass asks whether it may continue, milliseconds. */
 const PAUSE_MS = 100;
 
@@ -58,44 +60,62 @@ export interface Extents {
 interface Options extends PassOptions {
   /** For the progress: the data that a comparison has covered before, bytes. */
   comparedBytes?: number;
-  /** Awaited after each slice. `left` returns the blocks that are still to be copied. */
-  afterSlice?(left: () => BlockRange[]): Promise<void>;
+  /** Awaited after each flush, while the transfer goes on. `left` has all blocks that the flush has not covered. */
+  afterFlush?(left: Extents): Promise<void>;
 }
 
-/** Resolves when the extents are on the disk of the receiving copy. The holes go first, because they make room. */
+/** Resolves when the extents are copied. The caller must then flush the channel, or set a stamp. */
 export async function transfer(channel: Channel, extents: Extents, options: Options): Promise<void> {
-  const left = { ...extents }, pace = pacer(options);
-  let leftBytes = BLOCK_BYTES * countBlocks(left.data), flushed = Promise.resolve();
+  const pace = pacer(options);
+  let leftBytes = BLOCK_BYTES * countBlocks(extents.data);
   const totalBytes = Math.max(leftBytes, options.comparedBytes ?? 0);
   const report = () => options.onProgress?.({ doneBytes: totalBytes - leftBytes, totalBytes, leftBytes });
+  let flushed = Promise.resolve(), isFlushing = false, unflushedBytes = 0;
   await report();
+  try {
+    for await (const { bytes, left } of copySlices(channel, extents, options)) {
+      leftBytes -= bytes;
+      unflushedBytes += bytes;
+      // The disk writes some slices while the link carries the next ones.
+      if (!isFlushing || unflushedBytes > MAX_UNFLUSHED_BYTES) {
+        await flushed;
+        [isFlushing, unflushedBytes] = [true, 0];
+        flushed = channel.flush().then(() => options.afterFlush?.(left)).finally(() => isFlushing = false);
+        flushed.catch(() => {}); // thrown where it is awaited
+      }
+      await report();
+      await pace(bytes);
+    }
+  } finally {
+    await flushed;
+  }
+}
+
+/** Yields the size of the data in each slice that is copied, and what is left. The holes go first, because they make room. */
+async function* copySlices(
+  channel: Channel,
+  left: Extents,
+  { bytesPerSecond }: PassOptions,
+): AsyncGenerator<{ bytes: number; left: Extents }> {
+  const windowMs = 2 * channel.roundTripMs + QUEUE_MS;
+  const overrunMs = Math.max(MIN_OVERRUN_MS, OVERRUN * SLICE_WINDOWS * windowMs);
   for (const kind of ["holes", "data"] as const) {
-    const maxBlocks = kind === "data" ? Math.ceil(options.bytesPerSecond / BLOCK_BYTES) : Infinity;
+    const maxBlocks = kind === "data" ? Math.ceil(bytesPerSecond / BLOCK_BYTES) : Infinity;
     for (let windowBlocks = FIRST_WINDOW; left[kind].length > 0;) {
       const [ranges, rest] = takeBlocks(left[kind], Math.min(SLICE_WINDOWS * windowBlocks, maxBlocks));
-      const windowMs = 2 * channel.roundTripMs + QUEUE_MS, startedMs = performance.now();
-      const overrunMs = Math.max(MIN_OVERRUN_MS, OVERRUN * SLICE_WINDOWS * windowMs);
-      const limitMs = windowBlocks > FIRST_WINDOW ? overrunMs : Infinity;
+      const limitMs = windowBlocks > FIRST_WINDOW ? overrunMs : Infinity, startedMs = performance.now();
       if (!await channel.copy({ ranges, windowBlocks, limitMs })) {
         windowBlocks = FIRST_WINDOW;
         continue;
       }
-      const count = countBlocks(ranges), bytes = kind === "data" ? count * BLOCK_BYTES : 0;
-      const fitting = Math.ceil(count * windowMs / (performance.now() - startedMs));
+      const count = countBlocks(ranges),
+        fitting = Math.ceil(count * windowMs / (performance.now() - startedMs));
       const isFarTooSmall = fitting > FAR_TOO_SMALL * windowBlocks + 1;
       windowBlocks = Math.min(isFarTooSmall ? MAX_GROWTH * windowBlocks : fitting, MAX_WINDOW);
-      left[kind] = rest;
-      leftBytes -= bytes;
-      // The disk writes one slice while the link carries the next.
-      await flushed;
-      flushed = channel.flush();
-      flushed.catch(() => {}); // thrown where it is awaited
-      await options.afterSlice?.(() => unite(left.holes, left.data));
-      await report();
-      await pace(bytes);
+      left = { ...left, [kind]: rest };
+      yield { bytes: kind === "data" ? count * BLOCK_BYTES : 0, left };
     }
   }
-  await flushed;
 }
 
 /** Returns a rate limiter: a function that sleeps as long as needed after `bytes` were transferred, and while the pass is paused. */

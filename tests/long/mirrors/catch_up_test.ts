@@ -78,7 +78,7 @@ for (const path of ["short", "fast"] as const) {
     });
 
     await step("a link that is too slow ends it, and leaves nothing behind", async () => {
-      await using _limit = await limitRate(a, { to: b, rate: "5mbit" });
+      await using _limit = await limitRate(a, { to: b, rate: "2mbit" });
       await repeatUntil(assert.rejects(catchUp(), /too slow/), () => run(["dd", ...dd(file)]));
       a.restartAgent();
       await until("the relays are removed", async () => {
