@@ -44,8 +44,11 @@ export const SNAPSHOT_REASONS = {
 export interface BlockStore {
   /** Returns which program or device this node lacks to store copies, with a remedy; undefined if none. */
   lacks(): Promise<string | undefined>;
-  /** Returns a copy, which need not exist. `id` matches `[\w-]{1,64}`; `image` is the path of its file, in an existing directory. */
-  copy(id: string, image: string): BlockCopy;
+  /**
+   * Returns a copy, which need not exist. `id` matches `[\w-]{1,64}`; `image` is the path of its file, in an existing directory.
+   * With `skipsZeros`, written zeros take no space. That is for filling a new image: a database writes zeros in order to reserve space.
+   */
+  copy(id: string, image: string, options?: { skipsZeros?: boolean }): BlockCopy;
   /** Returns the ids of the copies that have daemons or mounts. */
   active(): Promise<string[]>;
   /** Ends the daemons and mounts of a copy at once, whatever they wait for. Its file can then be renamed or deleted. */

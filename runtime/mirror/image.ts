@@ -51,6 +51,8 @@ export type BlockImage = Pick<
  * O_DIRECT, because the agent's small writes could then put stale pages back.
  */
 export class Image {
+  /** Whether daemons that start from now on store written zeros as holes. */
+  skipsZeros = false;
   readonly #calls: SystemCalls;
   readonly #hashing: Semaphore;
 
@@ -65,7 +67,14 @@ export class Image {
 
   /** QEMU's description of the file, as the node `disk`. Without a lock, because a back end starts before its predecessor ends. */
   get blockdev(): object {
-    return { driver: "file", "node-name": "disk", filename: this.path, locking: "off", discard: "unmap" };
+    const file = {
+      driver: "file",
+      "node-name": "disk",
+      filename: this.path,
+      locking: "off",
+      discard: "unmap",
+    };
+    return this.skipsZeros ? { ...file, "detect-zeroes": "unmap" } : file;
   }
 
   /**

@@ -22,6 +22,17 @@ Deno.test("the block store of QEMU meets the contract", async (t) => {
   await storeContract(t, nodes);
 });
 
+Deno.test("zeros take no space in an image that skips them", async () => {
+  await using nodes = await copyNodes(1, { hasOwnDisks: false });
+  const [{ store, id, image, data }] = nodes, copy = store.copy(id, image, { skipsZeros: true });
+  await copy.create({ sizeBytes });
+  await copy.holder.mount([], { mountId: "restore", epoch: 0 });
+  await copy.holder.bind(data);
+  await Deno.writeFile(`${data}/zeros`, new Uint8Array(sizeBytes / 2));
+  assert.ok(await copy.holder.unmount());
+  assert.ok((await copy.usage()).allocatedBytes < sizeBytes / 4);
+});
+
 Deno.test("copies stay equal through faults, and no confirmed write is lost", async (t) => {
   await using nodes = await copyNodes(3, { hasOwnDisks: true });
   const [a, b, c] = nodes;

@@ -49,9 +49,10 @@ export class QemuBlockStore implements BlockStore, Disposable {
     return missingForCopies();
   }
 
-  copy(id: string, image: string): BlockCopy {
+  copy(id: string, image: string, { skipsZeros = false } = {}): BlockCopy {
     const copy = this.#copy(id);
     copy.image.path = image;
+    copy.image.skipsZeros = skipsZeros;
     return copy;
   }
 

@@ -128,7 +128,9 @@ export class CopyFiles {
   /** Returns the image in a volume's directory, which need not exist. Disposal ends its mount and daemons. */
   openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
     const { blocks } = this.#options, id = DRAFT + randomId().slice(DRAFT.length);
-    return { copy: blocks.copy(id, imageIn(dir)), [Symbol.asyncDispose]: () => blocks.abort(id) };
+    // restic fills the holes of files, and not every data path frees that space again.
+    const copy = blocks.copy(id, imageIn(dir), { skipsZeros: true });
+    return { copy, [Symbol.asyncDispose]: () => blocks.abort(id) };
   }
 
   /** Makes the image in a volume's directory the file of a copy. Does nothing if there is none. */

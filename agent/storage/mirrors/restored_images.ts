@@ -1,8 +1,8 @@
 import { formatSize } from "../../../runtime/disk_level.ts";
-import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, writeAtomically } from "../../../runtime/lib/files.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { guarded } from "../../../runtime/lib/guard.ts";
 import type { Holder } from "../../../runtime/mirror/contract.ts";
 import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
@@ -53,15 +53,20 @@ export class RestoredImages implements ImageRestores {
     await using draft = files.openDraft(dir);
     const { copy, copy: { holder } } = draft;
     await copy.create({ sizeBytes });
-    await this.#watched(holder, {
-      name,
-      async work(signal) {
-        // An epoch before the volume's history, so that the mirrors of an abandoned image do not count as diverged.
-        await holder.mount([], { mountId: randomId(), epoch: 0 });
-        await holder.bind(`${dir}/data`);
-        await content.fill(dir, signal);
-        await holder.flush(signal);
-      },
+    const check = async () => {
+      const reason = await this.#problemOf(holder).catch(reasonOf);
+      if (reason !== undefined) throw refusal(name, { action: "restore", reason });
+    };
+    await guarded(async (signal) => {
+      // An epoch before the volume's history, so that the mirrors of an abandoned image do not count as diverged.
+      await holder.mount([], { mountId: randomId(), epoch: 0 });
+      await holder.bind(`${dir}/data`);
+      await content.fill(dir, signal);
+      await holder.flush(signal);
+    }, {
+      checks: [{ everyMs: WATCH_MS, check }],
+      unblock: () => holder.abort(),
+      signal: this.#context.signal,
     });
     if (!await holder.unmount()) {
       throw refusal(name, { action: "restore", reason: "its new disk image cannot be unmounted; try again" });
@@ -130,10 +135,9 @@ export class RestoredImages implements ImageRestores {
     const { value } = this.#mountOf(name), equal: MirrorCopy[] = [], reasons: string[] = [];
     for (const mirror of mirrors) {
       const age = await askAge(this.#context, { mirror, value, shouldRetry: false });
+      const reason = age === "silent" ? "it does not answer" : "it has lost its copy";
       if (typeof age !== "string" && isSameStamp(age.stamp, stamp)) equal.push(mirror);
-      else {reasons.push(
-          `${mirror.nodeName}: ${age === "silent" ? "it does not answer" : "it has lost its copy"}`,
-        );}
+      else reasons.push(`${mirror.nodeName}: ${reason}`);
     }
     return requireEnough(equal, { register: value, reasons });
   }
@@ -202,26 +206,7 @@ export class RestoredImages implements ImageRestores {
     return requireEnough(chosen, { register, reasons });
   }
 
-  /** Runs `work` on a new image. Ends it if the disk fails or reaches its reserve, which the running workloads need. */
-  async #watched(
-    holder: Holder,
-    { name, work }: { name: string; work: (signal: AbortSignal) => Promise<void> },
-  ): Promise<void> {
-    const done = new AbortController(), failed = new AbortController();
-    using scope = new AbortScope([failed.signal, this.#context.signal]);
-    const watch = async () => {
-      while (await nextTick(WATCH_MS, done.signal)) {
-        const reason = await this.#problemOf(holder).catch(reasonOf);
-        if (reason === undefined) continue;
-        failed.abort(refusal(name, { action: "restore", reason }));
-        // A process that waits for a write ends only with the mount.
-        return await holder.abort();
-      }
-    };
-    await allDone([watch(), work(scope.signal).finally(() => done.abort())])
-      .finally(() => failed.signal.throwIfAborted());
-  }
-
+  /** Returns why a new image cannot be filled further: its disk fails, or has reached the reserve that the running workloads need. */
   async #problemOf(holder: Holder): Promise<string | undefined> {
     const { roomBytes, reserveBytes } = await this.#context.files.room();
     const full = `the disk of its node has no room beyond its reserve of ${
