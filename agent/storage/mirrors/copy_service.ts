@@ -69,6 +69,22 @@ export function copyService(
       throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
     }
   };
+  /** Flushes volumes, and resolves once the caller has all their data. Throws if that stalls. */
+  const prepareMove = async (
+    names: readonly string[],
+    { call, role }: { call: HandlerContext; role: "destination" | "successor" },
+  ) => {
+    const movePeer = callerOf(call).nodeId, { signal } = call;
+    // The first volume may be ready hours before the last.
+    using pins = new DisposableStack();
+    await Promise.all(
+      names.map((name) => held.require(name)).map(async ({ mount, repairs }) => {
+        pins.use(repairs.pinCopyOn(movePeer, role));
+        await mount.flush(signal);
+        await repairs.complete({ movePeer, signal });
+      }),
+    );
+  };
   return {
     probe: async ({ neededBytes, copyId }) => ({
       refusal: copyId === "" ? await files.refusal(neededBytes) ?? await files.portRefusal() : "",
@@ -129,15 +145,14 @@ export function copyService(
       return {};
     },
     async prepare({ names }, call) {
-      const movePeer = callerOf(call).nodeId;
-      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(movePeer, call.signal)));
+      await prepareMove(names, { call, role: "destination" });
       return {};
     },
     async release({ names }, call) {
       const movePeer = callerOf(call).nodeId;
       const check = () => requireHold(names, movePeer);
       check();
-      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(movePeer, call.signal)));
+      await prepareMove(names, { call, role: "successor" });
       // The hold can end during the flush, and the workloads then run again.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};

@@ -48,6 +48,14 @@ interface Plan {
   isChoice: boolean;
 }
 
+/** The other node of a move, which may have an extra copy. */
+interface MovePeer {
+  nodeId: string;
+  /** A destination is the `successor` once the workloads have stopped for it. */
+  role: "source" | "destination" | "successor";
+  untilMs: number;
+}
+
 /** Keeps the wanted number of a mounted volume's copies in sync: adds copies, lets them catch up, compares and removes them. */
 export class Repairs {
   /** Progress of the copies that catch up, by their id; see `MirrorStatus`. */
@@ -58,7 +66,7 @@ export class Repairs {
   readonly #behindMs = new Map<string, number>();
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
-  #movePeer: { nodeId: string; untilMs: number; isSource?: boolean } | undefined;
+  #movePeer: MovePeer | undefined;
   #reviewMs = 0;
   /** The least that each copy has lacked when a catch-up failed, by its id; bytes. */
   readonly #leastLeft = new Map<string, number>();
@@ -82,23 +90,28 @@ export class Repairs {
   }
 
   /** Lets the source or destination of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
-  keepCopyOn(nodeId: string, { isSource = false } = {}): void {
-    this.#movePeer = { nodeId, untilMs: performance.now() + MOVE_PEER_MS, isSource };
+  keepCopyOn(nodeId: string, role: MovePeer["role"]): void {
+    this.#movePeer = { nodeId, role, untilMs: performance.now() + MOVE_PEER_MS };
   }
 
-  /** Flushes the volume, and resolves once the node `movePeer` has a copy in sync. Throws if that stalls. */
-  async prepareMove(movePeer: string, signal: AbortSignal): Promise<void> {
-    this.#movePeer = { nodeId: movePeer, untilMs: Infinity };
-    await this.#mount.flush(signal).finally(() => this.keepCopyOn(movePeer));
-    await this.complete({ movePeer, signal });
+  /** Like {@linkcode keepCopyOn} for a destination, but the time begins with the disposal. */
+  pinCopyOn(nodeId: string, role: "destination" | "successor"): Disposable {
+    const pinned = this.#movePeer = { nodeId, role, untilMs: Infinity };
+    return {
+      [Symbol.dispose]: () => {
+        if (this.#movePeer === pinned) this.keepCopyOn(nodeId, "destination");
+      },
+    };
   }
 
-  /** Resolves once the node `movePeer` has a copy in sync; by default, once the configured number of copies are. Throws if repairs keep failing. */
+  /**
+   * Resolves once the pinned node `movePeer` has all data; by default, once the configured number of copies are in sync. Throws if
+   * repairs keep failing.
+   */
   async complete({ movePeer, signal }: { movePeer?: string; signal?: AbortSignal }): Promise<void> {
     this.#resetBackoff();
     for (;;) {
       const { value, name } = this.#mount;
-      if (movePeer !== undefined) this.keepCopyOn(movePeer);
       const reachable = copiesOf(value).filter(({ nodeId }) => this.#context.nodes.canStore(nodeId));
       const { wanted, copies } = value.mirroring!;
       if (movePeer === undefined ? mirrorsInSync(value).length + 1 >= wanted : isInSyncOn(value, movePeer)) {
@@ -106,6 +119,10 @@ export class Repairs {
       }
       const isAwaiting = movePeer === undefined && copies.length >= wanted && reachable.length < wanted;
       const awaited = copies.find(({ nodeId }) => nodeId === movePeer)?.id ?? PLACEMENT;
+      if (this.#awaitsStop(awaited)) return;
+      if (movePeer !== undefined && this.#movePeer?.nodeId !== movePeer) {
+        throw refusal(name, { action: "move", reason: "another move has begun" });
+      }
       const keepsFailing = this.#failures.entries().some(([key, { count }]) =>
         count >= MAX_FAILURES && (movePeer === undefined ? this.progress.size === 0 : key === awaited)
       );
@@ -123,11 +140,10 @@ export class Repairs {
 
   /** Does the repairs that are due. Catch-ups continue in the background. Calls must not overlap. Never throws. */
   async run(): Promise<void> {
-    const { name, value } = this.#mount;
     // A volume without mirrors must not depend on the node that it has left, which may be shut down next.
     if (
-      this.#movePeer?.isSource && isSingleImage(value) &&
-      this.#context.manager.usersOf(name).some(({ phase }) => phase === "running")
+      this.#movePeer?.role === "source" && isSingleImage(this.#mount.value) &&
+      this.#groupUsers().some(({ phase }) => ["running", "sleeping", "stopped"].includes(phase))
     ) {
       this.#movePeer = undefined;
     }
@@ -222,6 +238,15 @@ export class Repairs {
     const { value } = this.#mount, copies = copiesOf(value);
     return copies.length === value.mirroring?.wanted && copies.every(({ isInSync }) => isInSync) &&
       this.#failures.size === 0 && performance.now() >= (this.#movePeer?.untilMs ?? 0);
+  }
+
+  /**
+   * Reports whether a copy has caught up for the move of a volume without mirrors, whose workloads still run. It does not join yet,
+   * because writes would then wait for a majority if its node failed.
+   */
+  #awaitsStop(id: string): boolean {
+    const mount = this.#mount, role = this.#movePeer?.role ?? "destination";
+    return role === "destination" && isSingleImage(mount.value) && mount.copy.holder.hasCaughtUp(id);
   }
 
   #resetBackoff(): void {
@@ -339,9 +364,12 @@ export class Repairs {
 
   /** Returns the id of the destination of an outgoing move, or of the source of an incoming move that can still be rolled back. */
   #otherNodeOfMove(): string | undefined {
+    return this.#groupUsers().flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
+  }
+
+  #groupUsers() {
     const { groups, manager } = this.#context;
-    return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name))
-      .flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
+    return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name));
   }
 
   async #add(candidates: readonly Candidate[]): Promise<void> {
@@ -388,6 +416,10 @@ export class Repairs {
       };
       do {
         await mount.copy.holder.catchUp(mount.peer(copy), options);
+        this.#context.catchUps.end(copy.id);
+        const isListed = () => copiesOf(mount.value).some(({ id }) => id === copy.id);
+        while (isListed() && this.#awaitsStop(copy.id)) await sleep(POLL_MS, scope.signal);
+        if (!isListed()) return;
       } while (!await mount.join(copy, scope.signal));
     } catch (error) {
       // A long copy may be interrupted often. It keeps failing only if it gets no further.

@@ -142,7 +142,7 @@ export class Takeovers {
     await confirm?.();
     signal.throwIfAborted();
     await this.take(values, { isUnchanged: true });
-    for (const name of names) this.#held.require(name).repairs.keepCopyOn(from, { isSource: true });
+    for (const name of names) this.#held.require(name).repairs.keepCopyOn(from, "source");
   }
 
   /** Reports whether a workload has started with the volumes on this node, so that they stay here. */
