@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { SMALL_DATA } from "../../agent/storage/mirrors/settings.ts";
 import { copiesOf, hasImage, minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import { untilRecordsAgree } from "./nodes.ts";
@@ -47,8 +48,11 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
     for (let name = 0; name < SMALL_DATA.inodes; name++) Deno.writeTextFileSync(`${data}/${name}`, "");
     const before = ids(), seen: string[][] = [];
     const stop = holder.running.volumeRecords.listen((value) => minCopiesOf(value) === 2 && seen.push(ids()));
-    await up({ copies: 2, min_copies: 2, snapshots: true }).finally(stop);
+    await up({ copies: 2, min_copies: 2 }).finally(stop);
     assert.deepEqual(seen[0], before);
+    await up({ copies: 1 });
+    assert.match(await cli("volume list"), /blog_pg \(a disk image.*\): has snapshots/);
+    await up({ snapshots: true });
     await assert.rejects(cli("volume set blog_pg --no-snapshots"), /its workload asks for them/);
     await cli("down --volumes blog");
   });
@@ -60,6 +64,11 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
     for (const line of ["volume list", "apps shop", "check"]) {
       assert.doesNotMatch(await cli(line), /in sync|1 copies/);
     }
+  });
+
+  await step("the destination of a move need not confirm writes while it runs", async () => {
+    await second.running.network.client(CopyService, holder.identity.nodeId).prepare({ names: [VOLUME] });
+    assert.deepEqual([copiesOf(register()).length, shop.inSync(holder)], [2, [holder.name]]);
   });
 
   await step("it moves, and leaves no copy behind", async () => {

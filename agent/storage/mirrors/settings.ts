@@ -3,7 +3,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import { treeUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { imageUsage, treeUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
@@ -309,8 +309,7 @@ export class SettingsManager {
     if (names.some((name) => hasImage(groups.own(name)))) return false;
     using scope = new AbortScope([signal], { timeoutMs: OFFER_MS });
     try {
-      const { bytes, inodes } = await treeUsage(names.map((name) => store.dataPath(name)), scope.signal);
-      return bytes <= SMALL_DATA.bytes && inodes <= SMALL_DATA.inodes;
+      return isSmall(await treeUsage(names.map((name) => store.dataPath(name)), scope.signal));
     } catch (error) {
       if (signal.aborted || !scope.signal.aborted) throw error;
       return false;
@@ -327,7 +326,7 @@ export class SettingsManager {
     { mounts, copies, minCopies, filling }: MirrorRequest,
     deadline?: AbortSignal,
   ): Promise<{ changes: Map<string, MirrorSettings>; minimums: Map<string, Minimum> }> {
-    const { groups } = this.#context;
+    const { groups, store, signal } = this.#context;
     const sizes = new Map(
       mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
     );
@@ -341,11 +340,16 @@ export class SettingsManager {
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );
-    const changes = changedSettings(group, {
-      requested: copies,
-      byDefault: filling ? 1 : this.byDefault,
-      wantsSnapshots: wantsSnapshots({ mounts }),
-    });
+    const asked = { requested: copies, byDefault: filling ? 1 : this.byDefault };
+    let changes = changedSettings(group, { ...asked, wantsSnapshots: wantsSnapshots({ mounts }) });
+    const flattened = [...changes.keys()].filter((name) =>
+      hasImage(groups.own(name)) && wantsImage(this.#settingsOf(name)) && !wantsImage(changes.get(name))
+    );
+    // The workload would wait while all files are copied, so large volumes stay disk images.
+    for (const path of flattened.map((name) => store.dataPath(name))) {
+      if (await exists(path) && isSmall(await imageUsage(path) ?? await treeUsage([path], signal))) continue;
+      changes = changedSettings(group, { ...asked, wantsSnapshots: true });
+    }
     const minimums = changedMinimums(group, minCopies);
     for (const [name, { minCopies }] of minimums) {
       this.#checkMinimum(name, { minCopies, wanted: (changes.get(name) ?? this.#settingsOf(name)).wanted });
@@ -441,6 +445,10 @@ export class SettingsManager {
     const others = candidates.filter(({ id }) => id !== nodeId && !having.includes(id));
     return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);
   }
+}
+
+function isSmall({ bytes, inodes }: typeof SMALL_DATA): boolean {
+  return bytes <= SMALL_DATA.bytes && inodes <= SMALL_DATA.inodes;
 }
 
 function wantsSnapshots({ mounts }: Pick<MirrorRequest, "mounts">): boolean {

@@ -116,7 +116,7 @@ export function conversionLines(conversion: Conversion, application: string): st
       formatBytes(facts.sizeBytes)
     }) to the volume ${volume}`,
     `    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`,
-    ...own.length > 0 ? [`    stops ${[...new Set(own)].join(", ")} until it is copied`] : [],
+    ...own.length > 0 ? [`    stops ${[...new Set(own)].join(", ")} to complete the copy`] : [],
     ...mounts.map(([point, type]) =>
       `    it has files of the network mount ${point} (${type}); --exclude-folder leaves a path out`
     ),
