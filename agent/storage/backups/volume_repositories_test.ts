@@ -111,7 +111,7 @@ Deno.test("backups on a node that was replaced while it was away are kept until 
       catalog: stored.get("n3"),
     });
     const { signal } = new AbortController();
-    await repositories.add(open, { snapshot: `${atMs}`, atMs, volumes: ["pg"], signal });
+    await repositories.add(open, { snapshot: `${atMs}`, mount: "", atMs, volumes: ["pg"], signal });
     await repositories.complete(open, { keep: 3, removed: [], signal });
   }
   assert.deepEqual([...stored.keys()], ["n3"]);
