@@ -23,6 +23,8 @@ import type { OnProgress } from "../lib/progress.ts";
 const FIND_LINKS =
   /* sh */ `for path; do shift; if [ -e "$path" ] || [ -L "$path" ]; then set -- "$@" "$path"; fi; done
 [ $# = 0 ] || find "$@" ! -type d -links +1 -printf 1 -quit`;
+/** The folder without permissions that each mount of an overlayfs creates. Older kernels report no write through such a mount. */
+const OVERLAY_WORK = "work";
 
 export interface LiveCopyOptions {
   /** Absolute path of an existing directory that nothing else writes. */
@@ -70,6 +72,19 @@ export class LiveCopy implements Disposable {
       this.#watch = new ChangeWatch(this.#source.outside);
       if (!await this.#copyAll(live)) this[Symbol.dispose]();
     }
+    const overlays = [
+      "find",
+      this.#target,
+      "-name",
+      OVERLAY_WORK,
+      "-type",
+      "d",
+      "-perm",
+      "0",
+      "-print",
+      "-quit",
+    ];
+    if ((await this.#run(overlays, { signal })).output !== "") this[Symbol.dispose]();
     await syncFileSystem(this.#target, signal);
   }
 
@@ -118,9 +133,10 @@ export class LiveCopy implements Disposable {
     return [0, VANISHED].includes(code) && changed.isComplete;
   }
 
-  /** Copies only these changes. Returns false, and does nothing, if hard links tie them to other files. */
+  /** Copies only these changes. Returns false, and does nothing, if hard links tie them to other files, or an overlayfs may hide some. */
   async #copyChanges(changes: Changes, signal: AbortSignal): Promise<boolean> {
     const { inside } = this.#source, target = this.#target;
+    if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return false;
     const skipped = new Set([
       ...changes.replaced.keys(),
       ...this.#excluded.map((each) => latin1(`/${each}`)),
