@@ -224,9 +224,10 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
     for (const name of ["early", "late"]) assert.equal(await scene.sh(`md5sum </data/${name}`), sum);
     await holder.host.run("tc", "qdisc", "del", "dev", "lan0", "root");
   });
-  const [holder] = await scene.inSync(2), setSystemState = await fakeSystemd(holder, stack);
-  scene.via = holder;
+  const setSystemStates = await Promise.all(cluster.agents.map((agent) => fakeSystemd(agent, stack)));
   await scene.step(t, "a damaged file system is reported until its files are copied", async () => {
+    const [holder] = await scene.inSync(2);
+    scene.via = holder;
     await scene.sh("rm /data/early /data/late; sync -f /data");
     // All agents, because the others would take over.
     await Promise.all(cluster.agents.map((agent) => agent.end("SIGTERM")));
@@ -244,10 +245,12 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
     assert.doesNotMatch(await holder.ok("volume", "list"), /damaged/);
   });
   await step(t, "a shutdown that cannot flush ends, and says that it has used force", async () => {
+    // The mirror may have taken over after the crash.
+    const [holder] = await scene.inSync(2);
     const { length } = await Deno.readTextFile(holder.logFile);
     await scene.sh("echo unsynced >/data/last");
     await Promise.all(cluster.agents.filter((agent) => agent !== holder).map((agent) => agent.killMachine()));
-    await setSystemState("stopping");
+    await setSystemStates[cluster.agents.indexOf(holder)]("stopping");
     assert.equal(await holder.end("SIGTERM"), 0);
     assert.match((await Deno.readTextFile(holder.logFile)).slice(length), /is unmounted by force/);
   });
