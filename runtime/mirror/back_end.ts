@@ -114,7 +114,9 @@ export class BackEnds {
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
-      const guess = found === "unknown" && stalled.length > 1 && { isGuess: true as const };
+      // Around each job of a catch-up, the daemon waits for all requests, and answers no probe meanwhile.
+      const isGuess = stalled.length > 1 && (found === "unknown" || await this.#mayHaveBranch());
+      const guess = isGuess && { isGuess };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };
     }
     const fault = await this.#fault(back);
@@ -244,10 +246,13 @@ export class BackEnds {
     const fault = new Daemon(this.#context, name).fault();
     if (fault !== "EIO") return fault;
     // A quorum reports the error of its last child, so the branch of a catch-up hides that of the disk.
-    const isHidden = (await directories(this.#context.dir)).some((each) => each.startsWith(RELAY_PREFIX));
-    return isHidden && (await diskLevelOf(this.#image.path)).free.bytes < NEARLY_FULL_BYTES
+    return await this.#mayHaveBranch() && (await diskLevelOf(this.#image.path)).free.bytes < NEARLY_FULL_BYTES
       ? "ENOSPC"
       : fault;
+  }
+
+  async #mayHaveBranch(): Promise<boolean> {
+    return (await directories(this.#context.dir)).some((name) => name.startsWith(RELAY_PREFIX));
   }
 
   #store(back: BackEnd): Promise<void> {

@@ -127,7 +127,7 @@ export class CatchUps {
   }
 
   async #attempt(peer: Peer, options: PassOptions & { lifetime: AbortSignal }): Promise<void> {
-    const { image, stamper, whileSteady } = this.#parts, { signal, lifetime } = options;
+    const { image, front, stamper, whileSteady } = this.#parts, { signal, lifetime } = options;
     const layout = await image.layout();
     const link = await openLink(peer, { ...layout, isContinued: false }, { signal });
     let comparedBytes = 0;
@@ -139,6 +139,8 @@ export class CatchUps {
         return unite(found.extents.data, found.extents.holes);
       },
     });
+    // A stall is blamed on the catch-ups first, so repeated attempts would keep a failed mirror from being dropped.
+    await front.drain(signal);
     const learner = await whileSteady(async () => {
       if (await image.sizeBytes() !== layout.sizeBytes) {
         throw new PeerError(peer.id, "the volume has grown meanwhile");

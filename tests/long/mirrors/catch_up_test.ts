@@ -11,6 +11,7 @@ import { FULL_SPEED } from "../../../runtime/mirror/testing/store_node.ts";
 
 const [MIB, PAGE_BYTES] = [1 << 20, 4_096];
 const FILE_BYTES = 16 * MIB;
+const STALL_MS = 2_500;
 
 for (const path of ["short", "fast"] as const) {
   Deno.test(`a mirror catches up in one pass on the ${path} path`, async (t) => {
@@ -129,6 +130,50 @@ for (const path of ["short", "fast"] as const) {
     });
   });
 }
+
+Deno.test("a catch-up does not hide which mirror in sync has failed", async (t) => {
+  await using nodes = await copyNodes(4, { hasOwnDisks: false });
+  const [a, failing, healthy, behind] = nodes, { holder } = a.copy;
+  const isIncomplete = async () => (await behind.copy.mirror.inspect()).stamp?.isIncomplete === true;
+  const stall = async () => {
+    await failing.kill("export", "SIGSTOP");
+    await until("a heartbeat waits", async () => await holder.unansweredMs() > STALL_MS);
+  };
+  for (const node of nodes) await node.copy.create({ sizeBytes: 96 * MIB, isBlank: node !== a });
+  for (const mirror of [failing, healthy, behind]) await holder.catchUp(mirror, FULL_SPEED);
+  await a.mount([failing, healthy, behind]);
+  await holder.serve([failing, healthy]);
+
+  await t.step("none begins while writes wait", async () => {
+    await stall();
+    const canceled = new AbortController();
+    const ended = assert.rejects(holder.catchUp(behind, { ...FULL_SPEED, signal: canceled.signal }));
+    const state = await holder.check(2 * STALL_MS);
+    canceled.abort();
+    await ended;
+    await failing.kill("export", "SIGCONT");
+    assert.deepEqual(state.kind === "serving" && state.stalled, [failing.id]);
+    assert.ok(!await isIncomplete());
+  });
+
+  await t.step("a back end that waits to start a job condemns no healthy mirror", async () => {
+    const stalled = Promise.withResolvers<void>();
+    const onProgress = async () => {
+      if (await isIncomplete()) await stall().then(stalled.resolve);
+    };
+    const ended = assert.rejects(holder.catchUp(behind, { ...FULL_SPEED, onProgress }), /have stalled/);
+    await Promise.race([stalled.promise, ended]);
+    const state = await until("a mirror is blamed", async () => {
+      const state = await holder.check(STALL_MS);
+      return state.kind === "serving" && state.stalled.length > 0 && state;
+    });
+    await ended;
+    assert.ok(state.isGuess || !state.stalled.includes(healthy.id));
+    await holder.serve([healthy]);
+    assert.ok(await holder.unmount());
+    await healthy.assertEqualTo(a);
+  });
+});
 
 /** Overwrites 16 random pages of a file, and syncs it. */
 async function scatter(path: string): Promise<void> {
