@@ -122,6 +122,18 @@ const OF_AVAILABILITY: Record<string, Mutation> = {
     round: [0, "the holder of much data reboots at once"],
     message: /the client waits/,
   },
+  "a holder with a full disk drops its mirrors at a mount": {
+    file: MOUNT,
+    edits: [["!nodes.canStore(nodeId) || await ballast.isFull()", "false"]],
+    round: [0, "all machines with much data reboot, and the holder's disk is full"],
+    message: /the client waits/,
+  },
+  "an outvoted copy stays in the data path": {
+    file: MOUNT,
+    edits: [["this.isOpen && !inSync().includes(id)", "false"]],
+    round: [2, "a mirror's disk damages a block"],
+    message: /still need the outvoted copy/,
+  },
   "an absent agent gets no grace": {
     file: FAILOVER,
     edits: [["? AGENT_GRACE_MS :", "? 0 :"]],

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { STALLED_MS } from "../../../agent/storage/mirrors/stall_watch.ts";
+import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
-import { NO_WAIT_MS } from "./database.ts";
+import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import { OF_FITNESS } from "./fitness_faults.ts";
 import type { Machine } from "./machine.ts";
@@ -160,6 +161,15 @@ const WITH_MUCH_DATA = {
     maxWaitMs: AILING_MS,
     appliesTo: ({ minCopies }) => minCopies === 1,
     story: (world) => rebootWithMuchData(world, world.machines),
+  },
+  "all machines with much data reboot, and the holder's disk is full": {
+    ...FAILOVER,
+    maxWaitMs: AILING_MS,
+    appliesTo: ({ minCopies }) => minCopies === 1,
+    story(world, { holder }) {
+      rebootWithMuchData(world, world.machines);
+      holder.disk.freeBytes = 0;
+    },
   },
 } satisfies Record<string, Fault>;
 
@@ -324,6 +334,22 @@ const OF_DISKS = {
   },
   "a mirror's disk hangs": { ...LIVE_MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.hangs = true },
   "a mirror's disk fills": { ...LIVE_MIRROR_DROPPED, story: (_, { mirror }) => mirror.disk.freeBytes = 0 },
+  "a mirror's disk damages a block": {
+    ...UNNOTICED,
+    keeps: ["third"],
+    appliesTo: ({ copies }) => copies === 3,
+    async story(world, { holder, mirror }) {
+      const { copies } = holder.registers.find(({ name }) => name === VOLUME)!.mirroring!;
+      const { id } = copies.find(({ nodeName }) => nodeName === mirror.name)!;
+      await mirror.images.get(id)!.write([1], new Uint8Array(BLOCK_BYTES).fill(1));
+      assert(!await world.operate(holder, `volume compare ${VOLUME}`), "the damage goes unnoticed");
+      // Its node can close the export at any moment now.
+      const state = await holder.dataPath.mounted!.check(0);
+      assert(state.kind === "serving" && !state.peers.includes(id), "writes still need the outvoted copy");
+      await world.pass(BRIEF_MS);
+      assert(await world.operate(holder, `volume compare ${VOLUME}`), "the damage stays");
+    },
+  },
   "the holder's disk hangs": {
     ...FAILOVER,
     maxWaitMs: AILING_MS,
