@@ -3,7 +3,7 @@ import type { Mirrors } from "../../agent/storage/mirrors/mod.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { CopyService, MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -105,6 +105,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     await shop.untilProtected();
   });
 
+  const [register] = holder.running.volumeRecords.registers(VOLUME);
   await step("a former holder confirms no write, and returns as a mirror", async () => {
     await shop.commit(holder, rows[0]);
     const reconnect = shop.cutOff(holder);
@@ -127,6 +128,12 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
       clientOf(mirror, ClusterAdminService).move({ id, to: holder.name, minUptimeMs: 0 }),
     );
     assert.deepEqual(shop.rows(holder), rows);
+  });
+
+  await step("a call from an earlier epoch creates no copy", async () => {
+    await untilRecordsAgree(shop.nodes);
+    const copies = holder.running.network.client(CopyService, voter.identity.nodeId);
+    await assert.rejects(copies.create({ id: "0".repeat(16), register }), /has removed this mirror/);
   });
 
   await step("a deploy warns of copies that volume set has overridden, and its advice works", async () => {

@@ -14,7 +14,7 @@ import { isRegister, plain } from "../volumes/volume_records.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { missingFile } from "./copy_files.ts";
 import { hasDiverged } from "./core/lineage.ts";
-import { admits } from "./core/steps.ts";
+import { admits, isSameEpoch } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import { idleTimes } from "./holder_writes.ts";
 import type { Takeovers } from "./takeovers.ts";
@@ -99,7 +99,9 @@ export function copyService(
     },
     async create(copy, call) {
       const value = await learn(copy);
-      const isWanted = hasImage(value) || stagedOf(value).some(({ id }) => id === copy.id);
+      // After a late call, the file would wait for an epoch that may never come.
+      const canBeAdded = hasImage(value) && isSameEpoch(value, copy.register!);
+      const isWanted = canBeAdded || stagedOf(value).some(({ id }) => id === copy.id);
       if (value.holder !== callerOf(call).nodeId || !isWanted) throw outdated(value);
       const reason = await files.refusal(0);
       if (reason !== undefined) throw refusal(value.name, { action: "mirror", reason });

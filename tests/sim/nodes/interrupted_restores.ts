@@ -38,7 +38,9 @@ export async function interruptRestores(world: World): Promise<void> {
     }
     // A holder with a full disk moves its workloads away.
     await world.heal({ allowsExtraCopy: true });
-    await world.until("the restore has left nothing behind", () => world.machines.every(isTidy));
+    const leftovers = () => world.machines.flatMap(leftoversOn);
+    await world.until("the restore has left nothing behind", () => leftovers().length === 0)
+      .catch((error) => assert.fail(`${reasonOf(error)}; found ${leftovers().join(", ")}`));
     const isRestored = world.database.restoredAtMs === atMs;
     record("world", isRestored ? "the data is restored" : "the data is unchanged");
     assert(isRestored || !isReported, "a restore that has not happened is reported");
@@ -86,10 +88,12 @@ function volumesOn({ registers }: Machine) {
   return registers.filter(({ name, holder }) => holder !== "" && [VOLUME, OTHER].includes(name));
 }
 
-function isTidy({ disk, registers }: Machine): boolean {
+function leftoversOn({ name, disk, registers }: Machine): string[] {
   const namesIn = (dir: string) => disk.find(dir) ? Array.from(disk.list(dir), ([name]) => name) : [];
   const listed = registers.flatMap(copiesOf).map(({ id }) => id);
-  return registers.flatMap(stagedOf).length === 0 &&
-    !namesIn(`${DATA_DIR}/volumes`).some((name) => /^\.(restore|removed)-/.test(name)) &&
-    namesIn(`${DATA_DIR}/volumes/.mirrors`).every((name) => listed.some((id) => name.includes(id)));
+  return [
+    ...registers.flatMap(stagedOf).map(({ id }) => `the staged mirror ${id}`),
+    ...namesIn(`${DATA_DIR}/volumes`).filter((name) => /^\.(restore|removed)-/.test(name)),
+    ...namesIn(`${DATA_DIR}/volumes/.mirrors`).filter((name) => !listed.some((id) => name.includes(id))),
+  ].map((found) => `${found} on ${name}`);
 }

@@ -259,6 +259,7 @@ function ifEnough(next: Register | undefined): Register | undefined {
   return next !== undefined && hasMinCopies(next) ? next : undefined;
 }
 
-function isSameEpoch(a: Epoch, b: Epoch): boolean {
+/** Reports whether two values of a register have the same generation and epoch. */
+export function isSameEpoch(a: Epoch, b: Epoch): boolean {
   return a.generation === b.generation && a.epoch === b.epoch;
 }
