@@ -40,9 +40,11 @@ interface Flow {
  */
 export class DataPath extends MemoryBlockStore {
   override stepMs = STEP_MS;
+  /** When the mount that each directory has last shown was made, by the scheduler's clock. */
+  readonly mountedMs = new Map<string, number>();
   readonly #host: Host;
   readonly #network: Set<MemoryBlockStore>;
-  readonly #copies = new Map<string, Flow & { copy: MemoryCopy }>();
+  readonly #copies = new Map<string, Flow & { copy: MemoryCopy; mountedMs?: number }>();
   /** The last round trip of each connection to an export, by its key. */
   readonly #trips = new Map<string, { isAnswered: boolean; untilMs: number; timeoutMs: number }>();
   #diskAnsweredMs = scheduler.nowMs;
@@ -149,9 +151,14 @@ export class DataPath extends MemoryBlockStore {
           unansweredMs: () => Promise.resolve(scheduler.nowMs - flow.heartbeatMs),
           mount: async (peers, identity) => {
             await this.#requireDisk();
+            flow.mountedMs = scheduler.nowMs;
             await slowly(() => holder.mount(peers.map(via), identity));
             // Not awaited, because the agent would catch the failure.
             void this.#checkEqual(copy, peers);
+          },
+          bind: (target) => {
+            this.mountedMs.set(target, flow.mountedMs!);
+            return outside(() => holder.bind(target));
           },
           copyFiles: (direction, dir) => {
             const files = holder.copyFiles(direction, dir);

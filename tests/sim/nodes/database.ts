@@ -39,6 +39,8 @@ export class Database {
   readonly #minCopies: number;
   #confirmed: Table = {};
   readonly #runs: Process[] = [];
+  /** When the latest run has started, and when its mount was made. */
+  #latest = { startedMs: 0, mountedMs: 0 };
   #confirmedMs = 0;
   #changedMs = 0;
   #seen: Observations = { longestWaitMs: 0, starts: 0, skipped: new Set() };
@@ -72,8 +74,11 @@ export class Database {
 
   /** The program of the database's container. Returns after an I/O error. */
   async serve(machine: Machine): Promise<void> {
-    const process = Process.current, run = this.#begin(process), mount = machine.disk.find(DIR);
+    const mount = machine.disk.find(DIR), mountedMs = machine.dataPath.mountedMs.get(DIR);
+    if (mount && mountedMs && mountedMs < this.#latest.mountedMs) return await this.#serveReplaced(machine);
+    const process = Process.current, run = this.#begin(process);
     if (mount === undefined) return;
+    this.#latest = { startedMs: scheduler.nowMs, mountedMs: mountedMs ?? 0 };
     const table: Table = existsSync(TABLE) ? JSON.parse(readFileSync(TABLE, "utf8")) : {};
     // From now on, the replaced data counts as a loss.
     if (table[RESTORE_KEY] > this.restoredAtMs) this.#confirmed = { ...table };
@@ -95,19 +100,24 @@ export class Database {
     }
   }
 
+  /** An agent can stall between the check of its lease and the start. The rules for a replaced database apply if another has begun meanwhile. */
+  async #serveReplaced(machine: Machine): Promise<void> {
+    const process = Process.current;
+    record("database", `starts on ${machine.name}, where it is replaced already`);
+    this.#seen.starts++;
+    requireEnd(process, Math.max(0, this.#latest.startedMs + LEASE_MS - scheduler.nowMs));
+    writeFileSync(TABLE, "{}");
+    const copies = await process.receive(machine.kernel!.run(() => this.#sync(machine)));
+    assert(copies === undefined, `two writers: ${machine.name} confirms a write on a replaced mount`);
+  }
+
   /** Returns the number of a new run. */
   #begin(process: Process): number {
     record("database", `starts on ${process.host.name}`);
     process.resources.add(() => record("database", `ends on ${process.host.name}`));
     this.#seen.starts++;
     this.#changedMs = scheduler.nowMs;
-    // A replaced database confirms nothing, but its clients could read old data for as long as it runs.
-    for (const former of this.#runs) {
-      former.after(
-        LEASE_MS,
-        () => assert.fail(`the replaced database on ${former.host.name} outlives its lease`),
-      );
-    }
+    for (const former of this.#runs) requireEnd(former, LEASE_MS);
     return this.#runs.push(process);
   }
 
@@ -144,4 +154,12 @@ export class Database {
     this.#seen.longestWaitMs = Math.max(this.#seen.longestWaitMs, this.waitMs);
     [this.primary, this.copies, this.#confirmedMs] = [primary, copies, scheduler.nowMs];
   }
+}
+
+/** A replaced database confirms nothing, but its clients could read old data for as long as it runs. */
+function requireEnd(replaced: Process, withinMs: number): void {
+  replaced.after(
+    withinMs,
+    () => assert.fail(`the replaced database on ${replaced.host.name} outlives its lease`),
+  );
 }

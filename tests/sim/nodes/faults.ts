@@ -30,6 +30,8 @@ export interface Fault {
   keeps?: (keyof Roles)[];
   /** Whether the bounds hold for a volume with these settings; by default for all. */
   appliesTo?(options: WorldOptions): boolean;
+  /** Whether no running agent can tell the fault from an outage, so that an incident is only an upper bound. */
+  isUnwatched?(options: WorldOptions): boolean;
   story(world: World, roles: Roles): unknown;
 }
 
@@ -195,6 +197,8 @@ const DURING_CATCH_UPS = {
   },
   "the holder's agent and a mirror die during its catch-up": {
     ...CATCH_UP,
+    // The only agent that is left has no mirror at which it could see the writes.
+    isUnwatched: ({ copies }) => copies === 2,
     async story(world, { holder, mirror }) {
       using _held = await holdCatchUp(world, { holder, mirror });
       holder.killAgent();

@@ -74,7 +74,8 @@ async function runRound(
   await checkReports(world);
   await world.heal();
   await checkReports(world);
-  await incidents.check({ longestWaitMs, isWatched: maxWaitMs < Infinity });
+  const isWatched = maxWaitMs < Infinity && !fault.isUnwatched?.(world.options);
+  await incidents.check({ longestWaitMs, isWatched });
   await world.afterRound?.();
   world.afterRound = undefined;
 }
