@@ -165,7 +165,7 @@ Deno.test("a catch-up does not hide which mirror in sync has failed", async (t) 
     await Promise.race([stalled.promise, ended]);
     const state = await until("a mirror is blamed", async () => {
       const state = await holder.check(STALL_MS);
-      return state.kind === "serving" && state.stalled.length > 0 && state;
+      return state.kind === "serving" && state.stalled.length > 0 ? state : undefined;
     });
     await ended;
     assert.ok(state.isGuess || !state.stalled.includes(healthy.id));
