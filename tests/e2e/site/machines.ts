@@ -96,7 +96,7 @@ export class SiteMachines implements AsyncDisposable {
     const file = `${this.#project}/compose.yaml`, compose = await Deno.readTextFile(file);
     const { code, out, err } = await this.run(`echo y | script -qec '${UP}' /dev/null`);
     console.log((out + err).replaceAll(/^.*reading \d.*\r?\n/gm, ""));
-    assert.equal(code, 0);
+    assert.equal(code, 0, out + err);
     assert.equal(out.match(/\[y\/N\]/g)?.length, 1);
     assert.equal(await this.docker.ok("ps", "--quiet"), "");
     assert.equal(await Deno.readTextFile(file), compose);

@@ -20,6 +20,7 @@ import type { DockerEngine } from "./engine.ts";
 import { takeImage } from "./images.ts";
 import { containersOf, moveProblem, type VolumeCopy } from "./choices.ts";
 import { type MovePlan, shortName } from "./plan.ts";
+import { knownFolders } from "../node_folders/known_folders.ts";
 import { presentVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf } from "./project.ts";
 import { type IdMaps, packVolume } from "./volume_files.ts";
@@ -171,7 +172,9 @@ export class DockerMove {
   /** Returns the project's containers as they are now. Throws if the plan no longer holds, since the question and the images take time. */
   async #unchangedContainers() {
     const { engine } = this.#deployment, { application, project: planned, copies } = this.#plan;
-    await refuseIfPresent(this.#deployment);
+    // The volumes to which this deployment has begun to copy folders are incomplete, and do not count.
+    const known = await knownFolders(this.#deployment.project, this.#deployment);
+    await refuseIfPresent({ ...this.#deployment, known });
     const docker = await engine.state();
     const project = projectsOf(docker).find(({ name }) => name === planned.name) ??
       { ...planned, containers: [] };
