@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
+import { dirname } from "node:path";
 import { run } from "../context.ts";
-import { BLOCK_BYTES, MAX_COPY_BYTES } from "../contract.ts";
+import { BLOCK_BYTES, MAX_COPY_BYTES, MIN_COPY_BYTES } from "../contract.ts";
 import { encodeStamp, STAMP_BYTES } from "../stamp.ts";
 import { type CopyNode, copyNodes } from "../testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../testing/store_node.ts";
@@ -56,6 +57,31 @@ Deno.test("a mirror that has missed a trim of many GiB gets holes by the bitmap"
   assert.ok((await b.copy.usage()).allocatedBytes < before.allocatedBytes - FILE_BYTES / 2);
   assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
 });
+
+for (const path of ["fast", "short"] as const) {
+  Deno.test(`a mirror on a file system without holes gets zeros in place of its data (${path} path)`, async () => {
+    await using nodes = await copyNodes(2, { hasOwnDisks: true, paths: [path, path] });
+    const [a, b] = nodes, { holder } = a.copy, dir = dirname(b.image);
+    await using stack = new AsyncDisposableStack();
+    await run(["mount", "-t", "ramfs", "ramfs", dir]);
+    stack.defer(async () => void await run(["umount", "--lazy", dir]));
+    await a.copy.create({ sizeBytes: MIN_COPY_BYTES });
+    await Deno.writeFile(b.image, Buffer.alloc(MIN_COPY_BYTES, 9).fill(0, 0, BLOCK_BYTES));
+    await holder.catchUp(b, FULL_SPEED);
+    await a.assertEqualTo(b);
+
+    await a.mount([b]);
+    await Deno.writeFile(`${a.data}/deleted`, randomBytes(FILE_BYTES / 8));
+    await holder.flush();
+    await holder.serve([]);
+    await Deno.remove(`${a.data}/deleted`);
+    await holder.flush();
+    await run(["fstrim", a.data]);
+    await holder.catchUp(b, FULL_SPEED);
+    await holder.serve([b]);
+    assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+  });
+}
 
 function fill({ image }: CopyNode, contents: Contents): void {
   using file = Deno.createSync(image);
