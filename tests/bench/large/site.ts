@@ -19,10 +19,12 @@ const ACCOUNTS_APART = 976;
 const PEER_PORTS = { first: 7946, last: 7946 };
 /** Pause before each question to the cluster, whose answers would otherwise count as the cost of a copy; milliseconds. */
 const POLL_MS = 1_000;
+/** Time in which the nodes come to rest after a change, and for which their idle cost is measured; milliseconds. */
+const IDLE_MS = 5_000;
 /** Traffic that shows that a catch-up has begun, bytes. */
 const BEGUN_BYTES = 4 << 20;
 
-/** What it has cost all nodes to copy data. */
+/** What it has cost all nodes to copy data, beyond what they use when idle. */
 export interface Transfer {
   mibPerSecond: number;
   cpuSecondsPerGib: number;
@@ -30,6 +32,8 @@ export interface Transfer {
 
 /** The application `site`: PostgreSQL and a tree of files, on two mirrored volumes. The first node only takes commands and connections. */
 export class Site extends Hypercore {
+  #catchUps = 0;
+
   /** Starts the agents of a bundle, and fills the volumes with `units` × 512 MiB. */
   static async create(bundle: string, units: number): Promise<Site> {
     await using undo = new AsyncDisposableStack();
@@ -68,16 +72,16 @@ export class Site extends Hypercore {
     const [holder, mirror] = await this.untilInSync(2);
     await this.#cutOff(mirror);
     await this.untilInSync(1);
-    await this.#sh(
-      `psql -c 'update pgbench_accounts set bid = bid where aid % ${ACCOUNTS_APART} = 0' -c checkpoint`,
-    );
+    // An update moves its rows to the end of the table, so each needs other ones.
+    const rows = `aid % ${ACCOUNTS_APART} = ${this.#catchUps++}`;
+    await this.#sh(`psql -c 'update pgbench_accounts set bid = bid where ${rows}' -c checkpoint`);
     const sent = () => this.meters[this.agents.indexOf(holder)].usage().sentBytes, before = sent();
     await this.lan.heal();
     await until("the catch-up begins", () => sent() > before + BEGUN_BYTES, PATIENCE_MS, { isUrgent: true });
     return await this.#transfer(() => this.untilInSync(2));
   }
 
-  /** Measures a third copy of the database behind a link with this round-trip time, and removes it again. */
+  /** Measures a third copy of both volumes behind a link with this round-trip time, and removes it again. */
   async newCopy(roundTripMs: number): Promise<Transfer> {
     const nodes = await this.untilInSync(2), client = TestLan.address(this.agents.indexOf(nodes[0]));
     const spare = this.agents.findLast((agent) => !nodes.includes(agent))!;
@@ -89,6 +93,7 @@ export class Site extends Hypercore {
     await spare.end("SIGTERM");
     await spare.run();
     await this.formed();
+    await delay(IDLE_MS);
     const transfer = await this.#transfer(() => this.command("volume", "set", VOLUMES[0], "--copies", "3"));
     await this.setCopies(2);
     return transfer;
@@ -142,9 +147,11 @@ export class Site extends Hypercore {
 
   async #transfer(work: () => Promise<unknown>): Promise<Transfer> {
     const { cpuSeconds, sentBytes, seconds } = await usedDuring(this.meters, work);
+    await delay(IDLE_MS);
+    const idle = await usedDuring(this.meters, () => delay(IDLE_MS));
     return {
       mibPerSecond: sentBytes / 2 ** 20 / seconds,
-      cpuSecondsPerGib: cpuSeconds / (sentBytes / 2 ** 30),
+      cpuSecondsPerGib: (cpuSeconds - idle.cpuSeconds * seconds / idle.seconds) / (sentBytes / 2 ** 30),
     };
   }
 
