@@ -52,6 +52,19 @@ export class Monitor implements Disposable {
     }
   }
 
+  /** Resolves when the job `id` concludes, or after `timeoutMs`. It must be the last call of the session. */
+  async awaitJob(id: string, timeoutMs: number): Promise<void> {
+    using scope = new AbortScope([this.#signal], { timeoutMs });
+    try {
+      for (;;) {
+        const { event, data } = JSON.parse(await untilAborted(this.#line(), scope.signal));
+        if (event === "JOB_STATUS_CHANGE" && data.id === id && data.status === "concluded") return;
+      }
+    } catch (error) {
+      if (this.#signal.aborted || !scope.signal.aborted) throw error;
+    }
+  }
+
   [Symbol.dispose](): void {
     this.#connection.close();
   }

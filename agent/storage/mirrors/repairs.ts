@@ -408,6 +408,8 @@ export class Repairs {
           operation.report({ doneBytes, totalBytes });
           this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes));
           lackingBytes = leftBytes;
+          // The next one can use the link during the last flush.
+          if (doneBytes === totalBytes) return this.#context.catchUps.end(copy.id);
           while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
             await sleep(POLL_MS, scope.signal);
           }

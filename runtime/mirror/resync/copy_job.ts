@@ -1,4 +1,4 @@
-import { sleep, untilAborted } from "../../lib/async.ts";
+import { untilAborted } from "../../lib/async.ts";
 import { isDiskFull, RuntimeError } from "../../lib/errors.ts";
 import type { Semaphore } from "../../lib/locks.ts";
 import { BLOCK_BYTES, type BlockRange } from "../contract.ts";
@@ -10,15 +10,13 @@ import type { Slice } from "./transfer.ts";
 
 /** Number of a job's requests in flight. QEMU's NBD client allows 16, so some are left for the workload. */
 const WORKERS = 12;
-/** Bounds of the pause between two looks at a job, milliseconds. */
-const [MIN_POLL_MS, MAX_POLL_MS] = [5, 100];
+/** Time for which the wait for a job occupies the daemon's monitor before others get their turn, milliseconds. */
+const TURN_MS = 200;
 const BITMAP = "slice";
 
 interface JobInfo {
   id: string;
   status: string;
-  "current-progress": number;
-  "total-progress": number;
   error?: string;
 }
 
@@ -206,12 +204,10 @@ export class CopyJob {
         else if (job !== undefined && elapsedMs >= limitMs && !isCanceled) {
           // Refused if the job has just ended.
           isCanceled = await monitor.execute("job-cancel", { id }).then(() => true, () => false);
-        }
+        } else if (job !== undefined) await monitor.awaitJob(id, TURN_MS);
         return job;
       });
       if (job === undefined || job.status === "concluded") return isCanceled ? undefined : job;
-      const leftMs = elapsedMs * (job["total-progress"] / Math.max(1, job["current-progress"]) - 1);
-      await sleep(Math.max(MIN_POLL_MS, Math.min(leftMs, elapsedMs, MAX_POLL_MS)), this.#signal);
     }
   }
 

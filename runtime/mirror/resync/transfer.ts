@@ -14,10 +14,10 @@ import { countBlocks, takeBlocks } from "./block_ranges.ts";
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
 /** Size of a slice, in windows. */
 const SLICE_WINDOWS = 12;
-/** Factor by which a window must be too small for it to grow by {@linkcode MAX_GROWTH}. Short slices understate the rate. */
-const FAR_TOO_SMALL = 1.5;
+/** A window that is too small by the first factor has limited the rate itself. The link is then assumed to be faster by the second. */
+const [FAR_TOO_SMALL, PROBING_GAIN] = [1.5, 2.5];
 /** Largest factor by which the window grows from one slice to the next. */
-const MAX_GROWTH = 4;
+const MAX_GROWTH = 8;
 /** Time for which blocks may queue on the link beyond a round trip, milliseconds. The workload's writes wait behind them. */
 const QUEUE_MS = 50;
 /** Factor by which a slice may exceed its planned time, and the shortest such limit in milliseconds. It is then repeated with a small window. */
@@ -111,7 +111,8 @@ async function* copySlices(
       const count = countBlocks(ranges),
         fitting = Math.ceil(count * windowMs / (performance.now() - startedMs));
       const isFarTooSmall = fitting > FAR_TOO_SMALL * windowBlocks + 1;
-      windowBlocks = Math.min(isFarTooSmall ? MAX_GROWTH * windowBlocks : fitting, MAX_WINDOW);
+      const wanted = isFarTooSmall ? Math.ceil(PROBING_GAIN * fitting) : fitting;
+      windowBlocks = Math.min(wanted, MAX_GROWTH * windowBlocks, MAX_WINDOW);
       left = { ...left, [kind]: rest };
       yield { bytes: kind === "data" ? count * BLOCK_BYTES : 0, left };
     }
