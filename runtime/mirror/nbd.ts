@@ -6,7 +6,7 @@ import { endOf } from "./resync/block_ranges.ts";
 import { BLOCK_BYTES, type BlockRange } from "./contract.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
-const OPTION = { exportName: 1, structuredReply: 8, setMetaContext: 10 };
+const OPTION = { go: 7, structuredReply: 8, setMetaContext: 10 };
 const COMMAND = { read: 0, write: 1, flush: 3, trim: 4, blockStatus: 7 };
 const [FIXED_NEWSTYLE_NO_ZEROES, REPLY_ACK, REQUEST_MAGIC, SIMPLE_REPLY_MAGIC] = [
   3,
@@ -128,8 +128,8 @@ export class NbdClient implements Disposable {
         counted(`qemu:dirty-bitmap:${name}`),
       );
     }
-    await this.#send(Buffer.from("IHAVEOPT"), words(OPTION.exportName), counted(name));
-    await this.#read(10);
+    // With this option, the negotiation can be canceled at any point. The zeros ask for no further information.
+    await this.#option(OPTION.go, counted(name), Buffer.alloc(2));
   }
 
   async #option(option: number, ...parts: Buffer[]): Promise<void> {
