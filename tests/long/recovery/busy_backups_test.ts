@@ -36,11 +36,12 @@ sums=$(psql -Atc 'select sum(abalance) from pgbench_accounts union select sum(tb
 [ "$(echo "$sums" | wc -l)" = 1 ] || inconsistent "the balances differ: $sums"
 psql -Atc 'select count(*) from pgbench_history'`;
 
-/** Backs up the directory $1 into the repository $2, and writes that backup to the archive $3. Exit code 3 means that files have vanished. */
-const READ_LIVE = `export RESTIC_PASSWORD=control RESTIC_REPOSITORY="$2"
-[ -e "$2" ] || restic --no-cache init
-cd "$1"; restic --no-cache backup --force . || [ $? = 3 ]
-restic --no-cache dump latest / >"$3"`;
+/**
+ * Writes the directory $1 to the archive $2, at 15 MB/s: at full speed, so small a database is read between two checkpoints. Exit code 1
+ * means that files have changed.
+ */
+const READ_LIVE =
+  `tar -C "$1" -cf "$2" --sort=name --checkpoint=1500 --checkpoint-action=sleep=1 . || [ $? = 1 ]`;
 
 for (const path of ["fast", "short"] as const) {
   Deno.test(`backups of a busy database on the ${path} path are consistent`, async (t) => {
@@ -67,7 +68,7 @@ for (const path of ["fast", "short"] as const) {
 
     await t.step("control: a backup of the live files is consistent only without load", async () => {
       const archive = `${agent.dir}/live.tar`;
-      const args = [`${agent.dataDir}/volumes/pg/data`, `${agent.dir}/live`, archive];
+      const args = [`${agent.dataDir}/volumes/pg/data`, archive];
       const readLive = async () => {
         const { code, stderr } = await agent.host.runCommand({
           program: "sh",

@@ -89,7 +89,8 @@ Deno.test("an application of three destroyed nodes is recovered on a new machine
     const [set, backup, status] = await documented(n1, SET);
     assert.match(set.err, /Keep this recovery key/);
     key = set.out;
-    assert.match(backup.err, /^hypercore: Cannot use target ".*": it is full \(.*\)\n$/);
+    const withoutProgress = backup.err.replaceAll(/^\S+: [a-z ]+ on n\d, .*\n/gm, "");
+    assert.match(withoutProgress, /^hypercore: Cannot use target ".*": it is full \(.*\)\n$/);
     assert.match(status.out, /^backups +none\n/m);
     assert.deepEqual([set.code, backup.code, status.code], [0, 1, 1]);
     await onServer("mount", "-o", "remount,size=500m", disk);
