@@ -1,3 +1,4 @@
+import { cpus } from "node:os";
 import { setTimeout } from "node:timers/promises";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
@@ -39,7 +40,7 @@ export async function groupsBench(): Promise<string> {
   const failedMove = await sample(() => one.moveToDyingNode());
   await one.remove();
   const many = await Site.deploy(cluster, MANY_VOLUMES);
-  const groupMove = await sample(() => many.move());
+  const groupMove = await sample(() => many.move()), groupMoveCpu = [...many.busySeconds];
   const groupFailover = await sample(() => many.failOver());
   const row = (title: string, seconds: number[], base = seconds) => {
     const figures = [median(seconds), Math.max(...seconds), median(seconds) / median(base)];
@@ -55,7 +56,14 @@ export async function groupsBench(): Promise<string> {
     row("move of one volume whose target dies (target: at most 1.5)", failedMove, failover),
     row("**move** with one volume", move),
     row("with twelve volumes", groupMove, move),
+    row("CPU time per core meanwhile (control)", groupMoveCpu, move),
   ].join("\n");
+}
+
+/** Returns the mean time for which the machine's cores have been idle, seconds. */
+function idleSeconds(): number {
+  const [idle, waiting] = Deno.readTextFileSync("/proc/stat").split(/\s+/).slice(4, 6).map(Number);
+  return (idle + waiting) / 100 / cpus().length;
 }
 
 async function sample(measure: () => Promise<number>): Promise<number[]> {
@@ -66,6 +74,8 @@ async function sample(measure: () => Promise<number>): Promise<number[]> {
 
 /** An application with copies on the second and third node, and a client of the first one. Its measurements return seconds. */
 class Site {
+  /** The CPU time per core during each outage so far. This machine cannot do the same work in less. */
+  readonly busySeconds: number[] = [];
   readonly #cluster: LiveCluster;
   readonly #via: LiveAgent;
   readonly #name: string;
@@ -159,10 +169,13 @@ class Site {
     let before = 0;
     await this.#cluster.until("the site answers", async () => (before = await this.#starts()) > 0);
     const watch = async () => {
-      for (let answeredMs = performance.now();; await setTimeout(POLL_MS)) {
+      for (let answeredMs = performance.now(), idle = idleSeconds();; await setTimeout(POLL_MS)) {
         const starts = await this.#starts(), waitedMs = performance.now() - answeredMs;
-        if (starts > before) return waitedMs / 1_000;
-        if (starts === before) answeredMs = performance.now();
+        if (starts > before) {
+          this.busySeconds.push(waitedMs / 1_000 - (idleSeconds() - idle));
+          return waitedMs / 1_000;
+        }
+        if (starts === before) [answeredMs, idle] = [performance.now(), idleSeconds()];
         if (waitedMs > GIVE_UP_MS) throw new Error(`the site stays down\n${await this.#cluster.logs()}`);
       }
     };
