@@ -5,6 +5,7 @@ import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { copiesOf, stagedOf } from "./core/mirroring.ts";
 import { compareValues, type JointStep, type Register } from "./core/register.ts";
+import { HomeRecords } from "./home_records.ts";
 import type { VoteStore } from "./vote_store.ts";
 
 const PREFIX = "volume/";
@@ -27,11 +28,14 @@ export interface VolumeRecordsOptions {
  * the volume and its voters. It can be behind, and decides nothing.
  */
 export class VolumeRecords {
+  /** The nodes on which folders of volumes are in place. */
+  readonly homes: HomeRecords;
   readonly #options: VolumeRecordsOptions;
   readonly #decoded = new WeakMap<StoredRecord, Register | undefined>();
 
   constructor(options: VolumeRecordsOptions) {
     this.#options = options;
+    this.homes = new HomeRecords(options);
   }
 
   /** Returns the latest known value of a volume's register; undefined for an unknown id. */

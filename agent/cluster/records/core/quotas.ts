@@ -46,7 +46,16 @@ export const QUOTAS = {
       "use fewer domains, or a wildcard; the certificate of an unused domain is removed when it expires",
   },
   applications: {
-    kinds: ["app", "app-rollout", "app-images", "app-hostnames", "app-folders", "folder"],
+    kinds: [
+      "app",
+      "app-rollout",
+      "app-images",
+      "app-hostnames",
+      "app-folders",
+      "folder",
+      "home",
+      "moved-away",
+    ],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "applications",
     remedy: "remove unused applications, and give new ones the names of removed ones",

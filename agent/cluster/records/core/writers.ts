@@ -33,6 +33,8 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "webhook/problem",
     "certificate-order",
     "certificate-request",
+    "home",
+    "moved-away",
     "offsite/progress",
     "offsite/recovery",
     "public-networks",
