@@ -44,6 +44,7 @@ Deno.test("folders that a service writes become volumes with their files", async
     "data/db/rows": "1",
   });
   assert.deepEqual(seeds, [{
+    subpath: "",
     volume: "shop.data.db",
     folder: "/data/db",
     services: ["web"],

@@ -1,6 +1,7 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { SeededFile } from "../../agent/storage/volumes/core/folder_files.ts";
 import type { Note } from "../output/notes.ts";
+import type { VolumePart } from "../../agent/spec/volume_parts.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
 export interface ComposeInput {
@@ -72,16 +73,14 @@ export interface Reach {
 }
 
 /** A small local file that a service can write. It is sent with the application, as the first content of a file in a volume. */
-export interface KeptFile {
-  volume: string;
-  /** Absolute path here. The file has the same name in the volume. */
+export interface KeptFile extends VolumePart {
+  /** Absolute path here. The file has the same name in its part of the volume. */
   path: string;
   file: SeededFile;
 }
 
-/** A volume that is initialized with the files of a local folder. */
-export interface VolumeSeed {
-  volume: string;
+/** A part of a volume that is initialized with the files of a local folder. */
+export interface VolumeSeed extends VolumePart {
   /** Whether all services mount it read-only. */
   isReadOnly: boolean;
   /** Absolute path of the local folder. */

@@ -30,8 +30,8 @@ export function folderFields(view: Pick<ClusterView, "withVolume">): FieldRules 
     }
   };
   return [
-    rules(folder.GetFolderSummaryRequestSchema, { volume: ownVolume }),
-    rules(folder.ListFolderFilesRequestSchema, { volume: ownVolume, paths: "free" }),
+    rules(folder.GetFolderSummaryRequestSchema, { volume: ownVolume, subpath: "free" }),
+    rules(folder.ListFolderFilesRequestSchema, { volume: ownVolume, ...all("free", "subpath paths") }),
     rules(folder.UpdateFolderRequestSchema, {
       start: "nested",
       newMode: "nested",
@@ -41,7 +41,7 @@ export function folderFields(view: Pick<ClusterView, "withVolume">): FieldRules 
     rules(folder.UpdateFolderStartSchema, {
       volume: ownVolume,
       summary: "nested",
-      ...all("free", "paths stamp node"),
+      ...all("free", "subpath paths stamp node"),
     }),
     rules(folder.FolderSummarySchema, { depth: "free", parts: "nested" }),
     rules(folder.FolderPartSchema, all("free", "stamp content modes written")),

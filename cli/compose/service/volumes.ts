@@ -316,7 +316,12 @@ function sendFile(
       : accessOf(stat);
     template.files.push(project.contents.add(data, { path: entry.target, access, isDirectory: false }));
     if (isKept) {
-      project.keptFiles.set(path, { volume: volumeOf(path, project), path, file: { data, ...access } });
+      project.keptFiles.set(path, {
+        volume: volumeOf(path, project),
+        subpath: "",
+        path,
+        file: { data, ...access },
+      });
     }
   } catch (error) {
     throw invalid(entry.item, `Cannot read "${printable(entry.source!)}": ${fileProblem(error)}`, {
@@ -340,7 +345,7 @@ function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; dra
   const volume = volumeOf(path, project), file = basename(real);
   addMount(draft, entry, { type: "volume", source: volume, subpath: file, noCopy: true });
   const seed = project.seeds.get(volume) ??
-    { volume, folder: dirname(real), file, services: [], isReadOnly: true };
+    { volume, subpath: "", folder: dirname(real), file, services: [], isReadOnly: true };
   const isReadOnly = seed.isReadOnly && entry.isReadOnly;
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name], isReadOnly });
   const text = `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart`;
@@ -397,7 +402,8 @@ function keepFolder(
       "a global service gets only small files and folders of the project that no service writes; add :ro, or use a volume or a path of the nodes",
     );
   }
-  const seed = project.seeds.get(volume) ?? { volume, folder, services: [], isReadOnly: root === undefined };
+  const seed = project.seeds.get(volume) ??
+    { volume, subpath: "", folder, services: [], isReadOnly: root === undefined };
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
   const text =
     `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy`;

@@ -16,6 +16,7 @@ export const ORIGIN_FIELDS: FieldRules = [
         throw denied("fill volume", volume, "only folders of the project can be copied");
       }
     },
+    subpath: "free",
     locations: "nested",
     ...all("refused", "dockerVolume isIncomplete"),
   }),

@@ -7,6 +7,7 @@ import { commonFolder, namedNode, overlaps } from "../../../../agent/spec/folder
 import type { FolderHome } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { SourceUser } from "../../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import type { VolumePart } from "../../../../agent/spec/volume_parts.ts";
 import type { SourceFacts } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
@@ -23,11 +24,10 @@ export interface NodeView {
 }
 
 /** A folder or file that becomes a volume. */
-export interface Conversion {
+export interface Conversion extends VolumePart {
   /** The outermost of the mounted paths. */
   path: string;
   facts: SourceFacts;
-  volume: string;
   /** The node whose folder it is. */
   source: NodeView;
   binds: readonly Bind[];
@@ -80,6 +80,7 @@ export function planConversions(trees: readonly Bind[][], situation: Situation):
       path,
       facts,
       volume,
+      subpath: "",
       source,
       binds,
       excluded: inner.map((each) => posix.relative(path, each)),

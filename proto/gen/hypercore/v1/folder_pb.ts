@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/folder.proto.
  */
 export const file_hypercore_v1_folder: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvZm9sZGVyLnByb3RvEgxoeXBlcmNvcmUudjEiKQoXR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJIqwBCg1Gb2xkZXJTdW1tYXJ5EhIKBWRlcHRoGAEgASgNSACIAQESNQoFcGFydHMYAiADKAsyJi5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeS5QYXJ0c0VudHJ5GkYKClBhcnRzRW50cnkSCwoDa2V5GAEgASgJEicKBXZhbHVlGAIgASgLMhguaHlwZXJjb3JlLnYxLkZvbGRlclBhcnQ6AjgBQggKBl9kZXB0aCJdCgpGb2xkZXJQYXJ0Eg0KBXN0YW1wGAEgASgJEg8KB2NvbnRlbnQYAiABKAkSDQoFbW9kZXMYAyABKAkSFAoHd3JpdHRlbhgEIAEoCEgAiAEBQgoKCF93cml0dGVuIjcKFkxpc3RGb2xkZXJGaWxlc1JlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg0KBXBhdGhzGAIgAygJIjYKC0ZvbGRlckZpbGVzEicKBWZpbGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLkZvbGRlckZpbGUigAEKCkZvbGRlckZpbGUSDAoEcGF0aBgBIAEoCRIMCgR0eXBlGAIgASgJEgwKBG1vZGUYAyABKA0SDQoFc3RhbXAYBCABKAkSDwoHY29udGVudBgFIAEoCRIYCgttb2RpZmllZF9tcxgGIAEoAUgAiAEBQg4KDF9tb2RpZmllZF9tcyLAAQoTVXBkYXRlRm9sZGVyUmVxdWVzdBIwCgVzdGFydBgBIAEoCzIfLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJTdGFydEgAEhEKB3JlbW92ZWQYAiABKAlIABIOCgRkYXRhGAMgASgMSAASDQoDZW5kGAQgASgISAASDgoEa2VwdBgFIAEoCUgAEioKCG5ld19tb2RlGAYgASgLMhYuaHlwZXJjb3JlLnYxLkZpbGVNb2RlSABCCQoHcmVxdWVzdCImCghGaWxlTW9kZRIMCgRwYXRoGAEgASgJEgwKBG1vZGUYAiABKA0ifQoRVXBkYXRlRm9sZGVyU3RhcnQSDgoGdm9sdW1lGAEgASgJEg0KBXBhdGhzGAIgAygJEg0KBXN0YW1wGAMgASgJEiwKB3N1bW1hcnkYBCABKAsyGy5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeRIMCgRub2RlGAUgASgJIisKFFVwZGF0ZUZvbGRlclJlc3BvbnNlEhMKC2tlcHRfdm9sdW1lGAEgASgJMoQCCg1Gb2xkZXJTZXJ2aWNlElAKCkdldFN1bW1hcnkSJS5oeXBlcmNvcmUudjEuR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRm9sZGVyU3VtbWFyeRJOCglMaXN0RmlsZXMSJC5oeXBlcmNvcmUudjEuTGlzdEZvbGRlckZpbGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5Gb2xkZXJGaWxlczABElEKBlVwZGF0ZRIhLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlVwZGF0ZUZvbGRlclJlc3BvbnNlKAFiBnByb3RvMw");
+  fileDesc("ChloeXBlcmNvcmUvdjEvZm9sZGVyLnByb3RvEgxoeXBlcmNvcmUudjEiOgoXR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg8KB3N1YnBhdGgYAiABKAkirAEKDUZvbGRlclN1bW1hcnkSEgoFZGVwdGgYASABKA1IAIgBARI1CgVwYXJ0cxgCIAMoCzImLmh5cGVyY29yZS52MS5Gb2xkZXJTdW1tYXJ5LlBhcnRzRW50cnkaRgoKUGFydHNFbnRyeRILCgNrZXkYASABKAkSJwoFdmFsdWUYAiABKAsyGC5oeXBlcmNvcmUudjEuRm9sZGVyUGFydDoCOAFCCAoGX2RlcHRoIl0KCkZvbGRlclBhcnQSDQoFc3RhbXAYASABKAkSDwoHY29udGVudBgCIAEoCRINCgVtb2RlcxgDIAEoCRIUCgd3cml0dGVuGAQgASgISACIAQFCCgoIX3dyaXR0ZW4iSAoWTGlzdEZvbGRlckZpbGVzUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFcGF0aHMYAiADKAkSDwoHc3VicGF0aBgDIAEoCSI2CgtGb2xkZXJGaWxlcxInCgVmaWxlcxgBIAMoCzIYLmh5cGVyY29yZS52MS5Gb2xkZXJGaWxlIoABCgpGb2xkZXJGaWxlEgwKBHBhdGgYASABKAkSDAoEdHlwZRgCIAEoCRIMCgRtb2RlGAMgASgNEg0KBXN0YW1wGAQgASgJEg8KB2NvbnRlbnQYBSABKAkSGAoLbW9kaWZpZWRfbXMYBiABKAFIAIgBAUIOCgxfbW9kaWZpZWRfbXMiwAEKE1VwZGF0ZUZvbGRlclJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuVXBkYXRlRm9sZGVyU3RhcnRIABIRCgdyZW1vdmVkGAIgASgJSAASDgoEZGF0YRgDIAEoDEgAEg0KA2VuZBgEIAEoCEgAEg4KBGtlcHQYBSABKAlIABIqCghuZXdfbW9kZRgGIAEoCzIWLmh5cGVyY29yZS52MS5GaWxlTW9kZUgAQgkKB3JlcXVlc3QiJgoIRmlsZU1vZGUSDAoEcGF0aBgBIAEoCRIMCgRtb2RlGAIgASgNIo4BChFVcGRhdGVGb2xkZXJTdGFydBIOCgZ2b2x1bWUYASABKAkSDQoFcGF0aHMYAiADKAkSDQoFc3RhbXAYAyABKAkSLAoHc3VtbWFyeRgEIAEoCzIbLmh5cGVyY29yZS52MS5Gb2xkZXJTdW1tYXJ5EgwKBG5vZGUYBSABKAkSDwoHc3VicGF0aBgGIAEoCSIrChRVcGRhdGVGb2xkZXJSZXNwb25zZRITCgtrZXB0X3ZvbHVtZRgBIAEoCTKEAgoNRm9sZGVyU2VydmljZRJQCgpHZXRTdW1tYXJ5EiUuaHlwZXJjb3JlLnYxLkdldEZvbGRlclN1bW1hcnlSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkZvbGRlclN1bW1hcnkSTgoJTGlzdEZpbGVzEiQuaHlwZXJjb3JlLnYxLkxpc3RGb2xkZXJGaWxlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuRm9sZGVyRmlsZXMwARJRCgZVcGRhdGUSIS5oeXBlcmNvcmUudjEuVXBkYXRlRm9sZGVyUmVxdWVzdBoiLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJSZXNwb25zZSgBYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.GetFolderSummaryRequest
@@ -20,6 +20,13 @@ export type GetFolderSummaryRequest = Message<"hypercore.v1.GetFolderSummaryRequ
    * @generated from field: string volume = 1;
    */
   volume: string;
+
+  /**
+   * See ConvertedPath.
+   *
+   * @generated from field: string subpath = 2;
+   */
+  subpath: string;
 };
 
 /**
@@ -30,7 +37,7 @@ export const GetFolderSummaryRequestSchema: GenMessage<GetFolderSummaryRequest> 
   messageDesc(file_hypercore_v1_folder, 0);
 
 /**
- * A folder as it was last sent. Also the value of the sealed record "sent-folder/VOLUME_ID".
+ * A folder as it was last sent. Also the value of the sealed record "sent-folder/VOLUME_ID[/SUBPATH]".
  *
  * @generated from message hypercore.v1.FolderSummary
  */
@@ -106,6 +113,13 @@ export type ListFolderFilesRequest = Message<"hypercore.v1.ListFolderFilesReques
    * @generated from field: repeated string paths = 2;
    */
   paths: string[];
+
+  /**
+   * See ConvertedPath.
+   *
+   * @generated from field: string subpath = 3;
+   */
+  subpath: string;
 };
 
 /**
@@ -302,6 +316,13 @@ export type UpdateFolderStart = Message<"hypercore.v1.UpdateFolderStart"> & {
    * @generated from field: string node = 5;
    */
   node: string;
+
+  /**
+   * See ConvertedPath.
+   *
+   * @generated from field: string subpath = 6;
+   */
+  subpath: string;
 };
 
 /**
@@ -332,7 +353,7 @@ export const UpdateFolderResponseSchema: GenMessage<UpdateFolderResponse> = /*@_
 
 /**
  * Brings the edits of a project's folder to its volume; see docs/explanations/compose.md.
- * Implemented in agent/storage/volumes/folder_service.ts. Paths are relative to the volume, which itself is ".".
+ * Implemented in agent/storage/volumes/folder_service.ts. Paths are relative to the subpath of the volume, which itself is ".".
  *
  * @generated from service hypercore.v1.FolderService
  */

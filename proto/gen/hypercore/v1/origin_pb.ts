@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/origin.proto.
  */
 export const file_hypercore_v1_origin: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvb3JpZ2luLnByb3RvEgxoeXBlcmNvcmUudjEihQEKDFZvbHVtZU9yaWdpbhIOCgZ2b2x1bWUYASABKAkSDAoEa2luZBgCIAEoCRIpCglsb2NhdGlvbnMYAyADKAsyFi5oeXBlcmNvcmUudjEuTG9jYXRpb24SFQoNZG9ja2VyX3ZvbHVtZRgEIAEoCRIVCg1pc19pbmNvbXBsZXRlGAUgASgIIm4KCExvY2F0aW9uEgwKBHBhdGgYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRob3N0GAMgASgJEhQKDHByb2plY3RfcGF0aBgEIAEoCRIRCglpc19zY29wZWQYBSABKAgSDwoHZmlsZV9pZBgGIAEoCSJsCgxHdWFyZGVkTW91bnQSDwoHc2VydmljZRgBIAEoCRIqCgVtb3VudBgCIAEoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50Eg4KBnZvbHVtZRgDIAEoCRIPCgdhbGlhc2VzGAQgAygJIoACCgxNb3VudFNvdXJjZXMSLgoMbG9jYWxfbW91bnRzGAEgAygLMhguaHlwZXJjb3JlLnYxLkxvY2FsTW91bnQSKgoGY29waWVzGAIgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZU9yaWdpbhIsCghkZWNsYXJlZBgDIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQSKgoHY2hvaWNlcxgEIAMoCzIZLmh5cGVyY29yZS52MS5Nb3VudENob2ljZRIPCgdjb3B5X2lkGAUgASgJEhUKDWFiYW5kb25zX21vdmUYBiABKAgSEgoKaXNfb25fbm9kZRgHIAEoCCJXCgpMb2NhbE1vdW50Eg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEigKCGxvY2F0aW9uGAMgASgLMhYuaHlwZXJjb3JlLnYxLkxvY2F0aW9uIk8KC01vdW50Q2hvaWNlEg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEg0KBWtlZXBzGAMgASgIEhAKCHJlcGxhY2VkGAQgASgJIk8KC0NvcHlSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEisKB3NvdXJjZXMYAiABKAsyGi5oeXBlcmNvcmUudjEuTW91bnRTb3VyY2VzIiQKEUJlZ2luQ29weVJlc3BvbnNlEg8KB2NvcHlfaWQYASABKAkiFAoSQ2FuY2VsQ29weVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvb3JpZ2luLnByb3RvEgxoeXBlcmNvcmUudjEilgEKDFZvbHVtZU9yaWdpbhIOCgZ2b2x1bWUYASABKAkSDAoEa2luZBgCIAEoCRIpCglsb2NhdGlvbnMYAyADKAsyFi5oeXBlcmNvcmUudjEuTG9jYXRpb24SFQoNZG9ja2VyX3ZvbHVtZRgEIAEoCRIVCg1pc19pbmNvbXBsZXRlGAUgASgIEg8KB3N1YnBhdGgYFCABKAkiPgoNQ29udmVydGVkUGF0aBIOCgZ2b2x1bWUYASABKAkSDwoHc3VicGF0aBgCIAEoCRIMCgRwYXRoGAMgASgJIm4KCExvY2F0aW9uEgwKBHBhdGgYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRob3N0GAMgASgJEhQKDHByb2plY3RfcGF0aBgEIAEoCRIRCglpc19zY29wZWQYBSABKAgSDwoHZmlsZV9pZBgGIAEoCSJsCgxHdWFyZGVkTW91bnQSDwoHc2VydmljZRgBIAEoCRIqCgVtb3VudBgCIAEoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50Eg4KBnZvbHVtZRgDIAEoCRIPCgdhbGlhc2VzGAQgAygJIoACCgxNb3VudFNvdXJjZXMSLgoMbG9jYWxfbW91bnRzGAEgAygLMhguaHlwZXJjb3JlLnYxLkxvY2FsTW91bnQSKgoGY29waWVzGAIgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZU9yaWdpbhIsCghkZWNsYXJlZBgDIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQSKgoHY2hvaWNlcxgEIAMoCzIZLmh5cGVyY29yZS52MS5Nb3VudENob2ljZRIPCgdjb3B5X2lkGAUgASgJEhUKDWFiYW5kb25zX21vdmUYBiABKAgSEgoKaXNfb25fbm9kZRgHIAEoCCJXCgpMb2NhbE1vdW50Eg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEigKCGxvY2F0aW9uGAMgASgLMhYuaHlwZXJjb3JlLnYxLkxvY2F0aW9uIk8KC01vdW50Q2hvaWNlEg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEg0KBWtlZXBzGAMgASgIEhAKCHJlcGxhY2VkGAQgASgJIk8KC0NvcHlSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEisKB3NvdXJjZXMYAiABKAsyGi5oeXBlcmNvcmUudjEuTW91bnRTb3VyY2VzIiQKEUJlZ2luQ29weVJlc3BvbnNlEg8KB2NvcHlfaWQYASABKAkiFAoSQ2FuY2VsQ29weVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
 
 /**
  * What a volume has taken the place of.
@@ -52,6 +52,13 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
    * @generated from field: bool is_incomplete = 5;
    */
   isIncomplete: boolean;
+
+  /**
+   * See ConvertedPath. A shared volume has an origin for each of its folders.
+   *
+   * @generated from field: string subpath = 20;
+   */
+  subpath: string;
 };
 
 /**
@@ -60,6 +67,39 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
  */
 export const VolumeOriginSchema: GenMessage<VolumeOrigin> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_origin, 0);
+
+/**
+ * A file or folder whose data is in a volume. See agent/spec/volume_parts.ts.
+ *
+ * @generated from message hypercore.v1.ConvertedPath
+ */
+export type ConvertedPath = Message<"hypercore.v1.ConvertedPath"> & {
+  /**
+   * @generated from field: string volume = 1;
+   */
+  volume: string;
+
+  /**
+   * Name of its folder in a volume that several paths share; empty if it has the whole volume.
+   *
+   * @generated from field: string subpath = 2;
+   */
+  subpath: string;
+
+  /**
+   * As the user knows it, such as "./data" or "/srv/uploads"; empty if that is unknown.
+   *
+   * @generated from field: string path = 3;
+   */
+  path: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ConvertedPath.
+ * Use `create(ConvertedPathSchema)` to create a new message.
+ */
+export const ConvertedPathSchema: GenMessage<ConvertedPath> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_origin, 1);
 
 /**
  * A file or folder of a machine.
@@ -113,7 +153,7 @@ export type Location = Message<"hypercore.v1.Location"> & {
  * Use `create(LocationSchema)` to create a new message.
  */
 export const LocationSchema: GenMessage<Location> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 1);
+  messageDesc(file_hypercore_v1_origin, 2);
 
 /**
  * A mount whose source changes only by a choice of the user.
@@ -153,7 +193,7 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
  * Use `create(GuardedMountSchema)` to create a new message.
  */
 export const GuardedMountSchema: GenMessage<GuardedMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 2);
+  messageDesc(file_hypercore_v1_origin, 3);
 
 /**
  * What only the client knows about the mounts of a deployment or job.
@@ -212,7 +252,7 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
  * Use `create(MountSourcesSchema)` to create a new message.
  */
 export const MountSourcesSchema: GenMessage<MountSources> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 3);
+  messageDesc(file_hypercore_v1_origin, 4);
 
 /**
  * A mount that the client has made of a path of its machine.
@@ -241,7 +281,7 @@ export type LocalMount = Message<"hypercore.v1.LocalMount"> & {
  * Use `create(LocalMountSchema)` to create a new message.
  */
 export const LocalMountSchema: GenMessage<LocalMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 4);
+  messageDesc(file_hypercore_v1_origin, 5);
 
 /**
  * A flag --mount-data.
@@ -279,7 +319,7 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
  * Use `create(MountChoiceSchema)` to create a new message.
  */
 export const MountChoiceSchema: GenMessage<MountChoice> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 5);
+  messageDesc(file_hypercore_v1_origin, 6);
 
 /**
  * @generated from message hypercore.v1.CopyRequest
@@ -301,7 +341,7 @@ export type CopyRequest = Message<"hypercore.v1.CopyRequest"> & {
  * Use `create(CopyRequestSchema)` to create a new message.
  */
 export const CopyRequestSchema: GenMessage<CopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 6);
+  messageDesc(file_hypercore_v1_origin, 7);
 
 /**
  * @generated from message hypercore.v1.BeginCopyResponse
@@ -318,7 +358,7 @@ export type BeginCopyResponse = Message<"hypercore.v1.BeginCopyResponse"> & {
  * Use `create(BeginCopyResponseSchema)` to create a new message.
  */
 export const BeginCopyResponseSchema: GenMessage<BeginCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 7);
+  messageDesc(file_hypercore_v1_origin, 8);
 
 /**
  * @generated from message hypercore.v1.CancelCopyResponse
@@ -331,5 +371,5 @@ export type CancelCopyResponse = Message<"hypercore.v1.CancelCopyResponse"> & {
  * Use `create(CancelCopyResponseSchema)` to create a new message.
  */
 export const CancelCopyResponseSchema: GenMessage<CancelCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 8);
+  messageDesc(file_hypercore_v1_origin, 9);
 
