@@ -15,6 +15,8 @@ import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 export { allowCommand, entryFor, subjectOf };
 export type { SourceFacts };
+export { type IdMaps, shiftedView } from "../../runtime/userns/shifted_view.ts";
+export { packFiles } from "../../runtime/volumes/file_tools.ts";
 
 /**
  * What root on a node can do without its agent: look at any folder, and change the allowlist as `node allow` does. The

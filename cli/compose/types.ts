@@ -87,6 +87,8 @@ export interface VolumeSeed extends VolumePart {
   folder: string;
   /** Name of the only file of the folder that belongs in the volume; absent for all. */
   file?: string;
+  /** Whether this deployment lets the node copy it, so that nothing is sent. */
+  isCopied?: boolean;
   /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
   services: string[];
 }

@@ -93,9 +93,9 @@ export class MountCalls implements Disposable {
     return this.#opened(fd, "open the user namespace of a network");
   }
 
-  /** Creates a user namespace with this id map, for both user and group ids. */
-  createUsers(ids: readonly IdExtent[]): Promise<OpenNamespace> {
-    return this.#create("user", ids);
+  /** Creates a user namespace with these id maps. */
+  createUsers(ids: readonly IdExtent[], groupIds = ids): Promise<OpenNamespace> {
+    return this.#create("user", { uid: ids, gid: groupIds });
   }
 
   /**
@@ -103,7 +103,7 @@ export class MountCalls implements Disposable {
    * namespace.
    */
   async createNetwork(ids?: readonly IdExtent[]): Promise<OpenNamespace> {
-    const network = await this.#create("net", ids);
+    const network = await this.#create("net", ids && { uid: ids, gid: ids });
     try {
       this.#activateLoopback(network);
       return network;
@@ -117,7 +117,10 @@ export class MountCalls implements Disposable {
    * Creates namespaces in a child process, because the kernel does not create user namespaces for a process with several threads. The
    * child shares the agent's memory and files, so its creation takes microseconds. It sleeps until it is killed here.
    */
-  async #create(kind: "user" | "net", ids?: readonly IdExtent[]): Promise<OpenNamespace> {
+  async #create(
+    kind: "user" | "net",
+    ids?: Record<"uid" | "gid", readonly IdExtent[]>,
+  ): Promise<OpenNamespace> {
     const { clone, waitpid, sleep } = this.#library.symbols;
     const flags = (ids === undefined ? 0 : CLONE_NEWUSER) | (kind === "net" ? CLONE_NEWNET : 0);
     const stack = new Uint8Array(CHILD_STACK_BYTES);
@@ -126,9 +129,9 @@ export class MountCalls implements Disposable {
       const pid = clone(sleep, stackTop(stack), CLONE_VM | CLONE_FILES | flags, CHILD_LIFETIME_S);
       if (pid < 0) throw this.#error(`create a ${kind} namespace`);
       try {
-        const map = ids?.map(({ inside, outside, size }) => `${inside} ${outside} ${size}\n`).join("");
-        if (map !== undefined) {
-          for (const ids of ["uid", "gid"]) Deno.writeTextFileSync(`/proc/${pid}/${ids}_map`, map);
+        for (const [name, extents] of Object.entries(ids ?? {})) {
+          const map = extents.map(({ inside, outside, size }) => `${inside} ${outside} ${size}\n`).join("");
+          Deno.writeTextFileSync(`/proc/${pid}/${name}_map`, map);
         }
         return this.openNamespace(`/proc/${pid}/ns/${kind}`);
       } finally {

@@ -158,10 +158,12 @@ export class ChangeWatch implements Disposable {
     for (const [key, mask] of this.#files) {
       using file = await this.#open("open_by_handle_at", [rootFd, Buffer.from(key, "latin1"), O_PATH]);
       if (file === undefined) continue;
-      const { ino, nlink, ctime } = await statOf(file);
+      const { ino, nlink, ctime, isCharDevice, rdev } = await statOf(file);
       // A database opens all its files for writing.
       const isOnlyClosed = !(mask & MODIFIED) && ctime!.getTime() < this.#start.wallMs - 2 * TIME_STEP_MS;
-      if (nlink === 0 || isOnlyClosed) continue;
+      // An overlayfs on this disk, such as Docker's, links one of these for each file that a container deletes.
+      const isWhiteout = isCharDevice && rdev === 0;
+      if (nlink === 0 || isOnlyClosed || isWhiteout) continue;
       const path = pathsByInode.get(ino) ?? this.#pathOf(file.fd);
       // The kernel knows a file's name only while that is in its cache.
       if (nlink !== 1 || path === "/" || path.endsWith(" (deleted)")) throw new UnknownChanges();

@@ -25,10 +25,21 @@ const FIND_LINKS =
 [ $# = 0 ] || find "$@" ! -type d -links +1 -printf 1 -quit`;
 /** The folder without permissions that each mount of an overlayfs creates. Older kernels report no write through such a mount. */
 const OVERLAY_WORK = "work";
+/** Exit codes of rsync that are to be expected while the writers run. */
+const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
+
+/** A copy of files that are in use, in the three steps of {@linkcode LiveCopy}. */
+export interface StagedCopy extends Disposable {
+  begin(signal: AbortSignal): Promise<void>;
+  catchUp(signal: AbortSignal): Promise<void>;
+  finish(signal: AbortSignal): Promise<unknown>;
+}
 
 export interface LiveCopyOptions {
   /** Absolute path of an existing directory that nothing else writes. */
   target: string;
+  /** A directory around `target`, if only the path of that one is sure to have no link. Nothing outside it is written. */
+  root?: string;
   /** Folders whose content is left out, as paths relative to the source. */
   excluded?: readonly string[];
   /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
@@ -40,10 +51,11 @@ export interface LiveCopyOptions {
  * {@linkcode prepare} while its writers run, and {@linkcode finish} once they have ended. All programs run in the sandbox. The methods
  * throw `exhausted` if the disk is full; after any failure, a new instance must continue.
  */
-export class LiveCopy implements Disposable {
+export class LiveCopy implements StagedCopy {
   /** Paths of the source for this process, and in the sandbox. */
   readonly #source: { outside: string; inside: string };
   readonly #target: string;
+  readonly #root: string;
   readonly #excluded: readonly string[];
   readonly #access: Access;
   readonly #onProgress: OnProgress | undefined;
@@ -52,25 +64,37 @@ export class LiveCopy implements Disposable {
   #watch: ChangeWatch | undefined;
 
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
-  constructor(source: string | ForeignFile, { target, excluded = [], onProgress }: LiveCopyOptions) {
+  constructor(
+    source: string | ForeignFile,
+    { target, root = target, excluded = [], onProgress }: LiveCopyOptions,
+  ) {
     const isPath = typeof source === "string";
     this.#source = isPath
       ? { outside: source, inside: source }
       : { outside: source.path, inside: openedPath(source) };
     this.#access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
     this.#target = target;
+    this.#root = root;
     this.#excluded = excluded;
     this.#onProgress = onProgress;
   }
 
-  /** Copies all files, and then what has changed meanwhile. Syncs them, which would otherwise be left to {@linkcode finish}. */
   async prepare(signal: AbortSignal): Promise<void> {
-    const live = { accepted: [...CHANGED, BROKEN_OFF], signal };
-    await this.#copyAll(live);
-    await syncFileSystem(this.#target, signal);
+    await this.begin(signal);
+    await this.catchUp(signal);
+  }
+
+  /** Copies all files. Syncs them, which would otherwise be left to {@linkcode finish}. */
+  async begin(signal: AbortSignal): Promise<void> {
+    await this.#copyAll({ accepted: WHILE_WRITTEN, signal });
+    await syncFileSystem(this.#root, signal);
+  }
+
+  /** Copies what has changed meanwhile, and begins to note further changes. */
+  async catchUp(signal: AbortSignal): Promise<void> {
     for (let left = LIVE_ATTEMPTS; left > 0 && this.#watch === undefined; left--) {
       this.#watch = new ChangeWatch(this.#source.outside);
-      if (!await this.#copyAll(live)) this[Symbol.dispose]();
+      if (!await this.#copyAll({ accepted: WHILE_WRITTEN, signal })) this[Symbol.dispose]();
     }
     const overlays = [
       "find",
@@ -85,7 +109,7 @@ export class LiveCopy implements Disposable {
       "-quit",
     ];
     if ((await this.#run(overlays, { signal })).output !== "") this[Symbol.dispose]();
-    await syncFileSystem(this.#target, signal);
+    await syncFileSystem(this.#root, signal);
   }
 
   /**
@@ -101,7 +125,7 @@ export class LiveCopy implements Disposable {
       await this.#copyAll({ signal });
       if (this.#changed.mayCreateNonRegular) await this.#rsync([], { signal });
     }
-    await syncFileSystem(this.#target, signal);
+    await syncFileSystem(this.#root, signal);
     return isDone ? "changed" : "all";
   }
 
@@ -123,7 +147,7 @@ export class LiveCopy implements Disposable {
       signal,
     });
     await changed.read(list, start).finally(() => list.return(undefined));
-    await changed.distrust(this.#target, signal);
+    await changed.distrust(this.#target, { root: this.#root, signal });
     let doneBytes = 0;
     const onBytes = (bytes: number) =>
       this.#onProgress?.({ doneBytes: doneBytes = bytes, ...sinceMs > 0 && { totalBytes: 0 } });
@@ -198,7 +222,7 @@ export class LiveCopy implements Disposable {
     { paths, accepted, onBytes, signal }: Run,
   ): Promise<{ code: number; output: string }> {
     if (paths?.length === 0) return { code: 0, output: "" };
-    await using helper = new FileHelper(program, args, { ...this.#access, writable: [this.#target], signal });
+    await using helper = new FileHelper(program, args, { ...this.#access, writable: [this.#root], signal });
     const input = ReadableStream.from(paths ? [Buffer.from(`${paths.join("\0")}\0`, "latin1")] : []);
     const read = onBytes ? readProgress(helper.output, onBytes) : new Response(helper.output).text();
     const [output = ""] = await Promise.all([read, helper.feed(input)]);

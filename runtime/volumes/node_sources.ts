@@ -1,14 +1,15 @@
 /** Reads the folders and files of the node that become volumes. It reads only what a container could mount read-only. */
 
+import { Buffer } from "node:buffer";
 import { posix } from "node:path";
 import type { AllowedPath } from "../allowlist.ts";
 import { ForeignTrees } from "../files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { COMPLETE } from "../lib/tar_options.ts";
-import type { FileCopy } from "../mirror/contract.ts";
 import { FileHelper } from "./file_helper.ts";
-import { LiveCopy } from "./live_copy.ts";
+import { LiveCopy, type StagedCopy } from "./live_copy.ts";
+import { LiveFileCopy } from "./live_file_copy.ts";
 import { mountsAt } from "./mount_table.ts";
 import { isWithin } from "./names.ts";
 import { allowedFolder, follow, resolveSources } from "./node_paths.ts";
@@ -17,6 +18,8 @@ import { openedPath } from "./sandbox.ts";
 import type { OnProgress } from "../lib/progress.ts";
 
 const NETWORK_FILE_SYSTEM = /^(nfs4?|cifs|smb3|9p|ceph|lustre|fuse\..+)$/;
+/** Size of the two empty blocks with which a tar archive ends. */
+const END_BYTES = 1_024;
 
 /** See the message `NodeSource`. */
 export interface NodeSource {
@@ -24,6 +27,11 @@ export interface NodeSource {
   excluded: readonly string[];
   /** The application for which it is read, whose allowed paths count too. */
   application?: string;
+}
+
+/** See the message `SourcePart`. */
+export interface SourcePart extends NodeSource {
+  subpath: string;
 }
 
 /** See the message `SourceFacts`. */
@@ -84,48 +92,64 @@ export class NodeSources implements Disposable {
   }
 
   /**
-   * Yields a tar archive with a folder's files, or with a file under its name. It has owners, modes, attributes and links, and the
+   * Yields a tar archive with folders and files at their subpaths. It has owners, modes, attributes and links, and the
    * file systems that are mounted in the folder. Throws `precondition` if there is neither or the path has a symbolic link, which may have
    * changed since the user agreed, and `failed` if files change meanwhile.
    */
-  async *pack(source: NodeSource, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-    using tree = await this.#openExactly(source);
-    const selection = [
-      "--directory",
-      tree.directory,
-      "--anchored",
-      ...tree.exclusions,
-      "--no-unquote",
-      tree.name,
-    ];
-    const args = ["--create", "--warning=no-file-ignored", ...COMPLETE, ...selection];
-    await using tar = new FileHelper("tar", args, { ...tree.access, signal });
-    yield* tar.output;
-    await tar.end();
+  async *pack(parts: readonly SourcePart[], signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    for (const part of parts) {
+      using tree = await this.#openExactly(part);
+      const place = part.subpath === "" ? "." : `./${part.subpath.replace(/[\\&,]/g, "\\$&")}`;
+      const format = [
+        ...COMPLETE,
+        "--blocking-factor=1",
+        `--transform=s,${tree.name === "." ? "^\\." : ".*"},${place},S`,
+      ];
+      const selection = [
+        "--directory",
+        tree.directory,
+        "--anchored",
+        ...tree.exclusions,
+        "--no-unquote",
+        tree.name,
+      ];
+      const args = ["--create", "--warning=no-file-ignored", ...format, ...selection];
+      await using tar = new FileHelper("tar", args, { ...tree.access, signal });
+      yield* withoutEnd(tar.output);
+      await tar.end();
+    }
+    yield new Uint8Array(END_BYTES);
   }
 
-  /** Returns a {@linkcode LiveCopy} of a folder to the directory `target`. Throws `precondition` like {@linkcode pack}. */
+  /** Returns the copy of a part to the volume whose data will be at `root`. Throws `precondition` like {@linkcode pack}. */
   async copy(
-    source: NodeSource,
-    target: string,
-    { onProgress }: { onProgress?: OnProgress } = {},
-  ): Promise<FileCopy> {
+    part: SourcePart,
+    { root, onProgress }: { root: string; onProgress?: OnProgress },
+  ): Promise<StagedCopy> {
     using opening = new DisposableStack();
-    const { name, access: { opened } } = opening.use(await this.#openExactly(source));
-    const refusal = (reason: string) =>
-      new RuntimeError("precondition", `Cannot read "${source.path.slice(0, 256)}": ${reason}; deploy again`);
-    if (name !== ".") throw refusal("it is no folder");
-    const copy = opening.use(new LiveCopy(opened, { target, excluded: source.excluded, onProgress })),
-      stack = opening.move();
+    const { name, access: { opened } } = opening.use(await this.#openExactly(part)), isFile = name !== ".";
+    const options = { root, target: posix.join(root, part.subpath), excluded: part.excluded, onProgress };
+    const copy = opening.use(
+      isFile
+        ? new LiveFileCopy({ folder: opened, name: posix.basename(name) }, options)
+        : new LiveCopy(opened, options),
+    );
+    const folderOf = (path: string) => isFile ? posix.dirname(path) : path, stack = opening.move();
     return {
-      prepare: (signal) => copy.prepare(signal),
+      begin: (signal) => {
+        using volume = this.#trees.openRoot(root);
+        using _created = volume.openOrCreate(folderOf(part.subpath));
+        return copy.begin(signal);
+      },
+      catchUp: (signal) => copy.catchUp(signal),
       finish: async (signal) => {
-        using present = await this.#openExactly(source);
-        const [was, is] = await Promise.all(
-          [opened, present.access.opened].map(({ path }) => Deno.stat(path)),
+        using present = this.#trees.openWithoutLinks(folderOf(part.path));
+        const [was, is] = await Promise.all([opened, present].map(({ path }) => Deno.stat(path)));
+        if (was.dev === is.dev && was.ino === is.ino) return await copy.finish(signal);
+        throw new RuntimeError(
+          "precondition",
+          `Cannot read "${part.path.slice(0, 256)}": it was replaced meanwhile; deploy again`,
         );
-        if (was.dev !== is.dev || was.ino !== is.ino) throw refusal("it was replaced meanwhile");
-        await copy.finish(signal);
       },
       [Symbol.dispose]: () => stack.dispose(),
     };
@@ -172,5 +196,15 @@ export class NodeSources implements Disposable {
       exclusions: excluded.map((each) => `--exclude=./${contentsPattern(each)}`),
       [Symbol.dispose]: () => opened[Symbol.dispose](),
     };
+  }
+}
+
+/** Yields an unpadded tar archive without its end, so that another can follow. */
+async function* withoutEnd(archive: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  let held = Buffer.alloc(0);
+  for await (const chunk of archive) {
+    const data = Buffer.concat([held, chunk]);
+    if (data.length > END_BYTES) yield data.subarray(0, -END_BYTES);
+    held = data.subarray(-END_BYTES);
   }
 }

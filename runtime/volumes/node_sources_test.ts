@@ -22,7 +22,7 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
   const sources = stack.use(new NodeSources({ allowlist, dataDir: `${srv}/agent` }));
   const copy = async (path: string, excluded: string[] = []) => {
     const target = await Deno.makeTempDir({ dir });
-    await unpackFiles(target, sources.pack({ path, excluded }, signal), signal);
+    await unpackFiles(target, sources.pack([{ path, excluded, subpath: "" }], signal), signal);
     return target;
   };
 
@@ -42,12 +42,29 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
       await sources.measure(source, signal) < await sources.measure({ ...source, excluded: [] }, signal),
     );
   });
-  await t.step("a single file comes alone", async () => {
-    const target = await copy(`${srv}/-a\\n`);
-    assert.deepEqual([readdirSync(target), Deno.statSync(`${target}/-a\\n`).mode! & 0o777], [
-      ["-a\\n"],
-      0o640,
-    ]);
+  await t.step("a file and a folder reach their subpaths, as an archive and as a copy", async () => {
+    const parts = [
+      { path: `${srv}/-a\\n`, excluded: [], subpath: "in/a,&\\1" },
+      { path: `${srv}/site/deep`, excluded: [], subpath: "deep" },
+    ];
+    const [packed, root] = [await Deno.makeTempDir({ dir }), await Deno.makeTempDir({ dir })];
+    for (const part of parts) {
+      using copy = await sources.copy(part, { root });
+      await copy.begin(signal);
+      await copy.catchUp(signal);
+      Deno.writeTextFileSync(parts[0].path, "edited");
+      await copy.finish(signal);
+    }
+    await unpackFiles(packed, sources.pack(parts, signal), signal);
+    for (const target of [packed, root]) {
+      const file = `${target}/${parts[0].subpath}`;
+      assert.deepEqual(["", "in", "deep/[a]*"].map((each) => readdirSync(`${target}/${each}`).sort()), [
+        ["deep", "in"],
+        ["a,&\\1"],
+        [".file"],
+      ]);
+      assert.deepEqual([Deno.readTextFileSync(file), Deno.statSync(file).mode! & 0o777], ["edited", 0o640]);
+    }
   });
   await t.step("neither a link nor .. leads out of what is allowed, nor into the agent's files", async () => {
     const paths = [
@@ -61,7 +78,7 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
     const kinds = await Promise.all(paths.map(async (path) => (await sources.inspect(path)).kind));
     assert.deepEqual(kinds, ["refused", "refused", "refused", "refused", "agent", "agent"]);
     for (const path of paths) {
-      await assert.rejects(sources.pack({ path, excluded: [] }, signal).next(), /Cannot read/);
+      await assert.rejects(sources.pack([{ path, excluded: [], subpath: "" }], signal).next(), /Cannot read/);
     }
   });
 });

@@ -153,7 +153,7 @@ export class FileReceiver {
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
       if (rest === undefined) continue; // the end of the call, or rsync, reports it
-      if (pass !== "attributes") await this.#changes.distrust(this.#path, signal);
+      if (pass !== "attributes") await this.#changes.distrust(this.#path, { signal });
       this.#isMarked = true;
       yield rest;
       yield* { [Symbol.asyncIterator]: () => data };
@@ -282,11 +282,15 @@ export class ChangedFiles {
    * Makes the next rsync pass compare the content of all files in the copy `path` that may differ. Such files keep only one of
    * their names: rsync creates hard links, but never separates them, and would write one file's content into another.
    *
-   * The sender's paths are only looked up, never opened, because they could lead through the symbolic links in the copy.
+   * The sender's paths are only looked up, never opened, because they could lead through the symbolic links in the copy. Links in `path`
+   * itself lead nowhere outside `root`.
    */
-  async distrust(path: string, signal: AbortSignal): Promise<void> {
+  async distrust(
+    path: string,
+    { root = path, signal }: { root?: string; signal: AbortSignal },
+  ): Promise<void> {
     await using find = new FileHelper("find", [path, "-mindepth", "1", "-printf", "%y%n %P\\0"], {
-      readable: [path],
+      readable: [root],
       signal,
     });
     const entries = new Entries(find.output[Symbol.asyncIterator]());
@@ -305,17 +309,17 @@ export class ChangedFiles {
         }
       }
     };
-    await runOn(distrusted(), ["touch", "--no-dereference", `--date=${NEVER}`], { path, signal });
+    await runOn(distrusted(), ["touch", "--no-dereference", `--date=${NEVER}`], { path, root, signal });
     await find.end();
     this.#lacksDirectories = keptDirectories < directories.size;
     // rsync can fail if it must replace a directory by a hard link.
     if (this.#hasAllDirectories && goneDirectories.length > 0) {
-      await runOn(goneDirectories, ["rm", "--recursive"], { path, signal });
+      await runOn(goneDirectories, ["rm", "--recursive"], { path, root, signal });
     }
     if (!hasLinks) return;
     // find reads the link count when it visits a name, so the last name of each file stays.
     const linked = ["!", "-type", "d", "-links", "+1", "!", "-newermt", NEVER];
-    await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [path], signal });
+    await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [root], signal });
     await unlink.end();
   }
 }
@@ -362,10 +366,10 @@ class Entries {
 async function runOn(
   files: Iterable<string> | AsyncIterable<string>,
   command: string[],
-  { path, signal }: { path: string; signal: AbortSignal },
+  { path, root, signal }: { path: string; root: string; signal: AbortSignal },
 ): Promise<void> {
   await using xargs = new FileHelper("xargs", ["--null", "--no-run-if-empty", ...command, "--"], {
-    writable: [path],
+    writable: [root],
     signal,
   });
   const failure = await xargs.feed(async function* () {

@@ -82,7 +82,12 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     await assert.rejects(cluster.spawn({ ...request, replica: claim }), /only applications have replicas/);
     await assert.rejects(cluster.spawn({ ...request, job: claim }), /only AppService.Run/);
     await assert.rejects(
-      clientOf(node, NodeFolderService).fill({ path, node: "n1", volume: "blog.rows" }),
+      clientOf(node, NodeFolderService).fill({
+        parts: [{ path }],
+        application: "blog",
+        node: "n1",
+        volume: "blog.rows",
+      }),
       /does not allow it/,
     );
     await cli(`up ${shop}`, { world: remote });

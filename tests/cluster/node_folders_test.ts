@@ -89,7 +89,14 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       "refused",
       0,
     ]]);
-    await assert.rejects(client.fill({ path, node: "n2", volume: "site.stolen" }), /does not allow it/);
+    await assert.rejects(
+      client.fill({ parts: [{ path }], node: "n2", volume: "site.stolen" }),
+      /does not allow it/,
+    );
+    for (const subpaths of [["../a"], ["a", "a/b"], ["", "a"]]) {
+      const parts = subpaths.map((subpath) => ({ path, subpath }));
+      await assert.rejects(client.fill({ parts, node: "n2", volume: "site.odd" }), /none within another/);
+    }
     assert.deepEqual([allowed(n2), volumes()], [[], []]);
   });
 

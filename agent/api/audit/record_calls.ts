@@ -107,6 +107,7 @@ function objectOf(message: unknown, { fields }: Recorded): string {
   return fields.map((name) => {
     const value = values[name];
     if (typeof value === "boolean") return `${name}=${value}`;
+    if (Array.isArray(value)) return value.map((each) => each.path ?? each).join();
     // If the field contains a whole application, only its name is recorded.
     return String((value as { name?: string } | undefined)?.name ?? value ?? "");
   }).filter((text) => text !== "").join(" ");

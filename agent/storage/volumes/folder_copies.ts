@@ -1,10 +1,12 @@
 import { once } from "node:events";
 import type { PrecopyRequest } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
-import { ownerByName } from "../../../runtime/volumes/names.ts";
+import type { Progress } from "../../../runtime/lib/progress.ts";
+import { noteLastPass } from "../../../runtime/volumes/late_changes.ts";
+import type { StagedCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
@@ -17,29 +19,82 @@ export interface FolderCopiesOptions {
   volumes: Pick<NodeVolumes, "create" | "requireRoom" | "store" | "copies" | "operations">;
 }
 
-/** Copies folders of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
+/** A step that follows the first pass. */
+type Step = "catchUp" | "finish";
+
+/** Copies folders and files of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
 export class FolderCopies {
   readonly #options: FolderCopiesOptions;
-  /** The last passes of the prepared copies, by the name of the volume. */
-  readonly #prepared = new Map<string, (signal: AbortSignal) => Promise<void>>();
+  /** The further steps of the prepared copies, by the name of the volume. */
+  readonly #prepared = new Map<string, (step: Step, signal: AbortSignal) => Promise<void>>();
 
   constructor(options: FolderCopiesOptions) {
     this.#options = options;
   }
 
-  /** See `NodeFolderService.Precopy`. Calls `onPrepared` when only {@linkcode finish} is left, and ends when `signal` aborts. */
+  /** See `NodeFolderService.Precopy`. Calls `onPrepared` after the first pass, and ends when `signal` aborts. */
   async run(
-    { path, excluded, volume: name, sizeBytes, copies, minCopies, snapshots }: PrecopyRequest,
+    request: PrecopyRequest,
     { onPrepared, signal }: { onPrepared: () => void; signal: AbortSignal },
   ): Promise<void> {
-    const { sources, volumes } = this.#options, target = volumes.store.dataPath(name);
-    const checks = [{ everyMs: ROOM_CHECK_MS, check: () => volumes.requireRoom([]) }];
-    checkCopies(copies, minCopies);
-    const dataBytes = Number(sizeBytes);
-    using operation = volumes.operations.begin(name, { kind: "import", totalBytes: dataBytes });
-    using copy = await sources.copy({ path, excluded, application: ownerByName(name) }, target, {
-      onProgress: operation.report,
+    const { volumes } = this.#options, name = request.volume;
+    using stack = new DisposableStack();
+    const copies = await this.#begin(request, { stack, signal });
+    signal.throwIfAborted();
+    let steps: Promise<unknown> = Promise.resolve();
+    this.#prepared.set(name, async (step, call) => {
+      // Workloads may write to the volume after the last pass.
+      if (step === "finish") this.#prepared.delete(name);
+      using scope = new AbortScope([signal, call]);
+      await (steps = steps.then(async () => {
+        if (step === "finish") await noteLastPass(volumes.store, name);
+        await this.#whileRoom((signal) => allDone(copies.map((copy) => copy[step](signal))), scope.signal);
+      }));
     });
+    onPrepared();
+    await once(signal, "abort");
+    this.#prepared.delete(name);
+    // Their callers get the errors.
+    await Promise.allSettled([steps]);
+  }
+
+  /** Copies the changes into a volume that {@linkcode run} has prepared. Throws `precondition` if that has ended. */
+  async continue(name: string, { step, signal }: { step: Step; signal: AbortSignal }): Promise<void> {
+    const take = this.#prepared.get(name);
+    if (take === undefined) throw new RuntimeError("precondition", "the copy was interrupted; deploy again");
+    await take(step, signal);
+  }
+
+  /** Opens the parts onto `stack`, creates their volume, and makes the first pass. */
+  async #begin(
+    request: PrecopyRequest,
+    { stack, signal }: { stack: DisposableStack; signal: AbortSignal },
+  ): Promise<StagedCopy[]> {
+    const { sources, volumes } = this.#options, { volume: name, parts, application } = request;
+    const root = volumes.store.dataPath(name), copies: StagedCopy[] = [], done = parts.map(() => 0);
+    using operation = volumes.operations.begin(name, {
+      kind: "import",
+      totalBytes: Number(request.sizeBytes),
+    });
+    for (const [at, part] of parts.entries()) {
+      const onProgress = ({ doneBytes }: Progress) => {
+        done[at] = doneBytes;
+        operation.report({ doneBytes: done.reduce((sum, each) => sum + each) });
+      };
+      copies.push(stack.use(await sources.copy({ ...part, application }, { root, onProgress })));
+    }
+    await this.#create(request, signal);
+    for (const copy of copies) await this.#whileRoom(copy.begin, signal);
+    return copies;
+  }
+
+  /** Creates an empty volume in the form that its workloads will ask for. */
+  async #create(
+    { volume: name, sizeBytes, copies, minCopies, snapshots }: PrecopyRequest,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { volumes } = this.#options, dataBytes = Number(sizeBytes);
+    checkCopies(copies, minCopies);
     await volumes.create(name, {
       workload: "",
       target: "",
@@ -53,28 +108,11 @@ export class FolderCopies {
       { mounts, copies, minCopies, filling: { dataBytes, signal } },
       signal,
     );
-    if (!(await volumes.store.get(name))?.isMirrored) await makeDirectory(target);
-    await guarded(copy.prepare, { checks, signal });
-    operation[Symbol.dispose]();
-    signal.throwIfAborted();
-    let lastPass: Promise<void> | undefined;
-    this.#prepared.set(name, async (call) => {
-      using scope = new AbortScope([signal, call]);
-      await (lastPass ??= guarded(copy.finish, { checks, signal: scope.signal }));
-    });
-    onPrepared();
-    await once(signal, "abort");
-    this.#prepared.delete(name);
-    // Its caller gets the error.
-    await Promise.allSettled([lastPass]);
+    if (!(await volumes.store.get(name))?.isMirrored) await makeDirectory(volumes.store.dataPath(name));
   }
 
-  /** Copies the changes since {@linkcode run} has prepared a volume. Throws `precondition` if that has ended. */
-  async finish(name: string, signal: AbortSignal): Promise<void> {
-    const finish = this.#prepared.get(name);
-    if (finish === undefined) {
-      throw new RuntimeError("precondition", "the copy was interrupted; deploy again");
-    }
-    await finish(signal);
+  async #whileRoom(work: (signal: AbortSignal) => Promise<unknown>, signal: AbortSignal): Promise<void> {
+    const checks = [{ everyMs: ROOM_CHECK_MS, check: () => this.#options.volumes.requireRoom([]) }];
+    await guarded(work, { checks, signal });
   }
 }

@@ -109,7 +109,7 @@ export function serveVolumes(
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const all = clusterVolumes(local, { core, view, network, volumeRecords, locks, backups });
   const folders = localFolders(options), nodeFolders = localNodeFolders(options, all);
-  const fill = { fields: ["volume", "path"] }, precopy = { ...fill, isSession: true } as const;
+  const fill = { fields: ["volume", "parts"] }, precopy = { ...fill, isSession: true } as const;
   const edit = { fields: ["volume"], isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
@@ -142,6 +142,7 @@ export function serveVolumes(
         access: {
           survey: { role: "operate" },
           fill: { role: "operate", recorded: fill },
+          catchUp: { role: "operate" },
           precopy: { role: "operate", recorded: precopy },
         },
       }),

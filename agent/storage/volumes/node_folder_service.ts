@@ -5,13 +5,14 @@ import {
   NodeFolderService,
   type NodeSurvey,
   NodeSurveySchema,
+  type SourcePart,
   type SourceUser,
   SourceUserSchema,
 } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { ImportVolumeRequestSchema, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
-import { isSystemPath, ownerByName } from "../../../runtime/volumes/names.ts";
+import { isSystemPath, isWithin, targetProblem } from "../../../runtime/volumes/names.ts";
 import type { NodeSources, SourceFacts } from "../../../runtime/volumes/node_sources.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
@@ -66,6 +67,12 @@ export function clusterNodeFolders(
         ? local.precopy(request, context)
         : network.client(NodeFolderService, id).precopy(request, forwarded(context));
     },
+    catchUp(request, context) {
+      const { id, isSelf } = view.node(request.node);
+      return isSelf
+        ? local.catchUp(request, context)
+        : network.client(NodeFolderService, id).catchUp(request, forwarded(context));
+    },
     fill(request, context) {
       const { id, isSelf } = view.node(request.node);
       return isSelf
@@ -109,6 +116,7 @@ export function localNodeFolders(
       return { nodes: [survey] };
     },
     async *precopy(request, context) {
+      checkParts(request.parts);
       const { promise: prepared, resolve: onPrepared } = Promise.withResolvers<void>();
       // Not in this generator, which is not read to its end if the client dies.
       const run = async () => {
@@ -122,10 +130,17 @@ export function localNodeFolders(
       yield {};
       await running;
     },
-    async fill({ path, excluded, volume, volumeNode, isPrecopied }, context) {
+    async catchUp({ volume }, { signal }) {
+      await copies.continue(volume, { step: "catchUp", signal }).catch((error) => {
+        throw copyError({ volume }, error);
+      });
+      return {};
+    },
+    async fill({ parts, application, volume, volumeNode, isPrecopied }, context) {
+      checkParts(parts);
       if (isPrecopied) {
-        await copies.finish(volume, context.signal).catch((error) => {
-          throw copyError({ path, volume }, error);
+        await copies.continue(volume, { step: "finish", signal: context.signal }).catch((error) => {
+          throw copyError({ parts, volume }, error);
         });
         return {};
       }
@@ -136,7 +151,7 @@ export function localNodeFolders(
         yield create(ImportVolumeRequestSchema, { request: start });
         try {
           for await (
-            const value of sources.pack({ path, excluded, application: ownerByName(volume) }, context.signal)
+            const value of sources.pack(parts.map((part) => ({ ...part, application })), context.signal)
           ) {
             yield create(ImportVolumeRequestSchema, { request: { case: "data", value } });
           }
@@ -150,7 +165,7 @@ export function localNodeFolders(
       try {
         await volumes.import(archive, context);
       } catch (error) {
-        throw copyError({ path, volume }, failure ?? error);
+        throw copyError({ parts, volume }, failure ?? error);
       } finally {
         await archive.return(undefined);
       }
@@ -159,9 +174,25 @@ export function localNodeFolders(
   };
 }
 
-function copyError({ path, volume }: { path: string; volume: string }, cause: unknown): RuntimeError {
+function checkParts(parts: readonly SourcePart[]): void {
+  const places = parts.map(({ subpath }) => subpath === "" ? "/volume" : `/volume/${subpath}`);
+  const isValid = (place: string, at: number) =>
+    targetProblem(place) === undefined &&
+    !places.some((other, index) => index !== at && isWithin(place, other));
+  if (parts.length > 0 && parts.length <= MAX_FOLDERS && places.every(isValid)) return;
+  throw new RuntimeError(
+    "invalid",
+    `Cannot fill a volume: it takes 1 to ${MAX_FOLDERS} parts with normalized subpaths, none within another`,
+  );
+}
+
+function copyError(
+  { parts, volume }: { parts?: SourcePart[]; volume: string },
+  cause: unknown,
+): RuntimeError {
   const reason = reasonOf(cause).replace(/^Cannot (\w+ (volume )?".*?"|copy the volumes): /, "");
-  const message = `Cannot copy "${path.slice(0, 256)}" to volume "${volume.slice(0, 128)}": ${reason}`;
+  const subject = parts?.map(({ path }) => `"${path}"`).join(", ").slice(0, 512) ?? "the changes";
+  const message = `Cannot copy ${subject} to volume "${volume.slice(0, 128)}": ${reason}`;
   return new RuntimeError("precondition", message, { cause });
 }
 

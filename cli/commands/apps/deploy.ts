@@ -15,6 +15,7 @@ import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
 import { awaitCopies } from "./await_copies.ts";
 import { Consent, statePath } from "./consent.ts";
+import { withCopies } from "./copier.ts";
 import { planCopyRecord } from "./copy_record.ts";
 import type { DeployFields, Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { DockerEngine } from "./docker/engine.ts";
@@ -112,6 +113,7 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment);
   const consent = await Consent.of(deployment);
+  const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
   const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));
   return [
@@ -121,9 +123,8 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
       accept: () => checkLinks().then(() => consent.remember(io)),
       prepare: checkLinks,
     },
-    ...await planCopyRecord(neededBy(deployment.services, project).seeds, deployment),
-    ...folders,
-    ...move,
+    ...await planCopyRecord(seeds, deployment),
+    ...await withCopies([...folders, ...move], { ...deployment, seeds }),
     ...overwritten.length > 0
       ? [await (await import("./folders/overwrite.ts")).planOverwrite(overwritten, deployment)]
       : [],
@@ -179,6 +180,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   if (tasks.some(({ stopsServices }) => stopsServices)) await validate(preparation, { onlyConverts: true });
   for (const task of tasks) await task.record?.(interrupt);
   for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
+  for (const task of tasks) await task.catchUp?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);
   for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });
   if (seeds.length + keptFiles.length > 0) {

@@ -6,6 +6,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { MountData } from "../../parse/mounts.ts";
+import type { CopiedPart } from "./copier.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
 import type { Room } from "./room.ts";
@@ -56,6 +57,8 @@ export interface DeployTask {
   json?: Record<string, unknown>;
   /** Fields for the calls of `AppService.Deploy`, also for the dry runs. */
   request?: DeployFields;
+  /** The folders and files that copier.ts brings into new volumes. */
+  parts?: CopiedPart[];
   /** Whether `stop` stops services of the application, so that its volumes must be converted before. */
   stopsServices?: boolean;
   /** Acts on the user's consent, before the agent validates the application and images are built. */
@@ -66,6 +69,8 @@ export interface DeployTask {
   record?(interrupt: Interrupt): Promise<void>;
   /** Does what takes long and needs no downtime, after the builds. */
   prepare?(filling: Filling): Promise<void>;
+  /** Copies what has changed during `prepare`. Whatever is written on the node from now on prolongs the downtime. */
+  catchUp?(filling: Filling): Promise<void>;
   /** Stops what writes the data. */
   stop?(interrupt: Interrupt): Promise<void>;
   fill?(filling: Filling): Promise<void>;

@@ -1,5 +1,3 @@
-import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -7,23 +5,20 @@ import { findApplication } from "../../../client/names.ts";
 import { readApplication } from "../../../compose/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
-import { formatBytes, printable } from "../../../output/mod.ts";
+import { printable } from "../../../output/mod.ts";
 import { composeInput } from "../../project.ts";
-import { importVolume } from "../../volumes/volume.ts";
-import type { Deployment, Filling } from "../deployment.ts";
+import type { Deployment } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { hasOnlyBackups } from "../node_folders/binds.ts";
 import { protectionOf } from "../protection.ts";
-import type { Room } from "../room.ts";
 import { ProjectContainers } from "./containers.ts";
 import type { DockerEngine } from "./engine.ts";
 import { takeImage } from "./images.ts";
-import { containersOf, moveProblem, type VolumeCopy } from "./choices.ts";
-import { type MovePlan, shortName } from "./plan.ts";
+import { moveProblem } from "./choices.ts";
+import type { MovePlan } from "./plan.ts";
 import { knownFolders } from "../node_folders/known_folders.ts";
 import { presentVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf } from "./project.ts";
-import { type IdMaps, packVolume } from "./volume_files.ts";
 
 /** The steps of `deploy --from-docker`; see `DeployTask`. They only read Docker's volumes and images. */
 export class DockerMove {
@@ -42,24 +37,6 @@ export class DockerMove {
       services: plan.application.services,
       io: deployment.io,
     });
-  }
-
-  /** Throws if a node has no room for its volumes, or for their mirrors. */
-  async checkRoom({ volumeNodes, interrupt, room }: Filling & { room: Room }): Promise<void> {
-    const { api, action, options } = this.#deployment;
-    const byNode = Map.groupBy(
-      this.#plan.copies,
-      ({ volume, slotId }) => volumeNodes[slotId ?? volume] ?? "",
-    );
-    // An agent that lacks this call would also drop the host names.
-    for (const [node, copies] of byNode.size > 0 ? byNode : new Map([["", []]])) {
-      const volumes = copies.map(({ sizeBytes, service }) => ({
-        sizeBytes,
-        copies: service.template!.volumeCopies || options.copies,
-      }));
-      await room.require(node, { volumes, signal: interrupt.signal })
-        .catch(api.failure(action, interrupt));
-    }
   }
 
   /** `digests` are those of the `TakeOver`. */
@@ -99,23 +76,9 @@ export class DockerMove {
     }
   }
 
-  async fill({ volumeNodes, interrupt }: Filling): Promise<void> {
-    const { api, action } = this.#deployment, { application, copies } = this.#plan, { signal } = interrupt;
-    const present = await presentVolumes(application, api).catch(api.failure(action, interrupt));
-    const nodes = new Map(present.map(({ name, node }) => [name, node]));
-    const templates = application.services.map(({ template }) => template!);
-    for (const copy of copies) {
-      const { volume, source, service, slotId } = copy;
-      const { volumes } = groupWith(requestedVolumes(service.template!), templates, requestedVolumes);
-      const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[slotId ?? volume];
-      await this.#say(`copying Docker's volume ${shortName(source.Name)} (${formatBytes(copy.sizeBytes)})`);
-      const archive = packVolume(source, { idMaps: this.#idMapsOf(copy), signal });
-      nodes.set(
-        volume,
-        volumeNodes[volume] = await importVolume({ name: volume, node, archive }, { api, interrupt }),
-      );
-    }
+  fill(): Promise<void> {
     this.#isFilled = true;
+    return Promise.resolve();
   }
 
   /** Takes the first backup if that is all that protects the data. */
@@ -212,12 +175,6 @@ export class DockerMove {
     application.contents = [...all.values()].filter(({ digest }) =>
       records.some((each) => each.endsWith(`/${digest}`))
     );
-  }
-
-  #idMapsOf({ service }: VolumeCopy): IdMaps | undefined {
-    const [container] = containersOf(service, this.#plan.project);
-    const mode = container?.HostConfig.UsernsMode ?? service.template!.userns;
-    return mode === "host" ? undefined : this.#plan.idMaps;
   }
 
   /** Returns false, and removes nothing, if the application has begun to serve. */

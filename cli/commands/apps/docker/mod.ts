@@ -21,7 +21,7 @@ import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { DockerMove } from "./docker_move.ts";
 import { DockerEngine } from "./engine.ts";
 import { pulledDigests } from "./images.ts";
-import { planJson, planText, planWarnings } from "./plan.ts";
+import { partsOf, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { survey } from "./survey.ts";
 
@@ -74,10 +74,10 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
       takeOver,
       ...neverPulls && { pullPolicy: "missing" },
     },
-    check: (filling) => move.checkRoom(filling),
+    parts: partsOf(plan),
     prepare: ({ interrupt }) => move.takeImages(takeOver.imageDigests, interrupt),
     stop: (interrupt) => move.stop(interrupt),
-    fill: (filling) => move.fill(filling),
+    fill: () => move.fill(),
     finish: () => move.finish(),
     undo: () => move.undo(),
   };

@@ -1,10 +1,11 @@
 /** The plan of a move from Docker, and how it is shown. */
 
+import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
+import type { CopiedPart } from "../copier.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
 import { foldersOf, nameOf } from "./project.ts";
-import type { IdMaps } from "./volume_files.ts";
 
 /** What a move from Docker will do. */
 export interface MovePlan extends Move {
@@ -14,6 +15,22 @@ export interface MovePlan extends Move {
   images: TakenImage[];
   /** Set if Docker's containers have user namespaces. */
   idMaps?: IdMaps;
+}
+
+/** Returns Docker's volumes as the parts that a deployment copies. */
+export function partsOf({ copies, project, idMaps }: MovePlan): CopiedPart[] {
+  return copies.map(({ volume, source, sizeBytes, service, slotId }) => {
+    const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template!.userns;
+    return {
+      label: `Docker's volume ${shortName(source.Name)}`,
+      path: Deno.realPathSync(source.Mountpoint),
+      subpath: "",
+      volume,
+      sizeBytes,
+      slot: slotId === undefined ? undefined : { id: slotId, service },
+      idMaps: userns === "host" ? undefined : idMaps,
+    };
+  });
 }
 
 /** Returns the lines for the question. */

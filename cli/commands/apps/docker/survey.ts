@@ -1,6 +1,7 @@
 /** Asks Docker and the disk what a move would take. Changes nothing. */
 
 import { existsSync } from "node:fs";
+import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Deployment } from "../deployment.ts";
@@ -18,7 +19,7 @@ import {
   projectsOf,
   writtenPaths,
 } from "./project.ts";
-import { type IdMaps, idMapsOf, sizeOf } from "./volume_files.ts";
+import { idMapsOf, sizeOf } from "./volume_files.ts";
 
 /** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
 export async function survey(

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { unpackFiles } from "../../../../runtime/volumes/file_tools.ts";
+import { shiftedView } from "../../../../runtime/userns/shifted_view.ts";
+import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
 import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";
-import { dockerVolume } from "./testing.ts";
-import { idMapsOf, packVolume } from "./volume_files.ts";
+import { idMapsOf } from "./volume_files.ts";
 
 Deno.test("files of a Docker with userns-remap get the ids that its containers saw", async () => {
   const dir = await Deno.makeTempDir(), { signal } = new AbortController();
@@ -12,11 +12,13 @@ Deno.test("files of a Docker with userns-remap get the ids that its containers s
     await Deno.mkdir(`${dir}/copy`);
     const ranges = "anna:100000:65536\ndockremap:231072:65536\n";
     const idMaps = idMapsOf("/var/lib/docker/231072.231072", { subuid: ranges, subgid: ranges });
-    await unpackFiles(
-      `${dir}/copy`,
-      packVolume(dockerVolume("data", { Mountpoint: `${dir}/shifted` }), { idMaps, signal }),
-      signal,
-    );
+    using view = await shiftedView(`${dir}/shifted`, { idMaps: idMaps!, to: "inside" });
+    const allowlist = { paths: () => [{ path: view.path, access: "ro" as const }] };
+    using sources = new NodeSources({ allowlist, dataDir: dir });
+    using copy = await sources.copy({ path: view.path, excluded: [], subpath: "" }, { root: `${dir}/copy` });
+    await copy.begin(signal);
+    await copy.catchUp(signal);
+    await copy.finish(signal);
     assert.equal(await describeFiles(`${dir}/copy`), await describeFiles(`${dir}/expected`));
     assert.equal(idMapsOf("/var/lib/docker/1.1", { subuid: ranges, subgid: ranges }), undefined);
   } finally {

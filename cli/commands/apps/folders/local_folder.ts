@@ -1,16 +1,24 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
 import { digestOfFiles, type FolderFile } from "../../../../agent/storage/volumes/core/folder_files.ts";
+import { ignoreMissing } from "../../../../runtime/lib/files.ts";
 import { type Part, partsOf, type Summary } from "./edit_plan.ts";
 
-/** Lists a folder recursively, or only its `file`, without sockets and the like. Follows no link. The `content` of files is empty. */
-export function listFolder({ folder, file }: { folder: string; file?: string }, below = ""): FolderFile[] {
+/**
+ * Lists a folder recursively, or only its `file`, without sockets and the like, and without files that have changed after `untilMs`. Follows
+ * no link. The `content` of files is empty.
+ */
+export function listFolder(
+  { folder, file, untilMs = Infinity }: { folder: string; file?: string; untilMs?: number },
+  below = "",
+): FolderFile[] {
   const entries = file === undefined ? [...Deno.readDirSync(join(folder, below))] : [{ name: file }];
   return entries.flatMap(({ name }) => {
     const path = join(below, name), stat = Deno.lstatSync(join(folder, path));
     if (stat.isDirectory) {
-      return [{ path, type: "d", mode: 0, stamp: "", content: "" }, ...listFolder({ folder }, path)];
+      return [{ path, type: "d", mode: 0, stamp: "", content: "" }, ...listFolder({ folder, untilMs }, path)];
     }
+    if (stat.ctime !== null && stat.ctime.getTime() > untilMs) return [];
     const stamp = [stat.size, stat.mode, stat.ino, stat.mtime?.getTime(), stat.ctime?.getTime()].join();
     if (stat.isSymlink) {
       return { path, type: "l", mode: 0, stamp, content: Deno.readLinkSync(join(folder, path)) };
@@ -37,7 +45,9 @@ export async function summarize(
       continue;
     }
     for (const file of members) {
-      if (file.type === "f") file.content ||= await hashFile(join(folder, file.path), signal);
+      if (file.type === "f") {
+        file.content ||= await hashFile(join(folder, file.path), signal).catch(ignoreMissing) ?? "";
+      }
     }
     const content = digestOfFiles(members, "content");
     parts.set(path, {

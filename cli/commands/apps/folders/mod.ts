@@ -47,7 +47,7 @@ export async function sendFolders(
       );
     });
   }
-  for (const seed of seeds) {
+  for (const seed of seeds.filter(({ isCopied }) => !isCopied)) {
     const { volume, folder } = seed;
     const group = groupWith([volume], templates, requestedVolumes);
     const node = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??

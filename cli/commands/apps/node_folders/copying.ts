@@ -1,34 +1,26 @@
-import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import { posix } from "node:path";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { NodeFolderService } from "../../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
-import { apiError } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
-import { formatLines, printable } from "../../../output/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
+import type { CopiedPart } from "../copier.ts";
 import { isIncomplete } from "../copy_record.ts";
-import type { DeployTask, Filling } from "../deployment.ts";
+import type { Deployment, DeployTask } from "../deployment.ts";
 import { followRollout } from "../rollout.ts";
-import type { Room } from "../room.ts";
-import { copiesOf, type Wanted } from "./binds.ts";
 import { type Conversion, hasSource, usersOf } from "./conversions.ts";
 import { knownFolders } from "./known_folders.ts";
-import { entriesToRead, type Surveyor } from "./survey.ts";
-import { subjectOf } from "../../../../agent/node/root_access.ts";
 
-/** Copies folders into their volumes, and stops their services only for the last changes. After a failure, it starts them again. */
+/** Names the folders to copy, and stops their services for the last changes. After a failure, it starts them again. */
 export class Copying implements DeployTask {
-  readonly #deployment: Surveyor & { wanted: Wanted };
+  readonly #deployment: Deployment;
   readonly #conversions: readonly Conversion[];
   #stopped: string[] = [];
-  readonly #filled = new Set<string>();
-  /** Ends the calls that note the changes of folders. */
-  readonly #precopies = new AbortController();
+  #filled = new Set<string>();
 
-  constructor(conversions: readonly Conversion[], deployment: Surveyor & { wanted: Wanted }) {
+  constructor(conversions: readonly Conversion[], deployment: Deployment) {
     this.#conversions = conversions.filter(hasSource);
     this.#deployment = deployment;
   }
@@ -37,55 +29,16 @@ export class Copying implements DeployTask {
     return this.#conversions.some((each) => usersOf(each).length > 0);
   }
 
-  async check({ interrupt, volumeNodes, room }: Filling & { room: Room }): Promise<void> {
-    const { api, action } = this.#deployment;
-    for (
-      const [node, all] of Map.groupBy(
-        this.#conversions,
-        ({ volume, source }) => volumeNodes[volume] ?? source.node,
-      )
-    ) {
-      const volumes = all.map((each) => ({
-        sizeBytes: each.facts.sizeBytes,
-        copies: this.#copiesOf(each),
-        isDirect: isDirect(each, node),
-      }));
-      await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
-        const [{ path }] = all.toSorted((a, b) => b.facts.sizeBytes - a.facts.sizeBytes);
-        const { message } = apiError(action, api, error);
-        const advice = / (is|are) free/.test(message)
-          ? `; free some space, or leave out a folder: --exclude-folder ${printable(path)}`
-          : "";
-        throw interrupt.error(action, () => new CommandError(message + advice));
-      });
-    }
-  }
-
-  async prepare(filling: Filling): Promise<void> {
-    const { api, action, io } = this.#deployment, { interrupt } = filling;
-    const signal = AbortSignal.any([this.#precopies.signal, interrupt.signal]);
-    await using _allowed = await this.#allowReading();
-    // The largest first, so that few changes gather while the others are copied.
-    for (const conversion of this.#conversions.toSorted((a, b) => b.facts.sizeBytes - a.facts.sizeBytes)) {
-      const { path, facts, excluded, volume, source } = conversion;
-      const { volumeNode, members } = this.#place(conversion, filling);
-      if (!isDirect(conversion, volumeNode)) continue;
-      await io.err(formatLines([`copying ${path} of ${source.node} to the volume ${volume}`]));
-      this.#filled.add(volume);
-      const stream = api.client(NodeFolderService).precopy({
-        path: facts.realPath,
-        excluded,
-        node: source.nodeId,
-        volume,
-        sizeBytes: BigInt(facts.sizeBytes),
-        // Asking for one copy would override the setting of the volumes that it is used with.
-        copies: this.#copiesOf(conversion) > 1 ? this.#copiesOf(conversion) : 0,
-        minCopies: Math.max(0, ...members.map(({ volumeMinCopies }) => volumeMinCopies)),
-        snapshots: members.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
-      }, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
-      await stream.next().catch(api.failure(action, interrupt));
-      stream.next().catch(() => {}); // `fill` reports a stream that has broken
-    }
+  get parts(): CopiedPart[] {
+    return this.#conversions.map(({ path, facts, excluded, volume, subpath, source }) => ({
+      label: path,
+      path: facts.realPath,
+      subpath: facts.kind === "file" ? posix.join(subpath, posix.basename(facts.realPath)) : subpath,
+      excluded,
+      volume,
+      sizeBytes: facts.sizeBytes,
+      node: source.node,
+    }));
   }
 
   async stop(interrupt: Interrupt): Promise<void> {
@@ -100,31 +53,12 @@ export class Copying implements DeployTask {
     throw new CommandError(`${action}: its services must stop before their folders are copied`);
   }
 
-  async fill(filling: Filling): Promise<void> {
-    const { api, action, io } = this.#deployment, { interrupt } = filling;
-    await using _allowed = await this.#allowReading();
-    for (const conversion of this.#conversions) {
-      const { path, facts, excluded, volume, source } = conversion;
-      const { volumeNode } = this.#place(conversion, filling), isPrecopied = this.#filled.has(volume);
-      const subject = isPrecopied ? `the last changes in ${path}` : path;
-      await io.err(formatLines([`copying ${subject} of ${source.node} to the volume ${volume}`]));
-      // Before the call, which may succeed although it is interrupted.
-      this.#filled.add(volume);
-      await api.client(NodeFolderService)
-        .fill(
-          { path: facts.realPath, excluded, node: source.nodeId, volume, volumeNode, isPrecopied },
-          interrupt.callOptions,
-        )
-        .catch(api.failure(action, interrupt));
-    }
-  }
-
-  finish(): Promise<void> {
-    return Promise.resolve(this.#precopies.abort());
+  fill(): Promise<void> {
+    this.#filled = new Set(this.#conversions.map(({ volume }) => volume));
+    return Promise.resolve();
   }
 
   async undo(): Promise<void> {
-    this.#precopies.abort();
     const { project: { application: { name } }, api, io } = this.#deployment;
     try {
       if (this.#filled.size + this.#stopped.length === 0) return;
@@ -146,25 +80,6 @@ export class Copying implements DeployTask {
     } catch (error) {
       await io.err(formatLines([`warning: ${reasonOf(error)}`]));
     }
-  }
-
-  /** Lets the agent read the folders of the called node, until the disposal. */
-  async #allowReading(): Promise<AsyncDisposable | undefined> {
-    const { root } = this.#deployment;
-    const own = this.#conversions.filter(({ source }) => source.isCalled).map(({ facts }) => facts.realPath);
-    const lacking = root === undefined ? [] : await entriesToRead(own, root);
-    // Any other is the target of a link that has appeared since the question.
-    const entries = lacking.filter((entry) => own.includes(subjectOf(entry)));
-    return entries.length > 0 ? { [Symbol.asyncDispose]: await root!.allow(entries) } : undefined;
-  }
-
-  /** Returns the node of a folder's volume, which the rest of its group then follows, and the templates of that group. */
-  #place({ volume, source }: Conversion, { volumeNodes }: Filling) {
-    const templates = this.#deployment.project.application.services.map(({ template }) => template!);
-    const { volumes, members } = groupWith([volume], templates, requestedVolumes);
-    const volumeNode = volumeNodes[volume] ?? source.node;
-    for (const name of volumes) volumeNodes[name] ??= volumeNode;
-    return { volumeNode, members };
   }
 
   /** Returns the volumes that take the place of folders now. The agent decides which of them outlast a failed rollout. */
@@ -189,10 +104,6 @@ export class Copying implements DeployTask {
     ]));
   }
 
-  #copiesOf({ binds }: Conversion): number {
-    return Math.max(...binds.map(({ service }) => copiesOf(service, this.#deployment.wanted)));
-  }
-
   #switch(verb: "stop" | "start", services: string[]): Promise<number> {
     const { project: { application: { name: application } }, api, io } = this.#deployment;
     return followRollout({
@@ -202,9 +113,4 @@ export class Copying implements DeployTask {
       call: (options) => api.client(AppService)[verb]({ application, services }, options),
     }, { ...io, out: () => Promise.resolve() });
   }
-}
-
-/** Reports whether a source is copied while it is in use, and straight into its volume on `volumeNode`. Others are sent as an archive. */
-function isDirect({ facts, source }: Conversion, volumeNode: string): boolean {
-  return facts.kind === "folder" && volumeNode === source.node;
 }

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node_folder.proto.
  */
 export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSIsCgpOb2RlU291cmNlEgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkiZwoNU3VydmV5UmVxdWVzdBIpCgdzb3VyY2VzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTb3VyY2USFgoObWVhc3VyaW5nX25vZGUYAiABKAkSEwoLYXBwbGljYXRpb24YCiABKAkiqwEKDlN1cnZleVJlc3BvbnNlEicKBW5vZGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTdXJ2ZXkSOgoHbWlzc2luZxgCIAMoCzIpLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZS5NaXNzaW5nRW50cnkaLgoMTWlzc2luZ0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFKBAgDEAQikwEKCk5vZGVTdXJ2ZXkSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhEKCWlzX2NhbGxlZBgDIAEoCBIqCgdzb3VyY2VzGAQgAygLMhkuaHlwZXJjb3JlLnYxLlNvdXJjZUZhY3RzEicKBXVzZXJzGAUgAygLMhguaHlwZXJjb3JlLnYxLlNvdXJjZVVzZXIizwEKC1NvdXJjZUZhY3RzEgwKBGtpbmQYASABKAkSEQoJcmVhbF9wYXRoGAIgASgJEg8KB3JlZnVzYWwYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoARJECg5uZXR3b3JrX21vdW50cxgFIAMoCzIsLmh5cGVyY29yZS52MS5Tb3VyY2VGYWN0cy5OZXR3b3JrTW91bnRzRW50cnkaNAoSTmV0d29ya01vdW50c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiZQoKU291cmNlVXNlchIMCgRwYXRoGAEgASgJEhEKCXJlYWRfb25seRgCIAEoCBIQCgh3b3JrbG9hZBgDIAEoCRITCgthcHBsaWNhdGlvbhgEIAEoCRIPCgdzZXJ2aWNlGAUgASgJInYKC0ZpbGxSZXF1ZXN0EgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkSDAoEbm9kZRgDIAEoCRIOCgZ2b2x1bWUYBCABKAkSEwoLdm9sdW1lX25vZGUYBSABKAkSFAoMaXNfcHJlY29waWVkGAYgASgIIpkBCg5QcmVjb3B5UmVxdWVzdBIMCgRwYXRoGAEgASgJEhAKCGV4Y2x1ZGVkGAIgAygJEgwKBG5vZGUYAyABKAkSDgoGdm9sdW1lGAQgASgJEhIKCnNpemVfYnl0ZXMYBSABKAQSDgoGY29waWVzGAYgASgNEhIKCm1pbl9jb3BpZXMYByABKA0SEQoJc25hcHNob3RzGAggASgIIg4KDEZpbGxSZXNwb25zZTLeAQoRTm9kZUZvbGRlclNlcnZpY2USQwoGU3VydmV5EhsuaHlwZXJjb3JlLnYxLlN1cnZleVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuU3VydmV5UmVzcG9uc2USPQoERmlsbBIZLmh5cGVyY29yZS52MS5GaWxsUmVxdWVzdBoaLmh5cGVyY29yZS52MS5GaWxsUmVzcG9uc2USRQoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBoaLmh5cGVyY29yZS52MS5GaWxsUmVzcG9uc2UwAWIGcHJvdG8z");
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSIsCgpOb2RlU291cmNlEgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkiZwoNU3VydmV5UmVxdWVzdBIpCgdzb3VyY2VzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTb3VyY2USFgoObWVhc3VyaW5nX25vZGUYAiABKAkSEwoLYXBwbGljYXRpb24YCiABKAkiqwEKDlN1cnZleVJlc3BvbnNlEicKBW5vZGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTdXJ2ZXkSOgoHbWlzc2luZxgCIAMoCzIpLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZS5NaXNzaW5nRW50cnkaLgoMTWlzc2luZ0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFKBAgDEAQikwEKCk5vZGVTdXJ2ZXkSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhEKCWlzX2NhbGxlZBgDIAEoCBIqCgdzb3VyY2VzGAQgAygLMhkuaHlwZXJjb3JlLnYxLlNvdXJjZUZhY3RzEicKBXVzZXJzGAUgAygLMhguaHlwZXJjb3JlLnYxLlNvdXJjZVVzZXIizwEKC1NvdXJjZUZhY3RzEgwKBGtpbmQYASABKAkSEQoJcmVhbF9wYXRoGAIgASgJEg8KB3JlZnVzYWwYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoARJECg5uZXR3b3JrX21vdW50cxgFIAMoCzIsLmh5cGVyY29yZS52MS5Tb3VyY2VGYWN0cy5OZXR3b3JrTW91bnRzRW50cnkaNAoSTmV0d29ya01vdW50c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiZQoKU291cmNlVXNlchIMCgRwYXRoGAEgASgJEhEKCXJlYWRfb25seRgCIAEoCBIQCgh3b3JrbG9hZBgDIAEoCRITCgthcHBsaWNhdGlvbhgEIAEoCRIPCgdzZXJ2aWNlGAUgASgJIj0KClNvdXJjZVBhcnQSDAoEcGF0aBgBIAEoCRIQCghleGNsdWRlZBgCIAMoCRIPCgdzdWJwYXRoGAMgASgJIqABCgtGaWxsUmVxdWVzdBInCgVwYXJ0cxgHIAMoCzIYLmh5cGVyY29yZS52MS5Tb3VyY2VQYXJ0EhMKC2FwcGxpY2F0aW9uGAggASgJEgwKBG5vZGUYAyABKAkSDgoGdm9sdW1lGAQgASgJEhMKC3ZvbHVtZV9ub2RlGAUgASgJEhQKDGlzX3ByZWNvcGllZBgGIAEoCEoECAEQAkoECAIQAyLDAQoOUHJlY29weVJlcXVlc3QSJwoFcGFydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuU291cmNlUGFydBITCgthcHBsaWNhdGlvbhgKIAEoCRIMCgRub2RlGAMgASgJEg4KBnZvbHVtZRgEIAEoCRISCgpzaXplX2J5dGVzGAUgASgEEg4KBmNvcGllcxgGIAEoDRISCgptaW5fY29waWVzGAcgASgNEhEKCXNuYXBzaG90cxgIIAEoCEoECAEQAkoECAIQAyIyChJDYXRjaFVwQ29weVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIOCgZ2b2x1bWUYAiABKAkiDgoMRmlsbFJlc3BvbnNlMqcCChFOb2RlRm9sZGVyU2VydmljZRJDCgZTdXJ2ZXkSGy5oeXBlcmNvcmUudjEuU3VydmV5UmVxdWVzdBocLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZRI9CgRGaWxsEhkuaHlwZXJjb3JlLnYxLkZpbGxSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZRJFCgdQcmVjb3B5EhwuaHlwZXJjb3JlLnYxLlByZWNvcHlSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZTABEkcKB0NhdGNoVXASIC5oeXBlcmNvcmUudjEuQ2F0Y2hVcENvcHlSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * A folder or file of a node.
@@ -228,11 +228,13 @@ export const SourceUserSchema: GenMessage<SourceUser> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_node_folder, 5);
 
 /**
- * @generated from message hypercore.v1.FillRequest
+ * A folder or file of a node, and its place in a volume.
+ *
+ * @generated from message hypercore.v1.SourcePart
  */
-export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
+export type SourcePart = Message<"hypercore.v1.SourcePart"> & {
   /**
-   * See NodeSource. It must have no symbolic link, and be allowed for the application after which the volume is named.
+   * See NodeSource. It must have no symbolic link.
    *
    * @generated from field: string path = 1;
    */
@@ -242,6 +244,37 @@ export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
    * @generated from field: repeated string excluded = 2;
    */
   excluded: string[];
+
+  /**
+   * Relative path of the folder or file in the volume; empty for a folder that is all of it. No part lies within another.
+   *
+   * @generated from field: string subpath = 3;
+   */
+  subpath: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SourcePart.
+ * Use `create(SourcePartSchema)` to create a new message.
+ */
+export const SourcePartSchema: GenMessage<SourcePart> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_node_folder, 6);
+
+/**
+ * @generated from message hypercore.v1.FillRequest
+ */
+export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
+  /**
+   * @generated from field: repeated hypercore.v1.SourcePart parts = 7;
+   */
+  parts: SourcePart[];
+
+  /**
+   * See SurveyRequest.
+   *
+   * @generated from field: string application = 8;
+   */
+  application: string;
 
   /**
    * Name or id of the node with the source.
@@ -275,7 +308,7 @@ export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
  * Use `create(FillRequestSchema)` to create a new message.
  */
 export const FillRequestSchema: GenMessage<FillRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 6);
+  messageDesc(file_hypercore_v1_node_folder, 7);
 
 /**
  * @generated from message hypercore.v1.PrecopyRequest
@@ -284,14 +317,14 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
   /**
    * See FillRequest.
    *
-   * @generated from field: string path = 1;
+   * @generated from field: repeated hypercore.v1.SourcePart parts = 9;
    */
-  path: string;
+  parts: SourcePart[];
 
   /**
-   * @generated from field: repeated string excluded = 2;
+   * @generated from field: string application = 10;
    */
-  excluded: string[];
+  application: string;
 
   /**
    * @generated from field: string node = 3;
@@ -304,7 +337,7 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
   volume: string;
 
   /**
-   * The measured size of the folder.
+   * The measured size of the parts.
    *
    * @generated from field: uint64 size_bytes = 5;
    */
@@ -333,7 +366,29 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
  * Use `create(PrecopyRequestSchema)` to create a new message.
  */
 export const PrecopyRequestSchema: GenMessage<PrecopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 7);
+  messageDesc(file_hypercore_v1_node_folder, 8);
+
+/**
+ * @generated from message hypercore.v1.CatchUpCopyRequest
+ */
+export type CatchUpCopyRequest = Message<"hypercore.v1.CatchUpCopyRequest"> & {
+  /**
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string volume = 2;
+   */
+  volume: string;
+};
+
+/**
+ * Describes the message hypercore.v1.CatchUpCopyRequest.
+ * Use `create(CatchUpCopyRequestSchema)` to create a new message.
+ */
+export const CatchUpCopyRequestSchema: GenMessage<CatchUpCopyRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_node_folder, 9);
 
 /**
  * @generated from message hypercore.v1.FillResponse
@@ -346,7 +401,7 @@ export type FillResponse = Message<"hypercore.v1.FillResponse"> & {
  * Use `create(FillResponseSchema)` to create a new message.
  */
 export const FillResponseSchema: GenMessage<FillResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 8);
+  messageDesc(file_hypercore_v1_node_folder, 10);
 
 /**
  * Copies folders and files of nodes into volumes; see docs/explanations/compose.md. A node reads only what it allows workloads to
@@ -366,7 +421,7 @@ export const NodeFolderService: GenService<{
     output: typeof SurveyResponseSchema;
   },
   /**
-   * Creates a volume with a folder's files, or with one file. The volume exists only once it is complete.
+   * Creates a volume with folders and files. The volume exists only once it is complete.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.Fill
    */
@@ -376,14 +431,25 @@ export const NodeFolderService: GenService<{
     output: typeof FillResponseSchema;
   },
   /**
-   * Creates a volume on a folder's own node, and copies the files while they are in use. Sends one message then, and notes the changes
-   * until the call is canceled. The volume is incomplete until a Fill, so AppService.BeginCopy must have recorded it.
+   * Creates a volume on its parts' own node, and copies them while they are in use. Sends one message then, and keeps them open until
+   * the call is canceled. The volume is incomplete until a Fill, so AppService.BeginCopy must have recorded it.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.Precopy
    */
   precopy: {
     methodKind: "server_streaming";
     input: typeof PrecopyRequestSchema;
+    output: typeof FillResponseSchema;
+  },
+  /**
+   * Copies what has changed since a Precopy, and notes the changes from now on, so that its Fill visits no other file. Call it after all
+   * other copying on that node, since the node must note each change of the whole file system.
+   *
+   * @generated from rpc hypercore.v1.NodeFolderService.CatchUp
+   */
+  catchUp: {
+    methodKind: "unary";
+    input: typeof CatchUpCopyRequestSchema;
     output: typeof FillResponseSchema;
   },
 }> = /*@__PURE__*/
