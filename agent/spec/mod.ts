@@ -33,6 +33,7 @@ import {
 } from "./secrets.ts";
 import { checkTtl } from "./ttl.ts";
 import { checkVm, isVm } from "./vm.ts";
+import { pathInPart } from "./volume_parts.ts";
 
 const MEBIBYTE = 1_048_576;
 const ID = /^[0-9a-f]{12}$/;
@@ -456,9 +457,8 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
     { target },
   ) => target);
   const targets = new Set(
-    mounts.filter(({ subpath, target }) => !(/^[^/]+$/.test(subpath) && seeded.includes(target))).map((
-      { target },
-    ) => target),
+    mounts.filter((mount) => !(/^[^/]+$/.test(pathInPart(mount)) && seeded.includes(mount.target)))
+      .map(({ target }) => target),
   );
   const variables = Object.keys(secretEnv);
   parseEnv([...env, ...variables.map((variable) => `${variable}=`)]);

@@ -25,3 +25,8 @@ export function storedVolumeName(text: string): string {
 export function isVolumeOfSlot(name: string, slotId: string): boolean {
   return isOfSlot(name) && name.startsWith(slotPrefix(slotId));
 }
+
+/** Returns `APP:PATH`, by which commands know the data of a converted path in any folder. */
+export function pathAlias({ volume, path }: { volume: string; path: string }): string {
+  return `${volume.split(".")[0]}:${path}`;
+}

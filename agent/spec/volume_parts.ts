@@ -27,6 +27,11 @@ export function isSharedVolume(name: string): boolean {
   return /^[a-z0-9-]+\.[\w-]+--files\d*$/.test(name);
 }
 
+/** Reports whether a text can be the `subpath` of a part in a shared volume. */
+export function isPartFolder(text: string): boolean {
+  return /^[\w-][\w.-]{0,127}$/.test(text);
+}
+
 /** Returns the part in which the source of a volume's mount lies. */
 export function partOf({ source, subpath }: Mounted): VolumePart {
   return partAround({ volume: source, subpath });

@@ -36,6 +36,7 @@ import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
+import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";
 
 export interface LocalStorageOptions {
   fence: Fence;
@@ -124,7 +125,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
   stored: StorageRecords;
   /** The stored applications and schedules. */
   desired: Pick<ShareImagesOptions, "schedules"> & {
-    apps: ServiceGroups & ServiceDependencies;
+    apps: ServiceGroups & ServiceDependencies & Pick<ClusterVolumesOptions, "convertedPaths">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
   later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move" | "fitness"> & {
@@ -222,6 +223,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     network,
     locks,
     backups,
+    convertedPaths: () => apps.convertedPaths(),
     sources: stack.use(new NodeSources({ allowlist: new Allowlist(config), dataDir: config.dataDir })),
   }));
   // The state of a workload tells whether its volumes were restored.

@@ -16,7 +16,7 @@ export function aliasedOutput(io: Io): { io: Io; begin(command: CommandUnknownOp
   let aliases: Promise<VolumeAliases> | undefined;
   let previous: Promise<unknown> | undefined;
   const writer = <Text>(write: (text: Text | string) => Promise<void>) => (text: Text) => {
-    if (typeof text === "string" && text.includes("slot-")) aliases ??= load?.();
+    if (typeof text === "string" && /slot-|\.[\w-]*-[0-9a-f]{8}\b/.test(text)) aliases ??= load?.();
     if (aliases === undefined) return write(text);
     // A later text must not overtake one that waits for a lookup.
     const written = Promise.all([aliases, previous]).then(async ([known]) =>

@@ -4,17 +4,20 @@ import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
-import { storedVolumeName } from "../../agent/spec/volume_alias.ts";
+import { pathAlias, storedVolumeName } from "../../agent/spec/volume_alias.ts";
 import { connectApi } from "./mod.ts";
 
 /** A stored name, and the suffix of data that was set aside. Not within a path, which must stay valid. */
 const STORED =
   /(?<![\w./-])(slot-[0-9a-f]{24}-[0-9a-f]{8})(?:-((?:diverged-)?\d{8}-\d{6}[\w-]*))?(?![\w/-]|\.\w)/g;
 
+/** The name of a volume that has one path to itself, if it ends with a hash. */
+const HASHED = /(?<![\w./-])[a-z0-9-]+\.[\w-]*-[0-9a-f]{8}(?:-\d\d?)?(?![\w/-]|\.\w)/g;
+
 /** Short, because output waits for a lookup, and the stored name will do. */
 const LOOKUP = { timeoutMs: 3_000 };
 
-/** Finds the aliases of volumes (agent/spec/volume_alias.ts). An alias is only used for the name that it hashes to. */
+/** Finds the aliases of volumes (agent/spec/volume_alias.ts). An alias is only used for the name that it leads back to. */
 export class VolumeAliases {
   readonly #options: ClientOptions;
   readonly #io: Io;
@@ -35,7 +38,7 @@ export class VolumeAliases {
     if (unknown().length > 0) await this.readWorkloads();
     if (unknown().length > 0) await this.#readVolumes();
     for (const name of unknown()) this.#aliases.set(name, undefined);
-    return text.replace(STORED, (whole, name: string, suffix?: string) => {
+    return (await this.#withPaths(text)).replace(STORED, (whole, name: string, suffix?: string) => {
       const alias = this.#aliases.get(name);
       return alias === undefined ? whole : suffix === undefined ? alias : `${alias}@${suffix}`;
     });
@@ -53,10 +56,21 @@ export class VolumeAliases {
     }
   }
 
+  async #withPaths(text: string): Promise<string> {
+    const unknown = (text.match(HASHED) ?? []).filter((name) => !this.#aliases.has(name));
+    for (const name of unknown) this.#aliases.set(name, undefined);
+    if (unknown.length > 0) await this.#readVolumes();
+    return text.replace(HASHED, (name) => this.#aliases.get(name) ?? name);
+  }
+
   async #readVolumes(): Promise<void> {
     const client = connectApi(this.#options, this.#io).client(VolumeService);
     const answer = await client.list({}, LOOKUP).catch(ignoreFailedCall);
     for (const { workload, target } of answer?.volumes ?? []) this.#add(`${workload}:${target}`);
+    for (const [alias, same] of Map.groupBy(answer?.volumes.flatMap(({ paths }) => paths) ?? [], pathAlias)) {
+      // Advised commands must work as they are printed.
+      if (same.length === 1 && /^[\w./-]+$/.test(same[0].path)) this.#aliases.set(same[0].volume, alias);
+    }
   }
 
   #add(alias: string): void {

@@ -136,7 +136,12 @@ export function readOutline(input: ComposeInput): ProjectOutline {
   for (const [key] of sections) {
     for (const each of [key, serviceNameOf(key)]) services.set(each, serviceNameOf(key));
   }
-  return { name, services, namingFolder: isNamedByFiles ? reaches.folder : undefined };
+  return {
+    name,
+    services,
+    folder: reaches.folder,
+    namingFolder: isNamedByFiles ? reaches.folder : undefined,
+  };
 }
 
 /** Returns the profiles of the services with these names. */

@@ -58,7 +58,7 @@ Deno.test("folders that a service writes become volumes with their files", async
   ]);
   assert.match(
     notes[0],
-    /it becomes the volume shop\.data\.db, which is filled from the folder and receives your edits on each deploy/,
+    /it is kept in a volume, which is filled from the folder and receives your edits on each deploy/,
   );
 });
 

@@ -117,6 +117,8 @@ export interface ProjectOutline {
   name: string;
   /** Names of its services in the cluster, by each name that a user may give: that one, the key, and `container_name`. */
   services: ReadonlyMap<string, string>;
-  /** Real path of its folder, if its files have chosen the application's name. */
+  /** Real path of its folder; absent without files. */
+  folder?: string;
+  /** The same, if its files have chosen the application's name. */
   namingFolder?: string;
 }

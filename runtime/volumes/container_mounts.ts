@@ -145,7 +145,8 @@ export class ContainerMounts {
     await this.#fill(mount, { ...request, isNew });
     const workload = container.name ?? container.hostname;
     // The write waits for the disk, which would prolong the gap between a replica and its successor.
-    const isRecorded = volume.workload === workload && volume.target === target && !volume.isProvisional;
+    const isRecorded = volume.workload === workload && (volume.target === target || Boolean(mount.subpath)) &&
+      !volume.isProvisional;
     if (!isRecorded) await this.#volumes.put({ ...volume, workload, target });
     return path;
   }
@@ -165,9 +166,10 @@ export class ContainerMounts {
     if (isNew && subpath === "" && !isNoCopy) return await fillVolume(path, image);
     if (isNew) await makeDirectory(path, { mode: 0o755 });
     const file = container.files?.find((each) => each.target === target);
-    using part = this.#folders.openPart(path, file === undefined ? subpath : "");
-    if (file !== undefined) await seedFile(part, { name: subpath, file, draft: `${path}.file` });
-    else if (!isNoCopy) await fillIfEmpty(part, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
+    using part = this.#folders.openPart(path, file === undefined ? subpath : posix.parse(subpath).dir);
+    if (file !== undefined) {
+      await seedFile(part, { name: posix.basename(subpath), file, draft: `${path}.file` });
+    } else if (!isNoCopy) await fillIfEmpty(part, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
   }
 }
 

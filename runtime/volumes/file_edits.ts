@@ -25,15 +25,23 @@ done' sh {} +`;
 const APPLY = /* sh */ String.raw`xargs -0r sh -c 'find "$@" -maxdepth 0 \( ! -type d -o -empty \) -delete' sh
 cp --archive --link --remove-destination ${STAGE}/. .`;
 
+/** A folder of a volume. It is created if it is missing, as by a mount. */
+export interface VolumeFolder {
+  /** Data directory of the volume, which no workload can replace. */
+  root: string;
+  /** Relative to `root`; empty for that itself. */
+  subpath: string;
+}
+
 interface PathOptions {
-  /** Relative to the volume. */
+  /** Relative to the folder. */
   paths: readonly string[];
   signal: AbortSignal;
 }
 
-/** Returns what exists at and below the paths of the volume in `dir`. The `content` of files is empty. */
+/** Returns what exists at and below the paths in `dir`. The `content` of files is empty. */
 export async function listFiles(
-  dir: string,
+  dir: VolumeFolder,
   { paths, signal }: PathOptions,
 ): Promise<(Omit<FolderFile, "$typeName"> & { sizeBytes: number })[]> {
   const fields = await run(LIST, { dir, input: pathList(paths), signal });
@@ -52,27 +60,30 @@ export async function listFiles(
 }
 
 /** Returns the SHA-256 of the files at and below the paths, in hexadecimal, by path. */
-export async function hashFiles(dir: string, { paths, signal }: PathOptions): Promise<Map<string, string>> {
+export async function hashFiles(
+  dir: VolumeFolder,
+  { paths, signal }: PathOptions,
+): Promise<Map<string, string>> {
   const lines = await run(HASH, { dir, input: pathList(paths), signal });
   return new Map(lines.map((line) => [line.slice(line.indexOf("/") + 1), line.slice(0, 64)]));
 }
 
 /** Stores the files of a tar archive beside those of the volume. End with {@linkcode discardReceived}, also after a failure. */
 export async function receiveFiles(
-  dir: string,
+  dir: VolumeFolder,
   { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal: AbortSignal },
 ): Promise<void> {
   await run(RECEIVE, { dir, input: archive, signal });
 }
 
 /** Deletes `paths`, and puts the received files in place. The caller syncs them. */
-export async function applyReceived(dir: string, { paths, signal }: PathOptions): Promise<void> {
+export async function applyReceived(dir: VolumeFolder, { paths, signal }: PathOptions): Promise<void> {
   await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), signal });
 }
 
 /** Sets the permissions of files. The caller syncs them. */
 export async function changeModes(
-  dir: string,
+  dir: VolumeFolder,
   { modes, signal }: { modes: readonly { path: string; mode: number }[]; signal: AbortSignal },
 ): Promise<void> {
   for (const [mode, files] of Map.groupBy(modes, ({ mode }) => mode & 0o777)) {
@@ -86,7 +97,7 @@ export async function changeModes(
 
 /** Copies files with their parent directories, owners and attributes to the new directory `target`. The caller syncs them. */
 export async function copyFiles(
-  dir: string,
+  dir: VolumeFolder,
   { paths, target, signal }: PathOptions & { target: string },
 ): Promise<void> {
   await Deno.mkdir(target, { mode: 0o755 });
@@ -98,7 +109,7 @@ export async function copyFiles(
   });
 }
 
-export async function discardReceived(dir: string): Promise<void> {
+export async function discardReceived(dir: VolumeFolder): Promise<void> {
   await run(`rm -rf ${STAGE}`, { dir, input: pathList([]), signal: new AbortController().signal });
 }
 
@@ -106,14 +117,20 @@ export async function discardReceived(dir: string): Promise<void> {
 async function run(
   script: string,
   { dir, others = [], input, signal }: {
-    dir: string;
+    dir: VolumeFolder;
     others?: string[];
     input: AsyncIterable<Uint8Array>;
     signal: AbortSignal;
   },
 ): Promise<string[]> {
-  await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${script}`, dir, ...others], {
-    writable: [dir, ...others],
+  const args = [
+    "-ec",
+    `[ -e "$0" ] || mkdir -p "$0"; cd "$0"\n${script}`,
+    `${dir.root}/${dir.subpath}`,
+    ...others,
+  ];
+  await using shell = new FileHelper("sh", args, {
+    writable: [dir.root, ...others],
     signal,
   });
   const [failure, output] = await Promise.all([

@@ -57,22 +57,26 @@ async function du(
   throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exits with ${code}`);
 }
 
-/** Yields a tar archive of a directory's files. Throws if files change during the operation. */
-export async function* packFiles(path: string, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-  const args = ["--create", ...COMPLETE, "--directory", path, "."];
+/** Yields a tar archive of a directory's files, or of those in its `subpath`. Throws if files change during the operation. */
+export async function* packFiles(
+  path: string,
+  signal: AbortSignal,
+  { subpath = "" } = {},
+): AsyncGenerator<Uint8Array> {
+  const args = ["--create", ...COMPLETE, "--directory", `${path}/${subpath}`, "."];
   await using process = new FileHelper("tar", args, { readable: [path], signal });
   yield* process.output;
   await process.end();
 }
 
-/** Extracts a tar archive to a directory. Throws if the archive is damaged or incomplete. */
+/** Extracts a tar archive, or several in a row, to a directory. Throws if the archive is damaged or incomplete. */
 export async function unpackFiles(
   path: string,
   data: AsyncIterable<Uint8Array>,
   signal: AbortSignal,
 ): Promise<void> {
   const args = ["--extract", "--preserve-permissions", "--same-owner", ...COMPLETE, "--directory", path];
-  await using process = new FileHelper("tar", args, { writable: [path], signal });
+  await using process = new FileHelper("tar", [...args, "--ignore-zeros"], { writable: [path], signal });
   const fed = process.feed(data);
   await process.end();
   // tar does not detect truncation between two files, so an error of the data source is thrown here.

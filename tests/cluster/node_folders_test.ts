@@ -11,6 +11,8 @@ import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { pathInPart } from "../../agent/spec/volume_parts.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 
 function write(path: string, text: string): void {
   Deno.mkdirSync(dirname(path), { recursive: true });
@@ -47,10 +49,14 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
   const allowed = ({ dataDir }: TestNode) => new Allowlist({ dataDir }).list().stored;
   const volumes = () =>
     n1.running.volumeRecords.registers().filter(({ name, holder }) => holder && name.startsWith("site."));
-  const volumeOf = (part: string) => volumes().find(({ name }) => name.includes(part))!;
+  const partOf = (name: string) =>
+    new AppStore(n1.running.records).convertedPaths().find(({ path }) => path === `${srv}/${name}`)!;
+  const volumeOf = (part: string) => volumes().find(({ name }) => name === partOf(part).volume)!;
   const dataOf = (part: string) => {
     const { holderName, name } = volumeOf(part);
-    return `${shop.nodes.find((node) => node.name === holderName)!.dataDir}/volumes/${name}/data`;
+    return `${shop.nodes.find((node) => node.name === holderName)!.dataDir}/volumes/${name}/data/${
+      partOf(part).subpath
+    }`;
   };
   const mountsOf = (service: string, application = "site") =>
     n1.running.cluster.core.replicas(application).map(({ workload }) => workload)
@@ -58,7 +64,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
         status === "running" && sourceRequest!.replica!.service === service
       )
       .flatMap(({ sourceRequest }) => sourceRequest!.mounts)
-      .map(({ type, target, subpath }) => `${target} ${type} ${subpath}`.trim());
+      .map((mount) => `${mount.target} ${mount.type} ${pathInPart(mount)}`.trim());
   const site = {
     web: [`${srv}/uploads:/up`, `${srv}/state.db:/state.db`],
     thumbs: [`${srv}/uploads/images:/in:ro`],
@@ -127,7 +133,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     const { err } = await up(n1, ["--copies", "2", "--yes"], { code: 1 });
     await until("the folder is in use", () => mountsOf("web").join() === "/up bind,/state.db bind");
     const left = err.match(/(?<=the failed replicas wrote; to delete it: hypercore ).*/g) ?? [];
-    assert(left.some((command) => command.includes("uploads")), err);
+    assert.deepEqual([...left], ["volume remove site.web--files"], err);
     for (const command of left) {
       await until(`${command} succeeds`, async () => (await cli(n1, command.split(" "))).code === 0);
     }
@@ -152,9 +158,10 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       );
       assert.deepEqual(mountsOf("web"), ["/up volume", "/up/films bind", "/state.db volume state.db"]);
       assert.deepEqual(mountsOf("thumbs"), ["/in volume images"]);
+      assert.deepEqual(volumes().map(({ name }) => name), ["site.web--files"]);
       const uploads = dataOf("uploads");
       assert.equal(Deno.readTextFileSync(`${uploads}/images/a`), "later");
-      assert.equal(Deno.readTextFileSync(`${dataOf("state")}/state.db`), "state");
+      assert.equal(Deno.readTextFileSync(`${dataOf("state.db")}/state.db`), "state");
       assert.deepEqual([existsSync(`${uploads}/films`), existsSync(`${uploads}/films/large`)], [true, false]);
       assert.notDeepEqual(mirrorsInSync(volumeOf("uploads")), []);
       // A copy that changes its node is removed only after the new one is in sync.

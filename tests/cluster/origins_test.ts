@@ -229,7 +229,7 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     const web = { project: "web" };
     /** Does what the start of a real container does, and then what its service writes. */
     const seed = (name: string, text: string) => {
-      const data = `${node.dataDir}/volumes/web.${name}/data`;
+      const data = `${node.dataDir}/volumes/web.db--files/data/${name}`;
       write(`${data}/${name}`, text);
       const file = { data: Deno.readFileSync(`${dir}/web/${name}`), uid: 0, gid: 0, mode: 0o644 };
       Deno.symlinkSync(markOf(file), `${data}/${markName(name)}`);

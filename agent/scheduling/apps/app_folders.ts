@@ -14,6 +14,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 import { guardsWith, withImpliedOrigins } from "./origins/present_data.ts";
+import { partsWith } from "./origins/layout.ts";
 
 export interface AppFoldersOptions {
   store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision" | "revisions">;
@@ -67,7 +68,9 @@ export class AppFolders {
     );
     const knowsMounts = (stored.knowsMounts || services.length > 0) &&
       [...existing, ...used].some((name) => isFolderVolume(name, application));
-    return { ...stored, origins: implied, mounts, knowsMounts };
+    const parts = partsWith(stored, { application, services })
+      .filter(({ volume }) => existing.has(volume) || used.includes(volume));
+    return { ...stored, origins: implied, mounts, parts, knowsMounts };
   }
 
   /**
@@ -118,7 +121,9 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
 /** Returns the names of the nodes from which the volumes of services are filled, by service name. */
 export function sourceNodes(services: readonly Service[], folders: Folders | undefined): Map<string, string> {
   return new Map(services.flatMap(({ name, template }) => {
-    const node = folders?.volumes.find(({ volume }) => requestedVolumes(template!).includes(volume))?.node;
+    const node = folders?.volumes.find(({ volume, node }) =>
+      node !== "" && requestedVolumes(template!).includes(volume)
+    )?.node;
     return node ? [[name, node]] : [];
   }));
 }

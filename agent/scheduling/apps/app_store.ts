@@ -432,7 +432,12 @@ export class AppStore
     );
   }
 
-  /** Stores them if they have changed. */
+  /** Returns the paths that all applications keep in volumes, as of their last changes. */
+  convertedPaths(): AppFolders["parts"] {
+    return [...this.allFolders().values()].flatMap(({ parts }) => parts);
+  }
+
+  /** Stores an application's folders if they have changed. */
   async putFolders(name: string, folders: AppFolders): Promise<void> {
     const key = `${FOLDERS}${name}`, value = toBinary(AppFoldersSchema, folders);
     if (value.toHex() === (this.#records.get(key)?.value?.toHex() ?? "")) return;

@@ -19,6 +19,7 @@ import {
   hashFiles,
   listFiles,
   receiveFiles,
+  type VolumeFolder,
 } from "../../../runtime/volumes/file_edits.ts";
 import { replacedName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
@@ -34,6 +35,7 @@ import {
   type UsedVolumes,
   withRoom,
 } from "./volume_service.ts";
+import { isPartFolder, isSharedVolume, partName, type VolumePart } from "../../spec/volume_parts.ts";
 
 const SUMMARY_PREFIX = "sent-folder/";
 /** Age from which the summary of a volume that no longer exists is removed, milliseconds. */
@@ -79,14 +81,14 @@ export function localFolders(options: FoldersOptions): Folders {
   const { records, volumeRecords } = options;
   const slots = new Slots("folder transfers", MAX_ARCHIVES), updates = new KeyedLock();
   return {
-    getSummary({ volume }) {
+    getSummary({ volume, subpath }) {
       const [holder] = volumeRecords.holders(volume);
-      const record = holder && records.get(SUMMARY_PREFIX + holder.id);
+      const record = holder && records.get(summaryKey(holder.id, subpath));
       return record === undefined ? {} : fromBinary(FolderSummarySchema, records.open(record));
     },
-    async *listFiles({ volume, paths }, context) {
+    async *listFiles(request, context) {
       using _slot = slots.take(slotHolder(context));
-      const files = await listOwnFiles({ volume, paths }, { ...options, signal: context.signal });
+      const files = await listOwnFiles(request, { ...options, signal: context.signal });
       for (let at = 0; at < files.length; at += FILES_PER_MESSAGE) {
         yield { files: files.slice(at, at + FILES_PER_MESSAGE) };
       }
@@ -94,14 +96,14 @@ export function localFolders(options: FoldersOptions): Folders {
     async update(requests, context) {
       using _slot = slots.take(slotHolder(context));
       const { start, rest } = await takeStart(requests), { signal } = context;
-      const { volume, paths, summary = create(FolderSummarySchema) } = start;
+      const { volume, subpath, paths, summary = create(FolderSummarySchema) } = start;
       paths.forEach(checkPath);
       return await updates.run(volume, async () => {
-        const { id, path } = await ownVolume(volume, options);
+        const { id, dir } = await ownPart(start, options);
         const keptVolume = paths.length > 0
-          ? await replaceFiles({ start, rest, path, signal }, options)
+          ? await replaceFiles({ start, rest, dir, signal }, options)
           : undefined;
-        await storeSummary({ id, summary }, options);
+        await storeSummary({ key: summaryKey(id, subpath), summary }, options);
         return { keptVolume };
       }, { signal });
     },
@@ -110,13 +112,13 @@ export function localFolders(options: FoldersOptions): Folders {
 
 /** Returns what a volume of this node has at and below some paths, with the digests of the contents. Throws `not-found`. */
 export async function listOwnFiles(
-  { volume, paths }: { volume: string; paths: readonly string[] },
+  { paths, ...part }: VolumePart & { paths: readonly string[] },
   { manager, signal }: Pick<FoldersOptions, "manager"> & { signal: AbortSignal },
 ): Promise<FolderFile[]> {
-  const { path } = await ownVolume(volume, { manager });
+  const { dir } = await ownPart(part, { manager });
   const selection = { paths: paths.map(checkPath), signal };
   // In this order, so that a write in between fails the comparison of the stamps.
-  const files = await listFiles(path, selection), hashes = await hashFiles(path, selection);
+  const files = await listFiles(dir, selection), hashes = await hashFiles(dir, selection);
   for (const file of files) file.content = hashes.get(file.path) ?? file.content;
   return files;
 }
@@ -126,10 +128,10 @@ export async function listOwnFiles(
  * Returns the name of the volume with the old files that the client has asked to keep.
  */
 async function replaceFiles(
-  { start: { volume, paths, stamp }, rest, path, signal }: {
+  { start: { volume, subpath, paths, stamp }, rest, dir, signal }: {
     start: UpdateFolderStart;
     rest: Messages;
-    path: string;
+    dir: VolumeFolder;
     signal: AbortSignal;
   },
   options: FoldersOptions,
@@ -148,22 +150,22 @@ async function replaceFiles(
     }
   }
   const apply = async (signal: AbortSignal) => {
-    if (digestOfFiles(await listFiles(path, { paths, signal }), "stamp") !== stamp) {
+    if (digestOfFiles(await listFiles(dir, { paths, signal }), "stamp") !== stamp) {
       throw new Error("a service has just written to the edited files; deploy again");
     }
     hasBegun = true;
-    await applyReceived(path, { paths: removed, signal });
-    await changeModes(path, { modes, signal });
+    await applyReceived(dir, { paths: removed, signal });
+    await changeModes(dir, { modes, signal });
   };
   try {
-    await receiveFiles(path, { archive: withRoom(data(), () => volumes.requireRoom([])), signal });
+    await receiveFiles(dir, { archive: withRoom(data(), () => volumes.requireRoom([])), signal });
     if (!isComplete) throw new Error("the archive is incomplete");
     // Before the pause, which must be short. The stamps then show that the copies are current.
-    if (kept.size > 0) keptVolume = await keepFiles({ volume, path, paths: [...kept], signal }, options);
-    await syncFileSystem(path);
-    const { usedBy } = await ownVolume(volume, options);
+    if (kept.size > 0) keptVolume = await keepFiles({ volume, dir, paths: [...kept], signal }, options);
+    await syncFileSystem(dir.root);
+    const { usedBy } = await ownPart({ volume, subpath }, options);
     await (usedBy === undefined ? apply(signal) : manager.whilePaused(usedBy, apply));
-    await syncFileSystem(path);
+    await syncFileSystem(dir.root);
     await volumes.confirm(volume, signal);
     return keptVolume;
   } catch (error) {
@@ -172,45 +174,52 @@ async function replaceFiles(
     const rescue = keptVolume && hasBegun ? `; its old files are in the volume ${keptVolume}` : "";
     throw refusal("update", volume, reasonOf(error) + rescue);
   } finally {
-    await discardReceived(path);
+    await discardReceived(dir);
   }
 }
 
-/** Copies files of the volume at `path` to a new volume, and returns its name. Throws `exhausted` if the disk has no room for them. */
+/** Copies files of the volume from `dir` to a new volume, and returns its name. Throws `exhausted` if the disk has no room for them. */
 async function keepFiles(
-  { volume, path, paths, signal }: { volume: string; path: string; paths: string[]; signal: AbortSignal },
+  { volume, dir, paths, signal }: { volume: string; dir: VolumeFolder; paths: string[]; signal: AbortSignal },
   { volumes, volumeRecords }: FoldersOptions,
 ): Promise<string> {
   let atMs = Date.now();
   while (volumeRecords.holders(replacedName(volume, atMs)).length > 0) atMs += 1_000;
-  const name = replacedName(volume, atMs), files = await listFiles(path, { paths, signal });
+  const name = replacedName(volume, atMs), files = await listFiles(dir, { paths, signal });
   await volumes.create(name, {
     workload: "",
     target: "",
     sizeBytes: files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0),
-    fill: (dir) => copyFiles(path, { paths, target: `${dir}/data`, signal }),
+    fill: (target) => copyFiles(dir, { paths, target: `${target}/data`, signal }),
   });
   return name;
 }
 
 async function storeSummary(
-  { id, summary }: { id: string; summary: FolderSummary },
+  { key, summary }: { key: string; summary: FolderSummary },
   { records, volumeRecords }: FoldersOptions,
 ): Promise<void> {
   // Sealed, because a digest lets anyone test guesses of a password.
-  const { atMs: nowMs } = await records.put(SUMMARY_PREFIX + id, toBinary(FolderSummarySchema, summary), {
+  const { atMs: nowMs } = await records.put(key, toBinary(FolderSummarySchema, summary), {
     isSecret: true,
   });
   for (const { key, atMs } of records.list(SUMMARY_PREFIX)) {
-    const exists = Boolean(volumeRecords.get(key.slice(SUMMARY_PREFIX.length))?.holder);
+    const exists = Boolean(volumeRecords.get(key.split("/")[1])?.holder);
     if (!exists && nowMs - atMs > ORPHAN_MS) await records.remove(key);
   }
 }
 
-async function ownVolume(name: string, { manager }: Pick<FoldersOptions, "manager">) {
+function summaryKey(volumeId: string, subpath: string): string {
+  return SUMMARY_PREFIX + partName({ volume: volumeId, subpath });
+}
+
+async function ownPart({ volume: name, subpath }: VolumePart, { manager }: Pick<FoldersOptions, "manager">) {
+  if (subpath !== "" && !(isSharedVolume(name) && isPartFolder(subpath))) {
+    throw refusal("open", name, `"${subpath.slice(0, 128)}" is not the folder of a path in it`);
+  }
   const volume = (await manager.volumes()).find((each) => each.name === name);
   if (volume?.path === undefined) throw notFound(name);
-  return { ...volume, path: volume.path };
+  return { ...volume, dir: { root: volume.path, subpath } };
 }
 
 async function takeStart(requests: AsyncIterable<UpdateFolderRequest>) {

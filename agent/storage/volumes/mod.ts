@@ -105,9 +105,9 @@ export function serveVolumes(
     view: Pick<ClusterView, "withVolume">;
   },
 ): Feature {
-  const { nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups } = options;
+  const { nodeId, nodeName, manager, volumes, volumeRecords, core, view } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
-  const all = clusterVolumes(local, { core, view, network, volumeRecords, locks, backups });
+  const all = clusterVolumes(local, options);
   const folders = localFolders(options), nodeFolders = localNodeFolders(options, all);
   const fill = { fields: ["volume", "parts"] }, precopy = { ...fill, isSession: true } as const;
   const edit = { fields: ["volume"], isSession: true } as const;

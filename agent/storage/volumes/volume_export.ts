@@ -3,6 +3,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 import { packFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { adviseSnapshots } from "../../spec/advice.ts";
+import { isPartFolder } from "../../spec/volume_parts.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { VolumeSnapshots } from "./mirrored_volumes.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
@@ -23,25 +24,30 @@ export class VolumeExports {
   }
 
   /**
-   * Yields the archive of a volume. It reads a snapshot if the volume is in use, or with `fromSnapshot`; otherwise the caller must keep
+   * Yields the archive of a volume, or of its folder `subpath`. It reads a snapshot if the volume is in use, or with `fromSnapshot`; otherwise the caller must keep
    * workloads from starting. Throws `precondition`, also for a plain folder in use, and if the snapshot breaks.
    */
   async *archive(
     name: string,
-    { fromSnapshot, signal }: { fromSnapshot: boolean; signal: AbortSignal },
+    { subpath = "", fromSnapshot, signal }: { subpath?: string; fromSnapshot: boolean; signal: AbortSignal },
   ): AsyncGenerator<Uint8Array> {
     using stack = new DisposableStack();
     try {
+      if (subpath !== "" && !isPartFolder(subpath)) {
+        throw new Error("the subpath must be the name of a folder");
+      }
       const volume = (await this.#options.manager.volumes()).find((each) => each.name === name);
       if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
       if (this.#running.has(name)) throw new Error("another export of it is running");
       stack.adopt(this.#running.add(name), (running) => running.delete(name));
       const needsSnapshot = fromSnapshot || volume.usedBy !== undefined;
       if (needsSnapshot) await this.#requireSnapshots(volume);
-      const totalBytes = await volumeSize(volume.path, signal);
+      const totalBytes = subpath === "" ? await volumeSize(volume.path, signal) : 0;
       using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
       // An unused volume needs no snapshot, so it can be rescued from a full disk.
-      const archive = needsSnapshot ? this.#packSnapshot(volume, signal) : packFiles(volume.path, signal);
+      const archive = needsSnapshot
+        ? this.#packSnapshot(volume, { subpath, signal })
+        : packFiles(volume.path, signal, { subpath });
       yield* counted(archive, operation.report);
     } catch (cause) {
       const message = `Cannot export volume "${name.slice(0, 128)}": ${reasonOf(cause)}`;
@@ -56,13 +62,16 @@ export class VolumeExports {
     throw new Error(`${user} is using it, and it has no snapshots; stop the workload first${remedy}`);
   }
 
-  async *#packSnapshot(volume: NodeVolume, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  async *#packSnapshot(
+    volume: NodeVolume,
+    { subpath, signal }: { subpath: string; signal: AbortSignal },
+  ): AsyncGenerator<Uint8Array> {
     const { name } = volume;
     await using snapshots = await this.#options.volumes.copies.mirrors!.prepareSnapshots([name], signal);
     await this.#take(volume, snapshots);
     const path = `${await snapshots.open(name)}/data`;
     try {
-      yield* packFiles(path, snapshots.broken);
+      yield* packFiles(path, snapshots.broken, { subpath });
     } finally {
       // tar can read a broken snapshot without an error, and its errors do not name the cause.
       if (!signal.aborted) await snapshots.verify();

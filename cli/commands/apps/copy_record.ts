@@ -34,7 +34,7 @@ export async function planCopyRecord(
     Object.assign(sources, { copies: [], declared: [], copyId: "", abandonsMove: false });
   };
   return [{
-    paragraph: { text: formatLines(deleted), needsConsent: false },
+    paragraph: { text: formatLines([...new Set(deleted)]), needsConsent: false },
     async record(interrupt) {
       const signal = AbortSignal.any([held.signal, interrupt.signal]);
       const stream = client.beginCopy(request, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
@@ -77,6 +77,7 @@ async function newFolders(seeds: readonly VolumeSeed[], deployment: Deployment):
   ).map((seed) =>
     create(VolumeOriginSchema, {
       volume: seed.volume,
+      subpath: seed.subpath,
       kind: "project",
       locations: [locationOf(sourceOf(seed), project)],
     })

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
-import { requestedVolumes } from "../../../agent/spec/mounts.ts";
+import { mountsPart, type VolumePart } from "../../../agent/spec/volume_parts.ts";
 import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
@@ -262,8 +262,7 @@ export function neededBy(
   project: ComposeApplication,
 ): Pick<ComposeApplication, "seeds" | "keptFiles" | "builds"> {
   const templates = selectServices(project.application, names).map(({ template }) => template!);
-  const isMounted = ({ volume }: { volume: string }) =>
-    templates.some((each) => requestedVolumes(each).includes(volume));
+  const isMounted = (part: VolumePart) => templates.some((each) => mountsPart(each, part));
   return {
     seeds: project.seeds.filter(isMounted),
     keptFiles: project.keptFiles.filter(isMounted),

@@ -52,7 +52,7 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
   assert.deepEqual([planned.code, planned.out], [0, "+ web  create\n"]);
   assert.match(
     planned.err,
-    /compose\.yaml:6:.*it becomes the volume shop\.pages, which is filled from the folder/,
+    /compose\.yaml:6:.*it is kept in a volume, which is filled from the folder/,
   );
   assert.deepEqual(calls.splice(0), ["check shop nginx:1"]);
 

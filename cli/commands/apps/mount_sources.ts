@@ -13,6 +13,7 @@ import {
   sourceKey,
   withKeptSources,
 } from "../../../agent/spec/mount_sources.ts";
+import { isInPart, partName, partOf, pathInPart } from "../../../agent/spec/volume_parts.ts";
 import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type GuardedMount,
@@ -61,9 +62,9 @@ export function describeSources(
     }
   }
   // A folder stays data while its writer is removed, or in an inactive profile.
-  const written = folders.origins.filter(({ isIncomplete }) => !isIncomplete).map(({ volume }) => volume);
+  const written = folders.origins.filter(({ isIncomplete }) => !isIncomplete).map(partName);
   project.seeds = project.seeds.map((seed) =>
-    written.includes(seed.volume) ? { ...seed, isReadOnly: false } : seed
+    written.includes(partName(seed)) ? { ...seed, isReadOnly: false } : seed
   );
 }
 
@@ -95,7 +96,8 @@ function guardByPath(
   if (claim === undefined) return undefined;
   const { volume, depth } = claim, names = location!.path.split("/");
   const isFileVolume = depth === 0 && statOf(location!.path)?.isFile;
-  const subpath = isFileVolume ? basename(claim.path) : names.slice(names.length - depth).join("/");
+  const inner = isFileVolume ? [basename(claim.path)] : names.slice(names.length - depth);
+  const subpath = join("/", claim.subpath, ...inner).slice(1);
   const mount = { type: "volume", source: volume, subpath, target, noCopy: true };
   return create(GuardedMountSchema, { service, volume, mount });
 }
@@ -105,18 +107,18 @@ function redirectEdits(
   change: SourceChange,
   { project, folders }: { project: ComposeApplication; folders: AppFolders },
 ): void {
-  const local = entryFor(change, project.localMounts), { source: volume, subpath } = change.guard.mount!;
+  const local = entryFor(change, project.localMounts), kept = change.guard.mount!;
   if (local === undefined) return;
-  const [seed, other] = [change.given.source, volume].map((name) =>
-    project.seeds.find((each) => each.volume === name)
+  const [seed, other] = [change.given, kept].map((mount) =>
+    project.seeds.find((each) => isInPart(mount, each))
   );
-  const isRenamed = seed !== undefined && subpath === change.given.subpath &&
+  const isRenamed = seed !== undefined && pathInPart(kept) === pathInPart(change.given) &&
     (other ?? seed).folder === seed.folder &&
-    folders.origins.some((each) => each.volume === volume && each.kind === "project");
-  if (isRenamed && other === undefined) project.seeds = [...project.seeds, { ...seed, volume }];
+    folders.origins.some((each) => isInPart(kept, each) && each.kind === "project");
+  if (isRenamed && other === undefined) project.seeds = [...project.seeds, { ...seed, ...partOf(kept) }];
   if (isRenamed || !existsSync(local.path)) return;
   const text = printable(
-    `${mountName(change)} keeps its data in ${volume}, and gets no edits of ${local.path}`,
+    `${mountName(change)} keeps its data in ${kept.source}, and gets no edits of ${local.path}`,
     Infinity,
   );
   project.notes = [...project.notes, { kind: "action", text }];

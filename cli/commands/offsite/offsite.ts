@@ -15,6 +15,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTime, printable } from "../../output/mod.ts";
+import { wholeVolume } from "../volumes/paths.ts";
 
 type Options = ClientOptions & { json?: true };
 
@@ -87,13 +88,14 @@ export async function offsiteBackup(options: Options, io: Io): Promise<number> {
 
 /** Runs `hypercore offsite restore NAME`. Prints the name of the new volume. */
 export async function offsiteRestore(
-  volume: string,
+  given: string,
   options: Options & { at?: number; as?: string },
   io: Io,
 ): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["restore"] });
+  const volume = await wholeVolume(given, { verb: "restore", options, io });
   const request = { volume, atMs: BigInt(options.at ?? 0), newName: options.as };
   const { volume: name, node, atMs } = await api.client(OffsiteService).restore(
     request,

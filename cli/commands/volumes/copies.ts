@@ -6,15 +6,17 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, printable } from "../../output/mod.ts";
+import { findPart, wholeVolume } from "./paths.ts";
 
 type Options = ClientOptions & { copies?: number; json?: true };
 
 /** Runs `hypercore volume set NAME`. Prints the volumes of its group when their copies are in sync. */
 export async function volumeSet(
-  name: string,
+  given: string,
   options: Options & { minCopies?: number; size?: bigint; snapshots?: boolean },
   io: Io,
 ): Promise<number> {
+  const name = await wholeVolume(given, { verb: "change", options, io });
   const { copies, minCopies, size: sizeBytes, snapshots } = options;
   if ((copies ?? minCopies ?? sizeBytes ?? snapshots) === undefined) {
     throw new UsageError("set what? Give --copies, --min-copies, --snapshots or --size");
@@ -31,7 +33,8 @@ export async function volumeSet(
 }
 
 /** Runs `hypercore volume compare NAME`. Fails if a copy differs. */
-export async function volumeCompare(name: string, options: Options, io: Io): Promise<number> {
+export async function volumeCompare(given: string, options: Options, io: Io): Promise<number> {
+  const { volume: name } = await findPart(given, { options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, volume: name });

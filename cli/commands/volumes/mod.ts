@@ -23,7 +23,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeList(options, io));
     });
   clientCommand(volume, "inspect").description("print everything known about a volume, as JSON")
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeInspect } = await import("./volume.ts");
@@ -31,7 +31,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     });
   addCopyCommands(volume, io, finish);
   clientCommand(volume, "backup").description("back up a volume to another node now")
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .option("--node <node>", "its node, if several have a volume with this name")
     .addOption(jsonOption())
     .action(async (name, options) => {
@@ -53,14 +53,14 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeRestore(name, options, io));
     });
   clientCommand(volume, "acknowledge").description("dismiss the notice that a volume was restored")
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeAcknowledge } = await import("./volume.ts");
       finish(await volumeAcknowledge(name, options, io));
     });
   clientCommand(volume, "remove").description("delete a volume and its data")
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .option("--node <node>", "its node, if several have a volume with this name")
     .option("--lost", "forget a volume whose data is missing on its node, to free its name")
     .option("--backups", "delete its backups, and not the volume")
@@ -72,7 +72,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",
   )
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .option("--node <node>", "its node, if several have a volume with this name")
     .action(async (name, options) => {
       const { volumeExport } = await import("./volume.ts");
@@ -95,7 +95,7 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   const copies = () =>
     onlyFlag(parsed("--copies <count>", "number of nodes that keep a live copy, 1 to 3", parseCopies));
   clientCommand(volume, "set").description("change a volume's copies, snapshots or size limit")
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .addOption(copies())
     .addOption(onlyFlag(parsed("--min-copies <count>", "confirm no write on fewer copies", parseCopies)))
     .addOption(onlyFlag(new Option("--snapshots", "keep it in a disk image even without mirrors")))
@@ -106,7 +106,7 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
   clientCommand(volume, "compare").description("compare the copies of a mirrored volume now")
-    .argument("<name>", "volume name", storedVolumeName)
+    .argument("<name>", "volume name, or its path", storedVolumeName)
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
   clientCommand(volume, "default").description("show or set the number of copies of new volumes")

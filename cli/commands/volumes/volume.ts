@@ -22,6 +22,8 @@ import {
 } from "../../output/mod.ts";
 import { BACKING_UP, operationLines, showProgress } from "../../client/operations.ts";
 import { remainingSeconds } from "../../../runtime/lib/progress_text.ts";
+import { pathAlias } from "../../../agent/spec/volume_alias.ts";
+import { findPart, wholeVolume } from "./paths.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 const CHUNK_BYTES = 262_144;
@@ -51,19 +53,26 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
         name,
         node,
         workload,
-        target,
+        volume.paths.length > 1 ? "" : target,
         backups.length === 0 ? "" : formatAge(Date.now() - Number(backups.at(-1)!.atMs)),
         statusOf({ ...volume, node }),
       ]),
       { width: terminalWidth(io), optional: ["WORKLOAD", "BACKUP", "PATH"] },
     ));
-    await io.out(formatLines([...volumes.flatMap(copyLines), ...operationLines(operations)]));
+    await io.out(
+      formatLines([
+        ...volumes.flatMap(pathLines),
+        ...volumes.flatMap(copyLines),
+        ...operationLines(operations),
+      ]),
+    );
   }
   return isComplete ? exitCode.ok : exitCode.failed;
 }
 
 /** Runs `hypercore volume inspect NAME`. Prints all data about a volume, including its size, as JSON. */
-export async function volumeInspect(name: string, options: ClientOptions, io: Io): Promise<number> {
+export async function volumeInspect(given: string, options: ClientOptions, io: Io): Promise<number> {
+  const { volume: name } = await findPart(given, { options, io });
   const { volumes, operations, isComplete } = await read(connectApi(options, io), { name, sizes: true }, io);
   if (volumes.length === 0) throw new CommandError(`Cannot find volume "${printable(name)}": no node has it`);
   await io.out(
@@ -74,10 +83,11 @@ export async function volumeInspect(name: string, options: ClientOptions, io: Io
 
 /** Runs `hypercore volume remove NAME`. */
 export async function volumeRemove(
-  name: string,
+  given: string,
   options: ClientOptions & { node?: string; lost?: true; json?: true },
   io: Io,
 ): Promise<number> {
+  const name = await wholeVolume(given, { verb: "remove", options, io });
   const api = connectApi(options, io);
   const request = { name, node: options.node, lost: options.lost };
   await api.client(VolumeService).remove(request, { timeoutMs: 0 })
@@ -88,10 +98,11 @@ export async function volumeRemove(
 
 /** Runs `hypercore volume acknowledge NAME`. */
 export async function volumeAcknowledge(
-  name: string,
+  given: string,
   options: ClientOptions & { json?: true },
   io: Io,
 ): Promise<number> {
+  const name = await wholeVolume(given, { verb: "acknowledge", options, io });
   const api = connectApi(options, io);
   await api.client(VolumeService).acknowledge({ name })
     .catch(api.failure(`Cannot acknowledge the restore of volume "${printable(name)}"`));
@@ -101,10 +112,11 @@ export async function volumeAcknowledge(
 
 /** Runs `hypercore volume backup NAME`. */
 export async function volumeBackup(
-  volume: string,
+  given: string,
   options: ClientOptions & { node?: string; json?: true },
   io: Io,
 ): Promise<number> {
+  const volume = await wholeVolume(given, { verb: "back up", options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: BACKING_UP });
@@ -123,10 +135,11 @@ export async function volumeBackup(
 
 /** Runs `hypercore volume restore NAME`. Prints the name of the new volume. */
 export async function volumeRestore(
-  volume: string,
+  given: string,
   options: ClientOptions & { at?: number; as?: string; node?: string; json?: true },
   io: Io,
 ): Promise<number> {
+  const volume = await wholeVolume(given, { verb: "restore", options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["restore"] });
@@ -142,10 +155,11 @@ export async function volumeRestore(
 
 /** Runs `hypercore volume remove NAME --backups`. Deletes the backups, but not the volume. */
 export async function removeBackups(
-  volume: string,
+  given: string,
   options: ClientOptions & { json?: true },
   io: Io,
 ): Promise<number> {
+  const volume = await wholeVolume(given, { verb: "delete the backups of", options, io });
   const api = connectApi(options, io);
   await api.client(BackupService).removeAll({ volume }, { timeoutMs: 0 })
     .catch(api.failure(`Cannot delete the backups of volume "${printable(volume)}"`));
@@ -155,17 +169,18 @@ export async function removeBackups(
 
 /** Runs `hypercore volume export NAME > FILE`. Writes the volume's files to standard output, as a tar archive. */
 export async function volumeExport(
-  name: string,
+  given: string,
   options: ClientOptions & { node?: string },
   io: Io,
 ): Promise<number> {
+  const { volume: name, subpath } = await findPart(given, { options, io });
   if (io.stdoutIsTerminal) {
     throw new UsageError("cannot write an archive to a terminal: redirect standard output to a file");
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, volume: name, kinds: ["export"] });
-  const request = { name, node: options.node };
+  const request = { name, subpath, node: options.node };
   try {
     await writeArchive(api.client(VolumeService).export(request, interrupt.callOptions), io);
   } catch (error) {
@@ -234,6 +249,12 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
   return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
 }
 
+/** Returns the line with the paths whose data a volume has; none if its name is their alias. */
+function pathLines({ name, paths }: Volume): string[] {
+  const aliases = paths.filter(({ path }) => path !== "").map(pathAlias).join(", ");
+  return ["", name].includes(aliases) ? [] : [`${name} holds ${aliases}`];
+}
+
 /** Returns the lines about the copies of a volume with mirrors or snapshots. */
 function copyLines(
   { name, copies, wantedCopies, minCopies, capacityBytes, grows, warnings, ...rest }: Volume,
@@ -273,6 +294,7 @@ function volumeJson(
     target: rest.target || undefined,
     usedBy: rest.usedBy || undefined,
     path: rest.path || undefined,
+    paths: rest.paths.length > 0 ? rest.paths.map(({ path, subpath }) => ({ path, subpath })) : undefined,
     sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
     problem: rest.problem || undefined,
     restoredAt: restoreTime(rest),

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { basename, dirname, join, relative, resolve } from "node:path";
 import { isPublicPath } from "../../../agent/spec/mounts.ts";
+import { isSharedVolume } from "../../../agent/spec/volume_parts.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../contents.ts";
@@ -332,7 +333,7 @@ function sendFile(
     const volume = volumeOf(path, project);
     addMount(draft, entry, { type: "volume", source: volume, subpath: basename(path) });
     const text =
-      `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime`;
+      "the file is kept in a volume; with :ro the service needs no volume, and is updated without downtime";
     project.notes.detail(entry.item, text);
   } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
     project.notes.action(entry.item, "the file is sent to each replica; the service cannot change it");
@@ -348,7 +349,7 @@ function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; dra
     { volume, subpath: "", folder: dirname(real), file, services: [], isReadOnly: true };
   const isReadOnly = seed.isReadOnly && entry.isReadOnly;
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name], isReadOnly });
-  const text = `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart`;
+  const text = "the file is kept in a volume; the service sees a deployed edit after a restart";
   project.notes.detail(entry.item, text);
 }
 
@@ -390,9 +391,8 @@ function keepFolder(
   const { project, service } = draft, folder = root ?? path;
   const volume = volumeOf(folder, project), subpath = relative(folder, path);
   addMount(draft, entry, { type: "volume", source: volume, subpath, noCopy: true });
-  const part = subpath === "" ? "" : `${printable(subpath)} in `;
   if (statOf(folder) === undefined) {
-    const text = `it becomes ${part}the new volume ${volume}; nothing is written to the folder here`;
+    const text = "it is kept in a volume, and begins empty";
     return project.notes.detail(entry.item, text);
   }
   const mode = entryOf(entryOf(draft.section, "deploy"), "mode");
@@ -406,7 +406,7 @@ function keepFolder(
     { volume, subpath: "", folder, services: [], isReadOnly: root === undefined };
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
   const text =
-    `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy`;
+    "it is kept in a volume, which is filled from the folder and receives your edits on each deploy";
   project.notes.detail(entry.item, text);
 }
 
@@ -420,7 +420,8 @@ function volumeOf(path: string, project: Project): string {
  * those with special characters.
  */
 function folderName(path: string): string {
-  if (/^[\w-]+(\/[\w-]+)*$/.test(path) && path.length <= 60) return path.replaceAll("/", ".");
+  const isPlain = /^[\w-]+(\/[\w-]+)*$/.test(path) && !isSharedVolume(`app.${path}`);
+  if (isPlain && path.length <= 60) return path.replaceAll("/", ".");
   const hash = createHash("sha256").update(path).digest("hex").slice(0, 8);
   const readable = path.replace(/[^\w-]+/g, "-").replace(/^-+/, "").slice(-40);
   return readable === "" ? `folder-${hash}` : `${readable}-${hash}`;

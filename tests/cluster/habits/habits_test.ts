@@ -21,6 +21,7 @@ const GATE_CELLS = [
   "a small file of the project: another user with another umask",
   "a small file of the project: rollback",
   "a small file of the project: run",
+  "a small file in a shared volume: run",
 ];
 /** Number of cells that run at once, because they mostly wait. */
 const CONCURRENT_CELLS = 3;

@@ -8,6 +8,8 @@ export interface MountKind {
   isFile?: boolean;
   /** Size to which the original data file is padded, bytes. */
   sizeBytes?: number;
+  /** Whether the service also mounts another path, so that both share a volume. */
+  hasNeighbor?: boolean;
   /** Flags of the first deploy. */
   flags?: string[];
   /** Whether the data has left its source for a volume. Other mounts follow their source, as in Docker. */
@@ -25,6 +27,14 @@ export const MOUNT_KINDS: Record<string, MountKind> = {
     source: "./data",
     isFile: true,
     sizeBytes: MAX_CONTENT_BYTES + 1,
+    isConverted: true,
+  },
+  "a folder in a shared volume": { source: "./data", hasNeighbor: true, isConverted: true },
+  "a small file in a shared volume": { source: "./data", isFile: true, hasNeighbor: true, isConverted: true },
+  "a mirrored folder of a node in a shared volume": {
+    source: "$SRV/data",
+    flags: ["--copies", "2"],
+    hasNeighbor: true,
     isConverted: true,
   },
   "a folder of a node": { source: "$SRV/data" },

@@ -36,6 +36,7 @@ export class Site implements AsyncDisposable {
     this.source = kind.source?.replace("$PROJECT", this.cwd).replace("$SRV", `${this.dir}/srv`);
     this.define();
     this.editOriginal(this.marker);
+    if (kind.hasNeighbor) write(`${this.cwd}/logs/1`, "log");
     if (kind.flags?.includes("--from-docker")) this.#addDocker();
     cluster.onCreate.set(`${this.name}:1`, ({ id, source }) => {
       this.#files.set(id, source && this.#fileIn(source));
@@ -65,6 +66,7 @@ export class Site implements AsyncDisposable {
       volumes: [this.source === undefined ? "/data" : `${this.source}:/data`],
       ...keys,
     };
+    if (this.kind.hasNeighbor) db.volumes.push("./logs:/logs");
     write(
       `${this.cwd}/compose.yaml`,
       JSON.stringify({ services: { db }, volumes: { data: {}, "data-renamed": {} } }),
@@ -136,7 +138,9 @@ export class Site implements AsyncDisposable {
   /** Reports whether any volume of the project on the first node has the marker. */
   isMarkerStored(): boolean {
     const dir = `${this.cluster.nodes[0].dataDir}/volumes`, file = this.kind.isFile ? "data" : "rows";
-    return this.#volumes().some((name) => read(`${dir}/${name}/data/${file}`) === this.marker);
+    return this.#volumes().some((name) =>
+      [file, `data/${file}`].some((path) => read(`${dir}/${name}/data/${path}`) === this.marker)
+    );
   }
 
   /** Returns a text that changes with the project's containers, volumes and records. */

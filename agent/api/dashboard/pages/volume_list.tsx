@@ -21,10 +21,11 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
   const columns: Column<Volume>[] = [
     {
       title: "Name",
-      value: (item) => item.name,
+      value: titleOf,
       cell: (item) => (
         <div class="name">
-          <strong>{item.name}</strong>
+          <strong>{titleOf(item)}</strong>
+          {titleOf(item) !== item.name && <small>{item.name}</small>}
           {item.anonymous && (
             <small>
               declared by the image{item.workload !== "" && ` for ${item.workload}:${item.target}`}
@@ -96,10 +97,15 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
           columns={columns}
           items={value.volumes}
           keyOf={(item) => `${item.id} ${item.node}`}
-          textOf={(item) => `${item.name} ${item.node} ${item.workload}`}
+          textOf={(item) => `${titleOf(item)} ${item.name} ${item.node} ${item.workload}`}
           empty={<p>There are no volumes.</p>}
         />
       )}
     </>
   );
+}
+
+/** Returns the paths whose place a volume has taken, or else its name. */
+function titleOf({ name, paths }: Volume): string {
+  return paths.flatMap(({ path }) => path || []).join(", ") || name;
 }

@@ -4,37 +4,36 @@ import { posix } from "node:path";
 import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Location } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isWithin } from "../../../spec/mounts.ts";
+import { isSamePart, partAround, type VolumePart } from "../../../spec/volume_parts.ts";
 
 /** A location. One with neither node nor host can be on any machine. */
 export type Place = Pick<Location, "path"> & Partial<Omit<Location, "$typeName">>;
 
 /** A place whose current data is in a volume. */
-export interface Claim extends Place {
+export interface Claim extends Place, VolumePart {
   application: string;
-  volume: string;
   /** Relative paths in it that the volume does not have. */
   excluded: string[];
 }
 
 /** Returns the places that an application's complete volumes have replaced. */
 export function claimsOf(application: string, { origins, volumes }: AppFolders): Claim[] {
-  const excludedFrom = (outer: string, volume: string) =>
-    volumes.filter((each) => each.volume !== volume && isWithin(each.path, outer))
+  const excludedFrom = (outer: string, part: VolumePart) =>
+    volumes.filter((each) => !isSamePart(partAround(each), part) && isWithin(each.path, outer))
       .map(({ path }) => posix.relative(outer, path));
-  const mounted = volumes.filter(({ volume }) => volume !== "").map(({ path, node, volume }) => ({
-    application,
-    volume,
-    path,
-    node: node || origins.find((each) => each.volume === volume)?.locations[0]?.node,
-    excluded: excludedFrom(path, volume),
-  }));
-  const real = origins.filter(({ isIncomplete }) => !isIncomplete).flatMap(({ volume, kind, locations }) => {
-    const excluded = mounted.find((each) => each.volume === volume)?.excluded ?? [];
+  const mounted = volumes.filter(({ volume }) => volume !== "").map((folder) => {
+    const { path } = folder, part = partAround(folder);
+    const node = folder.node || origins.find((each) => isSamePart(each, part))?.locations[0]?.node;
+    return { application, ...part, path, node, excluded: excludedFrom(path, part) };
+  });
+  const real = origins.filter(({ isIncomplete }) => !isIncomplete).flatMap((origin) => {
+    const { volume, subpath, kind, locations } = origin;
+    const excluded = mounted.find((each) => isSamePart(each, origin))?.excluded ?? [];
     // Version 0.2.0 has stored no locations, but has named most volumes after their paths.
     const places = kind === "project" && locations.length === 0
-      ? [{ path: "", projectPath: volume.slice(application.length + 1).replaceAll(".", "/") }]
+      ? [{ path: "", projectPath: (subpath || volume.slice(application.length + 1)).replaceAll(".", "/") }]
       : locations;
-    return places.map((place) => ({ ...place, application, volume, excluded }));
+    return places.map((place) => ({ ...place, application, volume, subpath, excluded }));
   });
   return [...mounted, ...real];
 }

@@ -12,6 +12,14 @@ import type { GuardedMount } from "../../../../proto/gen/hypercore/v1/origin_pb.
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { entryFor, mountName, type MountPlace, sourceKey } from "../../../spec/mount_sources.ts";
 import { isPublicPath, isWithin, requestedVolumes } from "../../../spec/mounts.ts";
+import {
+  isInPart,
+  isSamePart,
+  mountsPart,
+  partName,
+  pathInPart,
+  type VolumePart,
+} from "../../../spec/volume_parts.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { claimsOf, type Place } from "./claims.ts";
@@ -29,6 +37,7 @@ import { acceptedSources, nextRecord } from "./next_record.ts";
 import { outdatedWarning, type Overlap, ownerText, type PathGuard } from "./path_guard.ts";
 import { nameOf } from "./present_data.ts";
 import { type UnwrittenFilesOptions, withoutUnwrittenFiles } from "./unwritten_files.ts";
+import { splitWarnings } from "./layout.ts";
 
 export interface DataGuardOptions extends UnwrittenFilesOptions {
   nodeName: string;
@@ -70,7 +79,7 @@ export class DataGuard {
       requireFormerVolumes(proposal, volumeRecords.holders().map(({ name }) => name));
     }
     const folders = nextRecord(proposal, present);
-    if (Math.max(folders.origins.length, folders.mounts.length) > MAX_FOLDERS) {
+    if (Math.max(folders.origins.length, folders.mounts.length, folders.parts.length) > MAX_FOLDERS) {
       throw refusal(
         action,
         "exhausted",
@@ -79,6 +88,7 @@ export class DataGuard {
     }
     const { accepted, warnings } = await this.#checkPaths(proposal, signal);
     warnings.push(...await this.#checkNewOrigins(proposal, { next: folders, signal }));
+    warnings.push(...splitWarnings(services, present));
     return { services, folders: { ...folders, accepted }, warnings };
   }
 
@@ -103,7 +113,7 @@ export class DataGuard {
       const binds = (claim: Overlap) =>
         !claim.isScoped || claim.application === application || scope?.covers(claim.application);
       const overlaps = found[at].filter((claim) =>
-        (claim.depth < 0 || !binds(claim)) && !seen.some(({ mount }) => mount.source === claim.volume)
+        (claim.depth < 0 || !binds(claim)) && !seen.some(({ mount }) => isInPart(mount, claim))
       );
       warnings.push(...outdatedWarning(mountName(use), { overlaps, scope }));
       const claim = conflictOf(use, {
@@ -111,7 +121,7 @@ export class DataGuard {
         claims: found[at].filter((each) => each.depth >= 0 && binds(each)),
       }) ?? overlaps.find((claim) => replacedGuard(use, { claim, proposal }));
       if (claim === undefined) continue;
-      const key = createHash("sha256").update(`${mountName(use)}\n${claim.volume}`).digest("hex").slice(
+      const key = createHash("sha256").update(`${mountName(use)}\n${partName(claim)}`).digest("hex").slice(
         0,
         16,
       );
@@ -142,7 +152,7 @@ export class DataGuard {
 
     return services.flatMap((service) =>
       placedMounts([service]).flatMap((use): Use[] => {
-        const { type, source, subpath } = use.mount;
+        const { type, source } = use.mount;
         const onNode = (path: string) => ({
           path,
           node: paths.nodeOf(service.template!, { path, owner: application }),
@@ -150,9 +160,9 @@ export class DataGuard {
         if (type === "bind") {
           return isPublicPath(source) ? [] : [{ ...use, place: onNode(posix.resolve("/", source)) }];
         }
-        const copy = sources.copies.find(({ volume }) => volume === source);
+        const copy = sources.copies.find((each) => isInPart(use.mount, each));
         const place = copy?.kind === "node"
-          ? onNode(posix.join(copy.locations[0].path, subpath))
+          ? onNode(posix.join(copy.locations[0].path, pathInPart(use.mount)))
           : entryFor(use, sources.localMounts)?.location ?? copy?.locations[0];
         return place === undefined ? [] : [{ ...use, place }];
       })
@@ -164,20 +174,20 @@ export class DataGuard {
     { application, services, folders, sources, scope, action }: Proposal,
     { next, signal }: { next: AppFolders; signal?: AbortSignal },
   ): Promise<string[]> {
-    const added = next.origins.filter(({ volume, isIncomplete }) =>
-      !isIncomplete && !folders.origins.some((each) => each.volume === volume && !each.isIncomplete)
+    const added = next.origins.filter((origin) =>
+      !origin.isIncomplete && !folders.origins.some((each) => isSamePart(each, origin) && !each.isIncomplete)
     );
-    const kindOf = (volume: string) => added.find((each) => each.volume === volume)?.kind;
-    const claims = claimsOf(application, next).filter(({ volume }) => kindOf(volume) !== undefined);
+    const kindOf = (part: VolumePart) => added.find((each) => isSamePart(each, part))?.kind;
+    const claims = claimsOf(application, next).filter((claim) => kindOf(claim) !== undefined);
     const warnings = new Set<string>();
     for (const { user, claim } of await this.#options.paths.usersOf(claims, signal)) {
-      const isOwn = user.application === application, isOfNode = kindOf(claim.volume) === "node";
+      const isOwn = user.application === application, isOfNode = kindOf(claim) === "node";
       // The client stops the application's own services before it copies a folder of their node.
       if (isOwn && (isOfNode || !user.isWriting)) continue;
       const name = scope?.covers(user.application ?? user.name) === false ? "another workload" : user.name;
       const text = `${name} mounts ${claim.depth < 0 ? "a path around " : ""}${claim.path} from its node`;
       const open = placedMounts(services).filter((each) =>
-        each.mount.source === claim.volume && !isSwitched(each, sources)
+        isInPart(each.mount, claim) && !isSwitched(each, sources)
       );
       if (claim.depth < 0 || open.length === 0) {
         warnings.add(`${text}, and will not see what is written to the volume ${claim.volume}`);
@@ -237,12 +247,12 @@ function remedyFor(
 /** Returns the guard of a claim's volume if a service gives that up, and would write to its original through a mount around it. */
 function replacedGuard(
   { service, mount }: Use,
-  { claim: { volume }, proposal: { services, folders } }: { claim: Overlap; proposal: Proposal },
+  { claim, proposal: { services, folders } }: { claim: Overlap; proposal: Proposal },
 ): GuardedMount | undefined {
   const { template } = services.find(({ name }) => name === service)!;
-  if (mount.readOnly || requestedVolumes(template!).includes(volume)) return undefined;
+  if (mount.readOnly || mountsPart(template!, claim)) return undefined;
   return folders.mounts.find((guard) =>
-    guard.service === service && guard.mount!.source === volume &&
+    guard.service === service && isInPart(guard.mount!, claim) &&
     !template!.mounts.some(({ target }) => target === guard.mount!.target)
   );
 }
@@ -258,12 +268,12 @@ function conflictOf(
   const { mount } = use, guard = folders.mounts.find((each) => nameOf(each) === mountName(use));
   if (guard?.volume === mount.source && sourceKey(guard.mount!) === sourceKey(mount)) return undefined;
   const own = claims.filter((claim) => claim.application === application);
-  if (own.some(({ volume, depth }) => volume === mount.source && depth === own[0].depth)) return undefined;
+  if (own.some((claim) => isInPart(mount, claim) && claim.depth === own[0].depth)) return undefined;
   // A service with several replicas gets the project's version of a file that another one keeps in a volume.
   const files = services.flatMap(({ template }) =>
     template!.mounts.filter(({ target }) => template!.files.some((each) => each.target === target))
   );
-  return claims.find(({ volume }) =>
-    volume !== mount.source && !(mount.type === "content" && files.some(({ source }) => source === volume))
+  return claims.find((claim) =>
+    !isInPart(mount, claim) && !(mount.type === "content" && files.some((file) => isInPart(file, claim)))
   );
 }

@@ -16,6 +16,7 @@ import {
   sourceChanges,
   withKeptSources,
 } from "../../../spec/mount_sources.ts";
+import { isInPart, isSamePart, partAround, pathInPart } from "../../../spec/volume_parts.ts";
 import { refusal } from "../check_application.ts";
 
 /** A deployment, rollback or job, with what the cluster knows of its application's data. */
@@ -92,8 +93,8 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
   }
   const own = isDryRun || sources.copyId !== "" ? sources.copies : [];
   const open = folders.origins.filter((origin) =>
-    origin.isIncomplete && !own.some(({ volume }) => volume === origin.volume) &&
-    !(isDryRun && isReplaced(origin, sources))
+    origin.isIncomplete && !own.some((each) => isSamePart(each, origin)) &&
+    !(isDryRun && origin.kind === "docker" && isReplaced(origin, sources))
   );
   if (open.some(({ kind }) => kind === "docker")) {
     throw refuse(
@@ -103,7 +104,7 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
   }
   for (const origin of open) {
     const users = placedMounts(services).filter((each) =>
-      each.mount.source === origin.volume && !isSwitched(each, sources)
+      isInPart(each.mount, origin) && !isSwitched(each, sources)
     );
     if (users.length === 0) continue;
     const { path = "its folder", node, host } = origin.locations.at(0) ?? {};
@@ -159,20 +160,24 @@ export function locationText(
 }
 
 function changeText(change: SourceChange, { folders, sources }: Proposal): string {
-  const textOf = ({ type, source, subpath }: Mount) => {
+  const textOf = (mount: Mount) => {
+    const { type, source } = mount;
     if (type === "bind") return `the node's path ${source}`;
     if (type !== "volume") {
       return type === "content" ? "files that are sent with the application" : `a ${type}`;
     }
-    const origin = [...folders.origins, ...sources.copies].find(({ volume }) => volume === source);
-    const location = origin?.locations.at(0) ?? folders.volumes.find(({ volume }) => volume === source);
+    const origin = [...folders.origins, ...sources.copies].find((each) => isInPart(mount, each));
+    const location = origin?.locations.at(0) ??
+      folders.volumes.find((each) => isInPart(mount, partAround(each)));
     const from = origin?.kind === "docker" ? "Docker" : location && locationText(location);
-    return `the volume ${posix.join(source, subpath)}${from ? ` (from ${from})` : ""}`;
+    return `the volume ${posix.join(source, from && pathInPart(mount) === "" ? "" : mount.subpath)}${
+      from ? ` (from ${from})` : ""
+    }`;
   };
   const local = entryFor(change, sources.localMounts)?.location;
   const { given, guard } = change;
   // The same path gets another volume when a mount around it comes or goes.
-  const isPart = given.type === "volume" && given.subpath !== guard.mount!.subpath;
+  const isPart = given.type === "volume" && pathInPart(given) !== pathInPart(guard.mount!);
   const next = local === undefined || isPart
     ? textOf(given)
     : `${given.type === "content" ? "a read-only copy of " : ""}${locationText(local)}`;

@@ -18,9 +18,11 @@ import { isVolumeName } from "../../../../runtime/volumes/names.ts";
 import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
 import { entryFor, isFolderVolume, mountName } from "../../../spec/mount_sources.ts";
 import { isWithin } from "../../../spec/mounts.ts";
+import { isInPart, isPartFolder } from "../../../spec/volume_parts.ts";
 import { refusal } from "../check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf, withImpliedOrigins } from "./present_data.ts";
+import { partsWith } from "./layout.ts";
 
 /** Maximum number of an origin's locations, and of a mount's aliases. The first and the newest stay. */
 const MAX_NAMES = 8;
@@ -53,11 +55,11 @@ export function acceptedSources(
   );
   require(declared.every(({ mount }) => mount !== undefined), "a declared volume needs a mount");
   require(choices.every(({ replaced }) => replaced.length <= MAX_PATH), "a replaced source is too long");
-  for (const { volume, kind, locations } of copies) {
+  for (const { volume, subpath, kind, locations } of copies) {
     const isOwn = kind === "docker" ||
       (["project", "node"].includes(kind) && isFolderVolume(volume, application));
     require(
-      isVolumeName(volume) && isOwn && locations.length === 1,
+      isVolumeName(volume) && (subpath === "" || isPartFolder(subpath)) && isOwn && locations.length === 1,
       `the copy "${volume.slice(0, 128)}" needs one origin, and a volume of the application`,
     );
   }
@@ -93,7 +95,7 @@ export function nextRecord(
   for (
     const { mount, ...place } of mounts.toSorted((a, b) => a.mount.subpath.length - b.mount.subpath.length)
   ) {
-    const origin = next.origins.find(({ volume }) => volume === mount.source);
+    const origin = next.origins.find((each) => isInPart(mount, each));
     const replaced = entryFor(place, sources.choices)?.replaced ?? "",
       path = /^bind:(\/.*)/.exec(replaced)?.[1];
     const guard = next.mounts.find((each) => nameOf(each) === mountName(place));
@@ -116,6 +118,7 @@ export function nextRecord(
     ...guardsWith(services, { ...next, mounts: [...next.mounts, ...sources.declared] })
       .filter((each) => !running.has(nameOf(each))),
   ];
+  next.parts = partsWith(next, { application, services, sources });
   if (sources.copyId !== "") next.copyId = "";
   next.knowsMounts ||= mounts.some(({ mount }) => isFolderVolume(mount.source, application));
   return next;

@@ -112,7 +112,8 @@ export class OriginCopies {
   ) {
     const { volumeRecords, calls, recordSync, nodeId } = this.#options;
     const replaced = origins.filter((each) => each.isIncomplete && isReplaced(each, sources));
-    for (const holder of replaced.flatMap(({ volume }) => volumeRecords.holders(volume))) {
+    const volumes = [...new Set(replaced.map(({ volume }) => volume))];
+    for (const holder of volumes.flatMap((volume) => volumeRecords.holders(volume))) {
       await calls.removeVolume(holder, { by }).catch((error) => {
         if (error instanceof RuntimeError && error.code === "not-found") return;
         throw refusal(

@@ -8,6 +8,7 @@ import { askNodes } from "../../../rpc/ask_nodes.ts";
 import type { Scope } from "../../../rpc/scope.ts";
 import { commonFolder, namedNode } from "../../../spec/folders.ts";
 import { isPublicPath, requestedVolumes } from "../../../spec/mounts.ts";
+import { partName } from "../../../spec/volume_parts.ts";
 import type { ScheduleRecords } from "../../cron/schedule_records.ts";
 import { CALL_WAIT_MS } from "../../placement/offers.ts";
 import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
@@ -91,8 +92,8 @@ export class PathGuard {
     const found = await this.#compare(places.map((place) => ({ ...place, application })), { claims, signal });
     // Only for the owners that matter, because it decodes their revisions.
     const present = [...new Set(found.flat().map(({ application }) => application))]
-      .flatMap((name) => folders.of(name).origins.map(({ volume }) => volume));
-    return found.map((all) => all.filter(({ volume }) => present.includes(volume)));
+      .flatMap((name) => folders.of(name).origins.map(partName));
+    return found.map((all) => all.filter((claim) => present.includes(partName(claim))));
   }
 
   /** Returns the workloads and schedules that mount something of these claims from a node. */

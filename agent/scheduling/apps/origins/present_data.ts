@@ -9,9 +9,10 @@ import {
   VolumeOriginSchema,
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isFolderVolume, mountName, mountsOf, sourceKey } from "../../../spec/mount_sources.ts";
+import { isInPart, isSamePart, partAround, partName, partOf } from "../../../spec/volume_parts.ts";
 
 /**
- * Returns the origins, and one more for each converted volume that services can write and that has none: it has begun empty, or version
+ * Returns the origins, and one more for each converted path that services can write and that has none: it has begun empty, or version
  * 0.2.0 has filled it. A copy of a project's folder that no service can write has no data of its own, and gets none.
  */
 export function withImpliedOrigins(
@@ -24,15 +25,15 @@ export function withImpliedOrigins(
   },
 ): VolumeOrigin[] {
   const written = services.flatMap(mountsOf).filter(({ type, readOnly }) => type === "volume" && !readOnly);
-  const names = new Set([...volumes.map(({ volume }) => volume), ...written.map(({ source }) => source)]);
-  const implied = [...names].filter((name) => !origins.some(({ volume }) => volume === name)).flatMap(
-    (volume) => {
-      if (!isFolderVolume(volume, application)) {
-        return fromDocker.includes(volume) ? [{ volume, kind: "docker" }] : [];
-      }
-      return [{ volume, kind: volumes.some((each) => each.volume === volume) ? "node" : "project" }];
-    },
-  );
+  const ofNodes = volumes.map(partAround);
+  const parts = new Map([...ofNodes, ...written.map(partOf)].map((part) => [partName(part), part]));
+  for (const origin of origins) parts.delete(partName(origin));
+  const implied = [...parts.values()].flatMap((part) => {
+    if (!isFolderVolume(part.volume, application)) {
+      return fromDocker.includes(part.volume) ? [{ ...part, kind: "docker" }] : [];
+    }
+    return [{ ...part, kind: ofNodes.some((each) => isSamePart(each, part)) ? "node" : "project" }];
+  });
   return [...origins, ...implied.map((each) => create(VolumeOriginSchema, each))];
 }
 
@@ -47,7 +48,7 @@ export function guardsWith(
       const service = each.name,
         name = mountName({ service, target: mount.target }),
         before = stored.get(name);
-      const volume = origins.some(({ volume }) => volume === mount.source) ? mount.source : before?.volume;
+      const volume = origins.some((origin) => isInPart(mount, origin)) ? mount.source : before?.volume;
       const aliases = before && sourceKey(before.mount!) === sourceKey(mount) ? before.aliases : [];
       if (volume === undefined || !["volume", "bind"].includes(mount.type)) guards.delete(name);
       else guards.set(name, create(GuardedMountSchema, { service, mount, volume, aliases }));

@@ -4,7 +4,7 @@ import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_p
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { FolderService } from "../../../../proto/gen/hypercore/v1/folder_pb.ts";
 import { AbortScope } from "../../../../runtime/lib/async.ts";
-import { requestedVolumes } from "../../../spec/mounts.ts";
+import { mountsPart, partName, partOf, pathInPart, type VolumePart } from "../../../spec/volume_parts.ts";
 import { isWritten, markName } from "../../../storage/volumes/core/folder_files.ts";
 import { type FoldersOptions, listOwnFiles } from "../../../storage/volumes/folder_service.ts";
 import { CALL_WAIT_MS } from "../../placement/offers.ts";
@@ -24,28 +24,31 @@ export async function withoutUnwrittenFiles(
   },
 ): Promise<AppFolders> {
   const others = present.filter(({ name }) => !services.some((each) => each.name === name));
-  const used = [...services, ...others].flatMap(({ template }) => requestedVolumes(template!));
+  const isUsed = (part: VolumePart) =>
+    [...services, ...others].some(({ template }) => mountsPart(template!, part));
   const unwritten = new Set<string>();
   using deadline = new AbortScope([signal], { timeoutMs: CALL_WAIT_MS });
   for (const { volume, mount } of folders.mounts) {
+    const part = partOf(mount!);
     // Folders and large files are mounted with `noCopy`.
-    if (used.includes(volume) || mount!.source !== volume || mount!.subpath === "" || mount!.noCopy) continue;
+    if (isUsed(part) || part.volume !== volume || pathInPart(mount!) === "" || mount!.noCopy) continue;
     if (await isUnwritten(mount!, { ...options, signal: deadline.signal }).catch(() => false)) {
-      unwritten.add(volume);
+      unwritten.add(partName(part));
     }
   }
-  const stays = ({ volume }: { volume: string }) => !unwritten.has(volume);
-  return { ...folders, origins: folders.origins.filter(stays), mounts: folders.mounts.filter(stays) };
+  const stays = (part: VolumePart) => !unwritten.has(partName(part));
+  const mounts = folders.mounts.filter(({ mount }) => stays(partOf(mount!)));
+  return { ...folders, origins: folders.origins.filter(stays), mounts };
 }
 
 async function isUnwritten(
-  { source: volume, subpath }: Mount,
+  mount: Mount,
   { core, network, manager, volumeRecords, signal }: UnwrittenFilesOptions & { signal: AbortSignal },
 ): Promise<boolean> {
-  const [holder] = volumeRecords.holders(volume);
+  const [holder] = volumeRecords.holders(mount.source);
   const node = core.nodes().find(({ id, life }) => id === holder?.nodeId && life === "live");
   if (node === undefined) return false;
-  const request = { volume, paths: [subpath, markName(subpath)] };
+  const name = pathInPart(mount), request = { ...partOf(mount), paths: [name, markName(name)] };
   const files = node.isSelf
     ? await listOwnFiles(request, { manager, signal })
     : (await Array.fromAsync(network.client(FolderService, node.id).listFiles(request, { signal })))

@@ -16,13 +16,14 @@ import { type FolderOptions, listVolume, updateVolume, warnOfConflicts } from ".
 
 /** Returns the conflict of a file that the user has edited and a service has written; undefined if there is none. */
 export async function findConflict(
-  { volume, path, file }: KeptFile,
+  { volume, subpath, path, file }: KeptFile,
   options: Pick<FolderOptions, "api" | "interrupt">,
 ): Promise<Pick<EditPlan, "conflicts" | "replaced" | "removed"> | undefined> {
   const name = basename(path);
-  const [link] = await listVolume({ volume, paths: [markName(name)] }, options), mark = link?.content ?? "";
+  const [link] = await listVolume({ volume, subpath, paths: [markName(name)] }, options),
+    mark = link?.content ?? "";
   if (!isEdited(file, mark)) return undefined;
-  const [present] = await listVolume({ volume, paths: [name] }, options);
+  const [present] = await listVolume({ volume, subpath, paths: [name] }, options);
   if (present === undefined || present.content === contentDigest(file.data) || !isWritten(present, mark)) {
     return undefined;
   }
@@ -31,7 +32,7 @@ export async function findConflict(
 
 /** Warns of an edit that the node will not apply. With `--overwrite`, replaces the file in the volume instead. */
 export async function resolveConflict(kept: KeptFile, options: FolderOptions): Promise<void> {
-  const { volume, path: source, file } = kept, name = basename(source);
+  const { volume, subpath, path: source, file } = kept, name = basename(source);
   const plan = await findConflict(kept, options);
   if (plan === undefined) return;
   if (!options.overwritten.includes(source)) return await warnOfConflicts({ volume, source, plan }, options);
@@ -42,7 +43,7 @@ export async function resolveConflict(kept: KeptFile, options: FolderOptions): P
     await Deno.symlink(markOf(file), join(folder, markName(name)));
     const stamp = digestOfFiles(plan.replaced, "stamp"), sent = listFolder({ folder });
     const edits = { paths: [name], stamp, sent, removed: [], newModes: [], kept: plan.replaced };
-    await updateVolume({ volume, folder, summary: { parts: new Map() }, edits }, options);
+    await updateVolume({ volume, subpath, folder, summary: { parts: new Map() }, edits }, options);
   } finally {
     await Deno.remove(folder, { recursive: true });
   }

@@ -4,6 +4,7 @@
  * See docs/explanations/compose.md.
  */
 
+import { posix } from "node:path";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -13,7 +14,7 @@ import { CommandError } from "../../../exit.ts";
 import { pack } from "../../../local_tar.ts";
 import { printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
-import { depthFor } from "./edit_plan.ts";
+import { depthFor, type Summary } from "./edit_plan.ts";
 import { resolveConflict } from "./kept_files.ts";
 import { listFolder, sourceOf, summarize } from "./local_folder.ts";
 import { type FolderOptions, sendEdits, updateVolume } from "./send_edits.ts";
@@ -47,39 +48,60 @@ export async function sendFolders(
       );
     });
   }
-  for (const seed of seeds.filter(({ isCopied }) => !isCopied)) {
-    const { volume, folder } = seed;
-    const group = groupWith([volume], templates, requestedVolumes);
-    const node = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
-      volumeNodes[volume];
-    try {
-      if (nodes.has(volume)) await sendEdits(seed, options);
-      else if (!options.isDryRun) nodes.set(volume, await createVolume({ ...seed, node }, options));
-    } catch (error) {
-      if (error instanceof CommandError) throw error;
-      const action = `Cannot send "${printable(folder)}"`,
-        text = `${action}: ${printable((error as Error).message)}`;
-      // A database that has run here leaves files of another user.
-      if (nodes.has(volume) && error instanceof Deno.errors.PermissionDenied) {
-        await io.err(`warning: ${text}\n`);
-      } else throw interrupt.error(action, () => new CommandError(text));
+  const unsent = seeds.filter(({ isCopied }) => !isCopied);
+  for (const [volume, parts] of Map.groupBy(unsent, ({ volume }) => volume)) {
+    if (nodes.has(volume)) {
+      for (const seed of parts) await updatePart(seed, options);
+    } else if (!options.isDryRun) {
+      const group = groupWith([volume], templates, requestedVolumes);
+      const node = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
+        volumeNodes[volume];
+      nodes.set(volume, await createVolume(parts, { ...options, node }));
     }
   }
 }
 
-/** Returns the name of the new volume's node. */
-async function createVolume(seed: VolumeSeed & { node?: string }, options: FolderOptions): Promise<string> {
-  const { volume, folder } = seed, { signal } = options.interrupt;
-  await options.io.err(`creating volume ${volume} from ${printable(sourceOf(seed))}\n`);
-  const files = listFolder(seed);
-  const summary = await summarize(files, { folder, depth: depthFor(files), signal });
-  const archive = pack(sourceOf(seed), {
-    name: seed.file ?? ".",
-    isDirectory: seed.file === undefined,
-    keepsOwners: true,
-    signal,
-  });
-  const node = await importVolume({ name: volume, node: seed.node, archive }, options);
-  await updateVolume({ ...seed, node, summary }, options);
+async function updatePart(seed: VolumeSeed, options: FolderOptions): Promise<void> {
+  try {
+    await sendEdits(seed, options);
+  } catch (error) {
+    const failure = sendError(error, { ...options, seed });
+    // A database that has run here leaves files of another user.
+    if (!(error instanceof Deno.errors.PermissionDenied)) throw failure;
+    await options.io.err(`warning: ${failure.message}\n`);
+  }
+}
+
+/** Creates a volume with all its parts at once. Returns the name of its node. */
+async function createVolume(
+  seeds: readonly VolumeSeed[],
+  options: FolderOptions & { node?: string },
+): Promise<string> {
+  const [{ volume }] = seeds, { signal } = options.interrupt, summaries = new Map<VolumeSeed, Summary>();
+  await options.io.err(
+    `creating volume ${volume} from ${seeds.map((seed) => printable(sourceOf(seed))).join(", ")}\n`,
+  );
+  for (const seed of seeds) {
+    try {
+      const files = listFolder(seed);
+      summaries.set(seed, await summarize(files, { folder: seed.folder, depth: depthFor(files), signal }));
+    } catch (error) {
+      throw sendError(error, { ...options, seed });
+    }
+  }
+  async function* archives() {
+    for (const seed of seeds) {
+      const name = posix.join(seed.subpath, seed.file ?? ".");
+      yield* pack(sourceOf(seed), { name, isDirectory: seed.file === undefined, keepsOwners: true, signal });
+    }
+  }
+  const node = await importVolume({ name: volume, node: options.node, archive: archives() }, options);
+  for (const [seed, summary] of summaries) await updateVolume({ ...seed, node, summary }, options);
   return node;
+}
+
+function sendError(error: unknown, { seed, interrupt }: FolderOptions & { seed: VolumeSeed }): Error {
+  if (error instanceof CommandError) return error;
+  const action = `Cannot send "${printable(seed.folder)}"`;
+  return interrupt.error(action, () => new CommandError(`${action}: ${printable((error as Error).message)}`));
 }

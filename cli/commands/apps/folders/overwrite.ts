@@ -1,4 +1,4 @@
-import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { mountsPart } from "../../../../agent/spec/volume_parts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
@@ -35,7 +35,7 @@ export async function planOverwrite(
       `! --overwrite ${source} ${lossText(plan)} in the volume ${volume}; the old files are kept for a week`,
     );
     if (plan.conflicts.length === 0) continue;
-    const users = application.services.filter(({ template }) => requestedVolumes(template!).includes(volume))
+    const users = application.services.filter(({ template }) => mountsPart(template!, each))
       .map(({ name }) => name);
     lines.push(`    a service has written there, so it first stops ${users.join(", ")}`);
     writers.push(...users);

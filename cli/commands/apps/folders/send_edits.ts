@@ -17,6 +17,7 @@ import {
   summaryAfter,
 } from "./edit_plan.ts";
 import { listFolder, sourceOf, summarize } from "./local_folder.ts";
+import type { VolumePart } from "../../../../agent/spec/volume_parts.ts";
 
 const SHOWN_PATHS = 3;
 
@@ -35,8 +36,8 @@ export async function findEdits(
   seed: VolumeSeed,
   { api, interrupt }: Pick<FolderOptions, "api" | "interrupt">,
 ): Promise<{ base: Summary; local: FolderFile[]; now: Summary; edited: Set<string> }> {
-  const { volume, folder } = seed, { signal } = interrupt;
-  const stored = await api.client(FolderService).getSummary({ volume }, { signal })
+  const { volume, subpath, folder } = seed, { signal } = interrupt;
+  const stored = await api.client(FolderService).getSummary({ volume, subpath }, { signal })
     .catch(api.failure(`Cannot update volume "${volume}"`, interrupt));
   const base = { depth: stored.depth, parts: new Map(Object.entries(stored.parts)) };
   const local = listFolder(seed);
@@ -63,7 +64,7 @@ export async function compareFolder(
   const deletes = seed.isReadOnly || options.overwritten.includes(sourceOf(seed));
   // A deploy from a clone must not read the whole database that it lacks.
   const paths = coveringPaths(deletes ? edited : edited.intersection(now.parts));
-  const remote = paths.length === 0 ? [] : await listVolume({ volume: seed.volume, paths }, options);
+  const remote = paths.length === 0 ? [] : await listVolume({ ...seed, paths }, options);
   return { local, now, paths, remote, plan: planEdits(edited, { base, local, remote, deletes }) };
 }
 
@@ -127,11 +128,12 @@ export function warnOfConflicts(
 
 /** Returns what a volume has at and below some paths, with the digests of the contents. */
 export async function listVolume(
-  request: { volume: string; paths: string[] },
+  { volume, subpath, paths }: VolumePart & { paths: string[] },
   { api, interrupt }: Pick<FolderOptions, "api" | "interrupt">,
 ): Promise<FolderFile[]> {
+  const request = { volume, subpath, paths };
   const messages = await Array.fromAsync(api.client(FolderService).listFiles(request, interrupt.callOptions))
-    .catch(api.failure(`Cannot read volume "${request.volume}"`, interrupt));
+    .catch(api.failure(`Cannot read volume "${volume}"`, interrupt));
   return messages.flatMap(({ files }) => files);
 }
 
@@ -159,11 +161,13 @@ interface Edits {
 
 /** Stores the summary of a folder, after its edits if there are any. `node` names the node of a volume that was just created. */
 export async function updateVolume(
-  { volume, folder, node, summary: { depth, parts }, edits }: Pick<VolumeSeed, "volume" | "folder"> & {
-    node?: string;
-    summary: Summary;
-    edits?: Edits;
-  },
+  { volume, subpath, folder, node, summary: { depth, parts }, edits }:
+    & Pick<VolumeSeed, "volume" | "subpath" | "folder">
+    & {
+      node?: string;
+      summary: Summary;
+      edits?: Edits;
+    },
   { api, interrupt, io }: FolderOptions,
 ): Promise<void> {
   async function* messages() {
@@ -171,7 +175,7 @@ export async function updateVolume(
     yield {
       request: {
         case: "start" as const,
-        value: { volume, node, summary, paths: edits?.paths, stamp: edits?.stamp },
+        value: { volume, subpath, node, summary, paths: edits?.paths, stamp: edits?.stamp },
       },
     };
     if (edits === undefined) return;

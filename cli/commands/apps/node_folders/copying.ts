@@ -99,7 +99,7 @@ export class Copying implements DeployTask {
     if (volumes.length === 0) return;
     if (!mayBeWritten) return void await client.remove({ name }, { timeoutMs: 0 }).catch(fail);
     await io.err(formatLines([
-      `warning: no later deployment uses the volume ${name}, which has anything that the failed replicas wrote; ` +
+      `warning: no later deployment uses the node's folders in the volume ${name}, which has anything that the failed replicas wrote; ` +
       `to delete it: hypercore volume remove ${name}`,
     ]));
   }

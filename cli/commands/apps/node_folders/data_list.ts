@@ -2,6 +2,14 @@
 
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import {
+  isInPart,
+  isSamePart,
+  mountsPart,
+  partAround,
+  partName,
+  partOf,
+} from "../../../../agent/spec/volume_parts.ts";
 import type { FolderVolume, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { formatBytes } from "../../../output/mod.ts";
@@ -44,24 +52,26 @@ export function dataOf(
 ): DataItem[] {
   const { services } = project.application,
     volumesOf = ({ template }: Service) => requestedVolumes(template!);
-  const volumes = [...new Set(services.flatMap(volumesOf))].map((volume): DataItem => {
-    const { members } = groupWith([volume], services, volumesOf);
+  const parts = services.flatMap(({ template }) => template!.mounts).filter(({ type }) => type === "volume")
+    .map(partOf);
+  const volumes = [...Map.groupBy(parts, partName).values()].map(([part]): DataItem => {
+    const { volume } = part, { members } = groupWith([volume], services, volumesOf);
     const copies = Math.max(...members.map((each) => copiesOf(each, wanted)));
-    const conversion = conversions.find((each) => each.volume === volume);
-    const seed = project.seeds.find((each) => each.volume === volume);
-    const ofNode = conversion?.path ?? converted.find((each) => each.volume === volume)?.path;
+    const conversion = conversions.find((each) => isSamePart(each, part));
+    const seed = project.seeds.find((each) => isSamePart(each, part));
+    const ofNode = conversion?.path ?? converted.find((each) => isSamePart(partAround(each), part))?.path;
     const ofProject = seed
       ? sourceOf(seed)
       : project.localMounts.find(({ service, target }) =>
         services.find(({ name }) => name === service)!.template!.mounts.some((each) =>
-          each.target === target && each.source === volume
+          each.target === target && isInPart(each, part)
         )
       )?.path;
     return {
       kind: ofNode ? "node folder" : ofProject ? "project folder" : "volume",
       path: ofNode ?? ofProject,
       volume,
-      services: services.filter((each) => volumesOf(each).includes(volume)).map(({ name }) => name),
+      services: services.filter(({ template }) => mountsPart(template!, part)).map(({ name }) => name),
       sizeBytes: conversion?.facts.sizeBytes ?? (seed && sizeOf(seed)),
       mirrored: copies > 1,
       copies,

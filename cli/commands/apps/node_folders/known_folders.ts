@@ -8,6 +8,7 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import type { Deployment } from "../deployment.ts";
 import { describeSources } from "../mount_sources.ts";
+import { useKnownLayout } from "../volume_layout.ts";
 import { bindsOf } from "./binds.ts";
 import { keepSentPaths } from "./sent_paths.ts";
 
@@ -24,6 +25,7 @@ export function useKnownFolders(
   project: ComposeApplication,
   { known: { folders }, options, io }: Pick<Deployment, "known" | "options" | "io">,
 ): void {
+  useKnownLayout(project, folders);
   useVolumes(project, folders?.volumes ?? []);
   describeSources(project, { folders, options, io });
 }

@@ -23,6 +23,7 @@ import type { Deployment, DeployTask } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { locationOf } from "../mount_sources.ts";
 import { protectionOf } from "../protection.ts";
+import { shareVolumes } from "../volume_layout.ts";
 import { planAllowances } from "./allowances.ts";
 import {
   type Bind,
@@ -52,7 +53,10 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     before: before.excluded,
     volumes: before.volumes,
   });
-  if (mounted.length === 0 && !given.isDryRun) return [];
+  if (mounted.length === 0 && !given.isDryRun) {
+    await shareVolumes([], { ...given, root: undefined });
+    return [];
+  }
   const wanted = await protectionOf(application, given);
   const deployment = {
     ...given,
@@ -60,7 +64,8 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     wanted,
     excluded,
   };
-  const conversions = await convert(deployment), added = placesOf(conversions, before.volumes);
+  const conversions = await shareVolumes(await convert(deployment), deployment);
+  const added = placesOf(conversions, before.volumes);
   useVolumes(project, [
     ...before.volumes.filter(({ path }) => !added.some((each) => each.path === path)),
     ...added,
@@ -102,8 +107,8 @@ function reportSources(
   { copies, localMounts }: MountSources,
   { conversions, sent }: Pick<FolderPlan, "conversions" | "sent">,
 ): void {
-  for (const { volume, facts: { realPath: path }, source: { node } } of conversions) {
-    copies.push(create(VolumeOriginSchema, { volume, kind: "node", locations: [{ path, node }] }));
+  for (const { volume, subpath, facts: { realPath: path }, source: { node } } of conversions) {
+    copies.push(create(VolumeOriginSchema, { volume, subpath, kind: "node", locations: [{ path, node }] }));
   }
   for (
     const { service, mount: { target }, path } of sent.filter(({ state }) => state !== "kept").flatMap((
@@ -125,7 +130,7 @@ function planFirstBackup(
   const volumes = folders.flatMap(({ volume, node }) =>
     node !== "" && mounted.includes(volume) ? volume : []
   );
-  return volumes.length > 0 ? [{ finish: () => takeFirstBackup(volumes, deployment) }] : [];
+  return volumes.length > 0 ? [{ finish: () => takeFirstBackup([...new Set(volumes)], deployment) }] : [];
 }
 
 /** Returns the entries that conversions add to those that the application has. */
