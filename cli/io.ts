@@ -41,6 +41,8 @@ export interface Io {
    * closed when the process exits.
    */
   onConnect?(close: () => void): void;
+  /** Starts this program with other arguments, so that it outlives this process and its terminal. Absent in tests. */
+  startDetached?(args: readonly string[]): Promise<void>;
   /** Called when the agent is ready. A bundle then stores its compiled code. */
   onReady?(): Promise<void>;
 }
@@ -80,6 +82,7 @@ export function denoIo(): Io {
       return () => Deno.removeSignalListener(signal, listener);
     },
     sleep,
+    startDetached: async (args) => (await import("./detached.ts")).startDetached(args),
     readTextFile: (path) => new TextDecoder("utf-8", { fatal: true }).decode(Deno.readFileSync(path)),
     isLocked(path) {
       using file = Deno.openSync(path);

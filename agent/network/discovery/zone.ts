@@ -57,7 +57,7 @@ export class Zone {
    * member has the name.
    */
   addresses(client: Client, queried: string): string[] | undefined {
-    for (const { name, network } of workloadNames(queried)) {
+    for (const { name, network } of workloadNames(queried).flatMap(spellingsOf)) {
       const networks = client.member.networks.filter((each) => network === undefined || each === network);
       const isVisible = (member: NetworkMember) => member.networks.some((each) => networks.includes(each));
       const hosts = this.#byHost.get(name)?.filter(isVisible) ?? [];
@@ -160,6 +160,14 @@ function namesOf(member: NetworkMember): readonly string[] {
 /** Returns the name that Docker Compose gives to the container of a replica. */
 function replicaName({ application, service, slot }: NetworkMember): string {
   return `${application}-${service}-${slot}`.toLowerCase();
+}
+
+/** In Docker, the name of a replica has the underscores of its project and service, as in `my_blog-web-1`. */
+function spellingsOf<Query extends { name: string }>(query: Query): Query[] {
+  const { name } = query;
+  return name.includes("_") && /[_-]\d+$/.test(name)
+    ? [query, { ...query, name: name.replace(/[_-]+/g, "-") }]
+    : [query];
 }
 
 function slotsOf({ owner, slot, names, application }: NetworkMember): Slot[] {

@@ -398,7 +398,10 @@ export class AppChanges {
    */
   async remove(
     name: string,
-    { removesVolumes, ...options }: ChangeOptions & { removesVolumes: boolean },
+    { removesVolumes, onlyIfWithheld, ...options }: ChangeOptions & {
+      removesVolumes: boolean;
+      onlyIfWithheld?: boolean;
+    },
   ): Promise<Removal> {
     const { store, locks, core, appVolumes, nodeId } = this.#options;
     const action = `remove "${name}"`;
@@ -423,6 +426,9 @@ export class AppChanges {
       }
       await store.putHostnames(name, this.#inheritedNames(name));
       await store.putFolders(name, new AppFolders(this.#options).of(name));
+      if (onlyIfWithheld && !store.isWithheld(name)) {
+        throw refusal(action, "already-exists", "clients can have reached it");
+      }
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -654,6 +660,7 @@ export class AppChanges {
       contentKey,
       followsNodes,
       isWithheld: takeOver !== undefined,
+      opensWith: takeOver?.opensWith,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };

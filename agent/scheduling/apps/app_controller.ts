@@ -188,6 +188,8 @@ export class AppController implements Disposable {
     const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
     // Before the rollout ends, because a rollback that follows at once compares the digests of revisions.
     if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
+    // Whoever has removed it meanwhile relies on that no client reaches it.
+    if (rollout.isWithheld && store.record(application)?.isRemoving) return;
     await store.putRollout(application, { ...rollout, logs }, before);
     if (rollout.phase === "rolling" || rollout.phase === before?.phase) return;
     const number = numberOf(rollout.revision);

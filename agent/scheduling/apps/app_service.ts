@@ -130,8 +130,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         context,
       );
     },
-    async *remove({ application, removeVolumes: removesVolumes }, context) {
-      const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
+    async *remove({ application, removeVolumes: removesVolumes, onlyIfWithheld }, context) {
+      const removal = await changes.remove(application, {
+        ...optionsOf(context),
+        removesVolumes,
+        onlyIfWithheld,
+      });
       await jobs.removeAll(application, optionsOf(context));
       yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
     },

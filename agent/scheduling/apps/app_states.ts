@@ -188,7 +188,8 @@ function activityOf(services: readonly ServiceState[], observed: Observed): stri
 function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
   if (record.isRemoving) return "removing";
   if (rollout?.revision !== record.revision || rollout.phase === "rolling") return "rolling out";
-  return rollout.serving === "" ? "failed" : undefined;
+  if (rollout.serving === "") return "failed";
+  return rollout.opensWith === "" ? undefined : "rolling out";
 }
 
 /**

@@ -289,6 +289,14 @@ export class AppStore
     }).sort(newestFirst);
   }
 
+  /** Reports whether an application is a `TakeOver` to which no port or URL has led yet. */
+  isWithheld(name: string): boolean {
+    const rollout = this.rollout(name)?.value;
+    if (rollout?.opensWith) return !this.rollout(rollout.opensWith)?.value.serving;
+    // A removal deletes the revisions before the record.
+    return !rollout?.serving && this.revisions(name).every(({ value }) => value.isWithheld);
+  }
+
   /** Returns what {@linkcode addRevision} and {@linkcode putRecord} would add. */
   growthOf(name: string, { key, value }: StoredRevision, contents: readonly Content[]): Growth {
     const sealed = (key: string, { length }: Uint8Array) => key.length + length + SEALING_BYTES;

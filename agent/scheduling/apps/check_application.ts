@@ -111,6 +111,7 @@ export function checkTakeOver(
   application: Application,
   { takeOver, client, action }: { takeOver: TakeOver; client?: Principal; action: string },
 ): void {
+  if (takeOver.opensWith !== "") checkAppName(takeOver.opensWith, action);
   const problem = takeOverProblem(application, takeOver);
   if (problem !== undefined) throw refusal(action, "invalid", problem);
   if (Object.keys(takeOver.imageDigests).length === 0 || client === undefined || hasRole(client, "admin")) {

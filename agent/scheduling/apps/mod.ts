@@ -376,7 +376,10 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
       rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
       rules(RunServiceRequestSchema, { application: "nested", temporary: "free" }),
-      rules(RemoveAppRequestSchema, { application: ownApplication, removeVolumes: "free" }),
+      rules(RemoveAppRequestSchema, {
+        application: ownApplication,
+        ...all("free", "removeVolumes onlyIfWithheld"),
+      }),
       rules(UpdateImageRequestSchema, {
         id: ownWorkload,
         imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),

@@ -6,6 +6,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { JOURNALS, openJournals, startGuard } from "../apps/journal/files.ts";
 import { envName } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
@@ -69,6 +70,12 @@ export async function agent(address: string | undefined, options: AgentOptions, 
       async onReady() {
         await notifying; // `install` reads the status as soon as the service has started
         await notifyReady(notifySocket);
+        // A reboot ends a deployment together with its guard.
+        for (const path of openJournals(`${config.dataDir}/${JOURNALS}`)) {
+          await startGuard(path, io).catch((error) =>
+            log.warn("cannot undo an interrupted deployment", { path, error: reasonOf(error) })
+          );
+        }
         await io.onReady?.().catch((error) => {
           log.warn("cannot cache compiled code; the next start will be slower", {
             error: reasonOf(error),

@@ -149,12 +149,16 @@ export function statePath(
   { folder, application }: ProjectKey,
   { kind, io }: { kind: "consent" | "notes"; io: Io },
 ): string | undefined {
+  const state = stateFolder(io), hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
+  return state && `${state}/${kind}/${application.name}.${hash}.json`;
+}
+
+/** Returns the folder with all that this machine remembers for the user; undefined if the user has no home. */
+export function stateFolder(io: Io): string | undefined {
   const home = io.env("HOME");
   const state = io.env("XDG_STATE_HOME") || (home && `${home}/.local/state`);
   // A relative path could lead into the project.
-  if (!state?.startsWith("/")) return undefined;
-  const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
-  return `${state}/hypercore/${kind}/${application.name}.${hash}.json`;
+  return state?.startsWith("/") ? `${state}/hypercore` : undefined;
 }
 
 async function readConsent(project: ProjectKey, io: Io): Promise<StoredConsent> {

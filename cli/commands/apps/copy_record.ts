@@ -1,6 +1,10 @@
-import { create } from "@bufbuild/protobuf";
+import { create, toJson } from "@bufbuild/protobuf";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { type VolumeOrigin, VolumeOriginSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import {
+  CopyRequestSchema,
+  type VolumeOrigin,
+  VolumeOriginSchema,
+} from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { VolumeSeed } from "../../compose/types.ts";
@@ -41,6 +45,7 @@ export async function planCopyRecord(
       sources.copyId = (await stream.next().catch(api.failure(action, interrupt))).value.copyId;
       // If the stream breaks, the id still tells the agent whether another client has taken over.
       stream.next().catch(() => {});
+      await deployment.journal.add("copies", toJson(CopyRequestSchema, create(CopyRequestSchema, request)));
     },
     finish: () => Promise.resolve(end()),
     async undo() {

@@ -2,13 +2,14 @@ import { resolve } from "node:path";
 import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
 import { mountsPart, type VolumePart } from "../../../agent/spec/volume_parts.ts";
 import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { exitCode, UsageError } from "../../exit.ts";
-import { untilInterrupted } from "../../interrupt.ts";
+import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { printable } from "../../output/mod.ts";
+import { formatLines, printable } from "../../output/mod.ts";
 import type { Note } from "../../output/notes.ts";
 import { serviceNameOf } from "../../parse/values.ts";
 import { composeInput } from "../project.ts";
@@ -17,8 +18,11 @@ import { awaitCopies } from "./await_copies.ts";
 import { Consent, statePath } from "./consent.ts";
 import { withCopies } from "./copier.ts";
 import { planCopyRecord } from "./copy_record.ts";
-import type { DeployFields, Deployment, DeployOptions, DeployTask } from "./deployment.ts";
+import type { DeployFields, Deployment, DeployOptions, DeployTask, Planned } from "./deployment.ts";
 import { DockerEngine } from "./docker/engine.ts";
+import type { JointMove } from "./docker/joint_move.ts";
+import { Journal } from "./journal/mod.ts";
+import { undoChanges } from "./journal/undo.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
@@ -52,52 +56,107 @@ export async function deployProject(
   { services, recreated, ...options }: DeployOptions & { services: string[]; recreated?: string[] },
   io: Io,
 ): Promise<number> {
-  const { name } = project.application, isDryRun = options.dryRun === true, api = connectApi(options, io);
+  if (options.with?.length && !options.fromDocker) throw new UsageError("--with: it needs --from-docker");
+  await using journal = new Journal({ project, options, io });
+  const { output } = journal, command = { services, recreated, journal, api: connectApi(options, output.io) };
+  try {
+    const own = await deploymentOf(project, { ...command, options, io: output.io });
+    const plans = options.fromDocker
+      ? await (await import("./docker/joint_move.ts")).planJointMove(own, async ({ options, io }, joint) => {
+        const deployment = await deploymentOf(await readProject({ ...options, services }, io), {
+          ...command,
+          options,
+          io,
+        });
+        return { ...deployment, tasks: await plan(deployment, joint) };
+      })
+      : [{ ...own, tasks: await plan(own) }];
+    await confirm(plans, own);
+    const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans));
+    for (const { notes } of plans) await notes.summarize();
+    return code;
+  } catch (error) {
+    output.log(`hypercore: ${reasonOf(error)}\n`);
+    throw error;
+  }
+}
+
+async function deploymentOf(
+  project: ComposeApplication,
+  command: Pick<Deployment, "services" | "recreated" | "options" | "journal" | "api" | "io">,
+): Promise<Deployment> {
+  const { options, journal, api, io } = command;
+  const { name } = project.application, isDryRun = options.dryRun === true;
   const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
   const action = `Cannot deploy "${name}"`;
-  if (options.fromDocker) (await import("./docker/mod.ts")).checkMove({ project, services, options, api });
+  if (options.fromDocker) (await import("./docker/mod.ts")).checkMove({ ...command, project });
+  if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownFolders(project, { api, action });
-  const code = await carryOut(
-    { project, known, services, options, isDryRun, action, notes, api, io },
-    recreated,
-  );
-  await notes.summarize();
-  return code;
+  return { ...command, project, known, isDryRun, action, notes };
 }
 
-/** Takes all steps of a deployment, from its plan to the forecast. Returns the exit code. */
-async function carryOut(deployment: Deployment, recreated: string[] | undefined): Promise<number> {
-  const { project: { application: { name } }, isDryRun, notes, api, io } = deployment;
-  const tasks = await plan(deployment);
-  await confirm(tasks, deployment);
-  if (isDryRun) {
-    await prepareData(
-      tasks.map((task) => ({ request: task.request, check: task.check?.bind(task) })),
-      deployment,
-    );
-    return await rollOut(tasks, { ...deployment, recreated });
-  }
-  await using _progress = showProgress(api, { io, application: name });
+/** Makes a dry run. Returns the exit code. */
+async function tryOut(plans: readonly Planned[]): Promise<number> {
+  const harmless = plans.map((each) => ({
+    ...each,
+    tasks: each.tasks.map((task) => ({
+      request: task.request,
+      json: task.json,
+      check: task.check?.bind(task),
+    })),
+  }));
+  await prepareData(harmless);
+  return await rollOutAll(harmless);
+}
+
+/** Takes all steps from the consent to the forecast. Returns the exit code. */
+async function carryOut(plans: readonly Planned[]): Promise<number> {
+  const [{ options, journal, api, io }] = plans, tasks = plans.flatMap(({ tasks }) => tasks);
+  if (options.fromDocker || tasks.some(({ stopsServices }) => stopsServices)) await journal.begin(plans);
+  const application = plans.length > 1 ? undefined : plans[0].project.application.name;
+  await using _progress = showProgress(api, { io, application });
   let code: number = exitCode.failed;
   try {
     for (const task of tasks) await task.accept?.();
-    await prepareData(tasks, deployment);
-    code = await rollOut(tasks, { ...deployment, recreated });
+    await prepareData(plans);
+    code = await rollOutAll(plans);
   } finally {
-    if (code !== exitCode.ok) { for (const task of tasks.toReversed()) await task.undo?.(); }
+    if (code !== exitCode.ok) await undo(tasks, plans[0]);
   }
   if (code === exitCode.ok) {
+    await journal.end("succeeded");
     for (const task of tasks) await task.finish?.();
-    await awaitCopies(deployment);
+    for (const deployment of plans) await awaitCopies(deployment);
   }
-  await printForecast(name, { api, io, notes, hasFailed: code !== exitCode.ok });
-  if (code === exitCode.ok) await notes.remember();
+  for (const { project, notes } of plans) {
+    await printForecast(project.application.name, { api, io, notes, hasFailed: code !== exitCode.ok });
+    if (code === exitCode.ok) await notes.remember();
+  }
   return code;
 }
 
+/** Starts again what was stopped, and then undoes the tasks. Leaves to the journal's guard what cannot be done yet. */
+async function undo(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
+  const { journal, io } = deployment;
+  // A further ctrl-c must not end the command before the services run again.
+  using _ignored = untilInterrupted(io);
+  const outcome = await undoChanges(journal, deployment).catch((error) =>
+    io.err(
+      formatLines([
+        `warning: ${reasonOf(error)}; what was stopped starts again in the background, once that works`,
+      ]),
+    )
+  );
+  if (outcome === "serving") return await journal.end("succeeded");
+  // Without an answer of the agent, the move may have succeeded.
+  if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
+  for (const task of tasks.toReversed()) await task.undo?.();
+  if (outcome === "undone") await journal.end("failed");
+}
+
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
-async function plan(deployment: Deployment): Promise<DeployTask[]> {
+async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTask[]> {
   const { project, options, notes, io } = deployment, { application } = project;
   const overwritten = overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
@@ -111,7 +170,7 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
   }));
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
-  const move = await planDocker(deployment);
+  const move = await planDocker(deployment, joint);
   const consent = await Consent.of(deployment);
   const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
@@ -132,26 +191,49 @@ async function plan(deployment: Deployment): Promise<DeployTask[]> {
 }
 
 /** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */
-async function planDocker(deployment: Deployment): Promise<DeployTask[]> {
+async function planDocker(deployment: Deployment, joint?: JointMove): Promise<DeployTask[]> {
   const { options: { fromDocker }, io } = deployment;
-  if (fromDocker) return [await (await import("./docker/mod.ts")).planMove(deployment)];
+  if (joint) return [await (await import("./docker/mod.ts")).planMove(deployment, joint)];
   const engine = fromDocker === undefined ? DockerEngine.find(io) : undefined;
   if (engine !== undefined) await (await import("./docker/notice.ts")).noticeDockerData(deployment, engine);
   return [];
 }
 
 /** Asks the one question if a task needs consent. Otherwise only prints what the tasks will do. */
-async function confirm(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
-  const { options, isDryRun, io } = deployment,
-    paragraphs = tasks.flatMap(({ paragraph }) => paragraph ?? []);
+async function confirm(plans: readonly Planned[], deployment: Deployment): Promise<void> {
+  const { options, isDryRun, io } = deployment;
+  const paragraphs = plans.flatMap(({ project, tasks }) => [
+    ...plans.length > 1 ? [{ text: `${project.application.name}:\n`, needsConsent: false }] : [],
+    ...tasks.flatMap(({ paragraph }) => paragraph ?? []),
+  ]);
   if (paragraphs.some(({ needsConsent }) => needsConsent) && !isDryRun && !options.yes) {
     await ask(paragraphs, deployment);
   } else if (!options.json) await io.out(paragraphs.map(({ text }) => text).join(""));
 }
 
-/** Has the agent validate the application, builds the images, stops what writes the data, and fills the volumes. */
-async function prepareData(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
-  const { project, services, options, isDryRun, notes, io } = deployment;
+/** Has the agent validate the applications, builds the images, stops what writes the data, and fills the volumes. */
+async function prepareData(plans: readonly Planned[]): Promise<void> {
+  const [{ api, io }] = plans, room = new Room(api), all = [];
+  using interrupt = untilInterrupted(io);
+  for (const each of plans) all.push(...await checkAndBuild(each, { interrupt, room }));
+  const steps = all.flatMap(({ tasks, volumeNodes }) => tasks.map((task) => ({ task, volumeNodes })));
+  for (const { task } of steps) await task.record?.(interrupt);
+  for (const { task, volumeNodes } of steps) await task.prepare?.({ interrupt, volumeNodes });
+  for (const { task, volumeNodes } of steps) await task.catchUp?.({ interrupt, volumeNodes });
+  for (const { task } of steps) await task.recheck?.(interrupt);
+  for (const task of all.toReversed().flatMap(({ tasks }) => tasks)) await task.stop?.(interrupt);
+  for (const { task, volumeNodes } of steps) await task.fill?.({ interrupt, volumeNodes });
+  for (const preparation of all) {
+    const { seeds, keptFiles } = neededBy(preparation.services, preparation.project);
+    if (seeds.length + keptFiles.length === 0) continue;
+    const { sendFolders } = await import("./folders/mod.ts");
+    await sendFolders({ seeds, keptFiles }, preparation);
+  }
+}
+
+/** Returns what the later steps need to know about a project; nothing if it has no data to prepare. */
+async function checkAndBuild(deployment: Planned, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
+  const { project, tasks, services, options, isDryRun, notes } = deployment;
   const { seeds, keptFiles, builds } = neededBy(services, project);
   if (isDryRun) {
     await notes.print(
@@ -161,8 +243,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
   const changesData = seeds.length + builds.length + (options.overwrite?.length ?? 0) > 0 ||
     tasks.some(({ record, stop, fill }) => record ?? stop ?? fill);
   const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
-  if (!isValidated && !changesData && keptFiles.length === 0) return;
-  using interrupt = untilInterrupted(io);
+  if (!isValidated && !changesData && keptFiles.length === 0) return [];
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
     ...deployment,
@@ -174,27 +255,29 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
     interrupt,
   };
   const volumeNodes = isValidated ? await validate(preparation) : {};
-  const room = new Room(deployment.api);
   for (const task of tasks) await task.check?.({ interrupt, volumeNodes, room });
   if (builds.length > 0 && !isDryRun) await build(builds, preparation);
   if (tasks.some(({ stopsServices }) => stopsServices)) await validate(preparation, { onlyConverts: true });
-  for (const task of tasks) await task.record?.(interrupt);
-  for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
-  for (const task of tasks) await task.catchUp?.({ interrupt, volumeNodes });
-  for (const task of tasks) await task.stop?.(interrupt);
-  for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });
-  if (seeds.length + keptFiles.length > 0) {
-    const { sendFolders } = await import("./folders/mod.ts");
-    await sendFolders({ seeds, keptFiles }, { ...preparation, volumeNodes });
+  return [{ ...preparation, volumeNodes }];
+}
+
+/** Rolls out one application after the other, until one fails. Returns the exit code. */
+async function rollOutAll(plans: readonly Planned[]): Promise<number> {
+  for (const deployment of plans) {
+    const { project, tasks, options, io } = deployment;
+    if (plans.length > 1 && !options.json) await io.out(`${project.application.name}:\n`);
+    for (const task of tasks) await task.beforeRollout?.();
+    const code = await rollOut(deployment);
+    if (code !== exitCode.ok) return code;
+    for (const task of tasks) await task.rolledOut?.();
   }
+  return exitCode.ok;
 }
 
 /** Calls `AppService.Deploy`, and follows the rollout. Returns the exit code. */
 function rollOut(
-  tasks: readonly DeployTask[],
-  { project: { application }, services, recreated, options, isDryRun, action, notes, api, io }: Deployment & {
-    recreated?: string[];
-  },
+  { project: { application }, tasks, services, recreated, options, isDryRun, action, notes, api, io }:
+    Planned,
 ): Promise<number> {
   const { backup, copies, pull: pullPolicy, json } = options;
   const request = {
@@ -243,7 +326,10 @@ export function readProject(
   options: DeployOptions & { services: readonly string[] },
   io: Io,
 ): Promise<ComposeApplication> {
-  return readApplication({ ...composeInput(options, io), services: options.services });
+  return readApplication({
+    ...composeInput(options, io),
+    services: options.activeServices ?? options.services,
+  });
 }
 
 /** Returns the services with these names; all without names. Throws {@linkcode UsageError} for an unknown one. */

@@ -7,6 +7,7 @@ import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import type { CopiedPart } from "./copier.ts";
+import type { Journal } from "./journal/mod.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
 import type { Room } from "./room.ts";
@@ -20,6 +21,10 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   overwrite?: string[];
   /** False to start without Docker's data on purpose. */
   fromDocker?: boolean;
+  /** Other projects of Docker that move too. */
+  with?: string[];
+  /** No flag: the services that Docker runs of such a project, whose profiles are active. */
+  activeServices?: string[];
   mountData?: MountData[];
   excludeFolder?: string[];
   includeFolder?: string[];
@@ -30,12 +35,14 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   json?: true;
 }
 
-/** One run of `deploy`. */
+/** What one run of `deploy` does for one project. */
 export interface Deployment {
   /** Planning may still change its application. */
   project: ComposeApplication;
   /** Names of the services that are deployed; none for all. */
   services: string[];
+  /** See `DeployRequest.recreated`. */
+  recreated?: string[];
   options: DeployOptions;
   /** What the cluster remembers of the application's folders. */
   known: GetFoldersResponse;
@@ -43,13 +50,23 @@ export interface Deployment {
   /** Prefix of error messages, such as `Cannot deploy "shop"`. */
   action: string;
   notes: NotePrinter;
+  /** Shared by all projects of the command. */
+  journal: Journal;
   api: Api;
   io: Io;
 }
 
+/** What selects the files of a project. */
+export type ProjectSource = Pick<Deployment, "options" | "io">;
+
+/** A deployment with all that it must do besides the rollout. */
+export interface Planned extends Deployment {
+  tasks: DeployTask[];
+}
+
 /**
  * What one feature adds to a deployment. Planning it changes nothing, and throws for what cannot work. Each method is called on all
- * tasks before the next one, in the order below.
+ * tasks of all projects before the next one, in the order below. What must be undone even if the command dies belongs in the journal.
  */
 export interface DeployTask {
   paragraph?: Paragraph;
@@ -71,10 +88,15 @@ export interface DeployTask {
   prepare?(filling: Filling): Promise<void>;
   /** Copies what has changed during `prepare`. Whatever is written on the node from now on prolongs the downtime. */
   catchUp?(filling: Filling): Promise<void>;
-  /** Stops what writes the data. */
+  /** Throws if the plan no longer holds, since the question and the copies take time. */
+  recheck?(interrupt: Interrupt): Promise<void>;
+  /** Stops what writes the data, for the last project first. */
   stop?(interrupt: Interrupt): Promise<void>;
   fill?(filling: Filling): Promise<void>;
-  /** Runs after a successful rollout. */
+  beforeRollout?(): Promise<void>;
+  /** Runs after the rollout of its project, before that of the next. */
+  rolledOut?(): Promise<void>;
+  /** Runs after all rollouts have succeeded. */
   finish?(): Promise<void>;
   /** Runs instead of `finish` after any failure since the question, for the last task first. Must cope with steps that did not run. */
   undo?(): Promise<void>;

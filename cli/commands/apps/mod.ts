@@ -76,6 +76,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(
+      onlyFlag(collected("--with <project>", "move this project of Docker too; for --from-docker", String)),
+    )
+    .addOption(
       onlyFlag(new Option("--no-from-docker", "start without the data that Docker has of this project")),
     )
     .addOption(

@@ -351,6 +351,12 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
       const { dialStdio } = await import("./dial_stdio.ts");
       finish(await dialStdio(options, io));
     });
+  node.command("guard-deployment", { hidden: true }).description("undo a deployment if its command dies")
+    .argument("<journal>", "path of its journal")
+    .action(async (path) => {
+      const { guard } = await import("../apps/journal/guard.ts");
+      finish(await guard(path, io));
+    });
 }
 
 function minUptimeOption() {

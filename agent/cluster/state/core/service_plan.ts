@@ -143,7 +143,7 @@ export interface ServiceReplica {
 /** The part of a rollout that determines which replicas of the application receive requests. */
 export type ServingRevision =
   & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
-  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld">>;
+  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith">>;
 
 /** Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count. */
 export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: ServingRevision): Set<string> {
@@ -174,7 +174,7 @@ export class Serving {
     if (revision === undefined) return this.#selections.delete(application);
     const { serving, servingServices } = revision;
     const after = {
-      isWithheld: revision.isWithheld === true && serving === "",
+      isWithheld: (revision.isWithheld === true && serving === "") || Boolean(revision.opensWith),
       ids: receiverIds(revision),
       services: new Set(servingServices),
       revision: numberOf(serving),

@@ -2,7 +2,15 @@ import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/h
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { AppMemory } from "./app_memory.ts";
-import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNKNOWN_MS, UNRECORDED_MS } from "./limits.ts";
+import {
+  ARRIVAL_MS,
+  OPENING_MS,
+  RETRY_MS,
+  SWEEP_MS,
+  TAKEOVER_MS,
+  UNKNOWN_MS,
+  UNRECORDED_MS,
+} from "./limits.ts";
 import { begin, nextSteps, removalSteps } from "./next_steps.ts";
 import type { AppStep, Situation } from "./situation.ts";
 
@@ -159,9 +167,17 @@ export class AppsCore {
     }
     if (target === undefined) return [];
     const isBegun = known?.revision === record.revision;
-    const rollout = isBegun
-      ? known
-      : { ...begin(known, record.revision, nowMs), isWithheld: target.isWithheld };
+    const rollout = isBegun ? known : {
+      ...begin(known, record.revision, nowMs),
+      isWithheld: target.isWithheld,
+      opensWith: (known ?? target).opensWith,
+    };
+    if (rollout.opensWith !== "") {
+      if (view.rollout(rollout.opensWith)?.value.serving) {
+        return [{ kind: "write", rollout: { ...rollout, opensWith: "" } }];
+      }
+      memory.wakeAt(nowMs + OPENING_MS);
+    }
     const steps = nextSteps({
       nowMs,
       application,

@@ -80,3 +80,5 @@ export const UNKNOWN_MS = 600_000;
 export const DRAINED_MS = 1_000;
 /** Time for which a replica may be on another node than the one whose network it joins, as during a move, milliseconds. */
 export const APART_MS = 60_000;
+/** Interval at which a withheld application looks at the one with which it opens, milliseconds. */
+export const OPENING_MS = 100;

@@ -2,98 +2,121 @@ import { inStages } from "../../../../agent/scheduling/apps/core/releases.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import type { Io } from "../../../io.ts";
+import type { Journal } from "../journal/mod.ts";
 import type { DockerContainer, DockerEngine } from "./engine.ts";
-import { serviceOf } from "./project.ts";
+import { nameOf, serviceOf } from "./project.ts";
 
 /** Time between two looks at a health check, milliseconds, and their maximum number before dependents start anyway. */
 const [HEALTH_POLL_MS, MAX_HEALTH_POLLS] = [500, 240];
 
-/** Stops the containers of Docker's project, and starts them again if the move fails. */
-export class ProjectContainers {
-  readonly #engine: DockerEngine;
-  readonly #services: readonly Service[];
-  readonly #io: Pick<Io, "sleep">;
-  /** The containers as they were before {@linkcode stop}. */
-  #before: readonly DockerContainer[] = [];
+/** How a project of Docker ran before it was stopped. */
+export interface StoppedProject {
+  /** The containers that ran, dependencies first. `isAwaited` means that others depend on its health. */
+  stages: { id: string; name: string; isPaused: boolean; isAwaited: boolean }[][];
+  /** The restart policies that were changed. */
+  policies: { id: string; before: string; after: string }[];
+  /** Ids of the containers that were last told to stop. */
+  stopping: string[];
+}
 
-  constructor(
-    engine: DockerEngine,
-    { services, io }: { services: readonly Service[]; io: Pick<Io, "sleep"> },
-  ) {
-    this.#engine = engine;
-    this.#services = services;
-    this.#io = io;
+/** Stops containers with their own signals and grace, each before its dependencies, so that they stay stopped after a reboot. */
+export async function stopProject(
+  containers: readonly DockerContainer[],
+  { services, engine, journal, signal }: {
+    services: readonly Service[];
+    engine: DockerEngine;
+    journal: Journal;
+    signal: AbortSignal;
+  },
+): Promise<void> {
+  const policies = containers.map((each) => ({
+    id: each.Id,
+    before: policyOf(each),
+    after: policyAfterMove(each),
+  }))
+    .filter(({ before, after }) => before !== after);
+  const project: StoppedProject = { stages: stagesOf(containers, services), policies, stopping: [] };
+  await journal.add("stoppedProjects", project);
+  await setPolicies(project, { engine, to: "after" });
+  for (const stage of project.stages.toReversed()) {
+    signal.throwIfAborted();
+    project.stopping = idsOf(stage);
+    await journal.save();
+    await engine.change(["stop", ...project.stopping]);
   }
+  project.stopping = [];
+}
 
-  /** Those that ran before {@linkcode stop}. */
-  get stopped(): DockerContainer[] {
-    return this.#before.filter(({ State }) => State.Running);
+/** Reverses {@linkcode stopProject} as far as it can. Returns the reasons of the steps that failed. */
+export async function restoreProject(
+  project: StoppedProject,
+  { engine, io }: { engine: DockerEngine; io: Pick<Io, "sleep"> },
+): Promise<string[]> {
+  const problems: string[] = [], note = (error: Error) => void problems.push(error.message);
+  const change = async (verb: string, ids: string[], unless: "Running" | "Paused") => {
+    const now = await engine.inspect("container", ids);
+    const due = ids.filter((id) => !now.some(({ Id, State }) => Id === id && State[unless]));
+    if (due.length > 0) await engine.change([verb, ...due]);
+  };
+  // Docker completes the stop that a dead command has asked for, also of a container that we would now find running.
+  if (project.stopping.length > 0) await engine.change(["stop", ...project.stopping]).catch(note);
+  await setPolicies(project, { engine, to: "before" }).catch(note);
+  for (const stage of project.stages) {
+    await change("start", idsOf(stage), "Running").catch(note);
+    await awaitHealth(idsOf(stage.filter(({ isAwaited }) => isAwaited)), { engine, io }).catch(note);
   }
+  await change("pause", idsOf(project.stages.flat().filter(({ isPaused }) => isPaused)), "Paused").catch(
+    note,
+  );
+  return problems;
+}
 
-  /** Stops containers with their own signals and grace, each before its dependencies, so that they stay stopped after a reboot. */
-  async stop(containers: readonly DockerContainer[], signal: AbortSignal): Promise<void> {
-    this.#before = containers;
-    await this.#setPolicies(policyAfterMove);
-    for (const stage of this.#stages().toReversed()) {
-      signal.throwIfAborted();
-      await this.#engine.change(["stop", ...stage.map(({ Id }) => Id)]);
-    }
+/** Waits for the first result of the containers' health checks. */
+async function awaitHealth(
+  ids: readonly string[],
+  { engine, io }: { engine: DockerEngine; io: Pick<Io, "sleep"> },
+): Promise<void> {
+  for (let polls = 0; polls < MAX_HEALTH_POLLS; polls++) {
+    const now = await engine.inspect("container", ids);
+    if (!now.some(({ State }) => State.Running && State.Health?.Status === "starting")) return;
+    await io.sleep(HEALTH_POLL_MS, new AbortController().signal);
   }
+}
 
-  /** Reverses {@linkcode stop} as far as it can. Returns the reasons of the steps that failed. */
-  async restore(): Promise<string[]> {
-    const problems: string[] = [], note = (error: Error) => void problems.push(error.message);
-    await this.#setPolicies(policyOf).catch(note);
-    for (const stage of this.#stages()) {
-      await this.#start(stage).catch(note);
-      await this.#awaitHealth(stage).catch(note);
-    }
-    const paused = this.stopped.filter(({ State }) => State.Paused).map(({ Id }) => Id);
-    const awake = (await this.#engine.inspect("container", paused).catch(note) ?? []).filter(({ State }) =>
-      !State.Paused
-    );
-    if (awake.length > 0) await this.#engine.change(["pause", ...awake.map(({ Id }) => Id)]).catch(note);
-    return problems;
-  }
+async function setPolicies(
+  { policies }: StoppedProject,
+  { engine, to }: { engine: DockerEngine; to: "before" | "after" },
+): Promise<void> {
+  await allDone(Array.from(
+    Map.groupBy(policies, (each) => each[to]),
+    ([name, all]) => engine.change(["update", `--restart=${name}`, ...idsOf(all)]),
+  ));
+}
 
-  async #start(stage: readonly DockerContainer[]): Promise<void> {
-    const now = await this.#engine.inspect("container", stage.map(({ Id }) => Id));
-    const ids = stage.map(({ Id }) => Id).filter((id) =>
-      !now.some(({ Id, State }) => Id === id && State.Running)
-    );
-    if (ids.length > 0) await this.#engine.change(["start", ...ids]);
-  }
+/** Groups the containers that run, dependencies first. Those that no service replaces, such as Traefik, come last. */
+function stagesOf(
+  containers: readonly DockerContainer[],
+  services: readonly Service[],
+): StoppedProject["stages"] {
+  const running = containers.filter(({ State }) => State.Running);
+  const awaited = services.flatMap(({ dependsOn }) => dependsOn).filter(({ condition }) =>
+    condition === "healthy"
+  );
+  const stages = inStages(services)
+    .map((stage) => running.filter((each) => stage.some(({ name }) => name === serviceOf(each))));
+  const others = running.filter((each) => !stages.flat().includes(each));
+  return [...stages, others].filter((stage) => stage.length > 0).map((stage) =>
+    stage.map((each) => ({
+      id: each.Id,
+      name: nameOf(each),
+      isPaused: each.State.Paused,
+      isAwaited: awaited.some(({ service }) => service === serviceOf(each)),
+    }))
+  );
+}
 
-  /** Waits for the first result of the health checks that other services depend on. */
-  async #awaitHealth(stage: readonly DockerContainer[]): Promise<void> {
-    const awaited = this.#services.flatMap(({ dependsOn }) => dependsOn).filter(({ condition }) =>
-      condition === "healthy"
-    );
-    const ids = stage.filter((each) => awaited.some(({ service }) => service === serviceOf(each))).map((
-      { Id },
-    ) => Id);
-    for (let polls = 0; polls < MAX_HEALTH_POLLS; polls++) {
-      const now = await this.#engine.inspect("container", ids);
-      if (!now.some(({ State }) => State.Running && State.Health?.Status === "starting")) return;
-      await this.#io.sleep(HEALTH_POLL_MS, new AbortController().signal);
-    }
-  }
-
-  async #setPolicies(policy: (container: DockerContainer) => string): Promise<void> {
-    const changed = this.#before.filter((each) => policyAfterMove(each) !== policyOf(each));
-    await allDone(Array.from(
-      Map.groupBy(changed, policy),
-      ([name, all]) => this.#engine.change(["update", `--restart=${name}`, ...all.map(({ Id }) => Id)]),
-    ));
-  }
-
-  /** Groups the containers that ran, dependencies first. Those that no service replaces, such as Traefik, come last. */
-  #stages(): DockerContainer[][] {
-    const stages = inStages(this.#services)
-      .map((stage) => this.stopped.filter((each) => stage.some(({ name }) => name === serviceOf(each))));
-    const others = this.stopped.filter((each) => !stages.flat().includes(each));
-    return [...stages, others].filter((stage) => stage.length > 0);
-  }
+function idsOf(containers: readonly { id: string }[]): string[] {
+  return containers.map(({ id }) => id);
 }
 
 /** Returns a container's restart policy as `docker update` takes it. */

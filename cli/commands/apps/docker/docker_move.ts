@@ -1,42 +1,32 @@
-import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
-import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { findApplication } from "../../../client/names.ts";
-import { readApplication } from "../../../compose/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { printable } from "../../../output/mod.ts";
-import { composeInput } from "../../project.ts";
+import { readProject } from "../deploy.ts";
 import type { Deployment } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { hasOnlyBackups } from "../node_folders/binds.ts";
 import { protectionOf } from "../protection.ts";
-import { ProjectContainers } from "./containers.ts";
-import type { DockerEngine } from "./engine.ts";
+import { stopProject } from "./containers.ts";
+import type { DockerContainer } from "./engine.ts";
+import type { JointMove } from "./joint_move.ts";
 import { takeImage } from "./images.ts";
 import { moveProblem } from "./choices.ts";
 import type { MovePlan } from "./plan.ts";
 import { knownFolders } from "../node_folders/known_folders.ts";
-import { presentVolumes, refuseIfPresent } from "./present.ts";
-import { nameOf, projectsOf } from "./project.ts";
+import { mountedVolumes, refuseIfPresent } from "./present.ts";
+import { nameOf, projectsOf, without } from "./project.ts";
 
 /** The steps of `deploy --from-docker`; see `DeployTask`. They only read Docker's volumes and images. */
 export class DockerMove {
   readonly #plan: MovePlan;
-  readonly #deployment: Deployment & { engine: DockerEngine };
-  readonly #containers: ProjectContainers;
-  readonly #newImages: string[] = [];
-  /** Whether all volumes are copied. No other move can have got that far, so the application is ours from then on. */
-  #isFilled = false;
-  readonly #listeners = new DisposableStack();
+  readonly #deployment: Deployment & Pick<JointMove, "engine" | "others">;
+  /** The project's containers just before they stop. */
+  #containers: DockerContainer[] = [];
 
-  constructor(plan: MovePlan, deployment: Deployment & { engine: DockerEngine }) {
+  constructor(plan: MovePlan, deployment: Deployment & Pick<JointMove, "engine" | "others">) {
     this.#plan = plan;
     this.#deployment = deployment;
-    this.#containers = new ProjectContainers(deployment.engine, {
-      services: plan.application.services,
-      io: deployment.io,
-    });
   }
 
   /** `digests` are those of the `TakeOver`. */
@@ -46,21 +36,23 @@ export class DockerMove {
       .catch(api.failure(action, interrupt));
     for (const image of this.#plan.images) {
       const name = await takeImage(image, { digests, api, interrupt, io });
-      if (!images.some((each) => each.name === name)) this.#newImages.push(name);
+      if (!images.some((each) => each.name === name)) await this.#deployment.journal.add("images", name);
     }
   }
 
+  async recheck(interrupt: Interrupt): Promise<void> {
+    this.#containers = await this.#unchangedContainers().catch((error) => this.#fail(error, interrupt));
+  }
+
   async stop(interrupt: Interrupt): Promise<void> {
-    const { engine, action, io } = this.#deployment;
+    const { engine, journal } = this.#deployment, { application, project } = this.#plan;
+    const { services } = application, containers = this.#containers, { signal } = interrupt;
     try {
-      const containers = await this.#unchangedContainers();
-      interrupt.signal.throwIfAborted();
-      // A lost terminal must not end the command while nothing serves.
-      this.#listeners.defer(io.onSignal("SIGHUP", () => {}));
+      signal.throwIfAborted();
       if (containers.some(({ State }) => State.Running)) {
-        await this.#say(`stopping Docker's project ${this.#plan.project.name}`);
+        await this.#say(`stopping Docker's project ${project.name}`);
       }
-      await this.#containers.stop(containers, interrupt.signal);
+      await stopProject(containers, { services, engine, journal, signal });
       const now = await engine.inspect("container", containers.map(({ Id }) => Id));
       const revived = now.find(({ State }) => State.Running);
       if (revived !== undefined) {
@@ -68,22 +60,29 @@ export class DockerMove {
       }
       await this.#readFilesAgain();
     } catch (error) {
-      const { message } = error as Error;
-      throw interrupt.error(
-        action,
-        () => new CommandError(message.startsWith(action) ? message : `${action}: ${message}`),
-      );
+      this.#fail(error as Error, interrupt);
     }
   }
 
-  fill(): Promise<void> {
-    this.#isFilled = true;
-    return Promise.resolve();
+  /** Notes the application with the volumes that it adds. Until then, Docker can start again without a word from the agent. */
+  async beforeRollout(): Promise<void> {
+    const { application, copies } = this.#plan, { names, slots } = mountedVolumes(application);
+    const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
+    const added = names.filter((name) =>
+      copies.some(({ volume }) => volume === name) || !external.includes(name)
+    );
+    await this.#deployment.journal.add("takeOvers", {
+      application: application.name,
+      volumes: { names: added, slots },
+    });
   }
 
   /** Takes the first backup if that is all that protects the data. */
   async finish(): Promise<void> {
-    await this.#end();
+    await this.#say(
+      `warning: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
+        "change the backup jobs that read them, and disable whatever starts it with docker compose",
+    );
     const deployment = this.#deployment,
       wanted = await protectionOf(deployment.project.application, deployment);
     const volumes = this.#plan.copies.flatMap(({ service, volume }) =>
@@ -92,53 +91,13 @@ export class DockerMove {
     if (volumes.length > 0) await takeFirstBackup(volumes, deployment);
   }
 
-  async #end(): Promise<void> {
-    this.#listeners.dispose();
-    await this.#say(
-      `warning: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
-        "change the backup jobs that read them, and disable whatever starts it with docker compose",
-    );
-  }
-
-  /** Removes the application, starts Docker's containers again, and then deletes the copies. Reports what it cannot do. */
-  async undo(): Promise<void> {
-    const { api, io } = this.#deployment, { name } = this.#plan.application;
-    // A further ctrl-c must not end the command before Docker serves again.
-    for (const signal of ["SIGINT", "SIGTERM"] as const) this.#listeners.defer(io.onSignal(signal, () => {}));
-    const warn = (error: Error) => this.#say(`warning: ${error.message}`);
-    const isRemoved = !this.#isFilled || await this.#removeApplication().catch(async (error) => {
-      await this.#say(
-        `warning: ${error.message}; run "hypercore down ${name} --volumes" as soon as you can, which deletes the copies of Docker's volumes here`,
-      );
-    });
-    if (isRemoved === false) {
-      await this.#say(`warning: "${name}" serves already and may have new data, so it stays here`);
-      return await this.#end();
-    }
-    const problems = await this.#containers.restore(), names = this.#containers.stopped.map(nameOf).sort();
-    for (const problem of problems) {
-      await this.#say(`warning: Cannot bring Docker's project back: ${problem}`);
-    }
-    if (problems.length === 0 && names.length > 0) await this.#say(`Docker runs ${names.join(", ")} again`);
-    this.#listeners.dispose();
-    if (isRemoved === undefined) return;
-    for (const name of await this.#newVolumes().catch(warn) ?? []) {
-      await api.client(VolumeService).remove({ name }, { timeoutMs: 0 })
-        .catch(api.failure(`Cannot remove volume "${name}"`)).catch(warn);
-    }
-    for (const imageRef of this.#newImages) {
-      await api.client(ImageService).removeImage({ imageRef })
-        .catch(api.failure(`Cannot remove image "${imageRef}"`)).catch(warn);
-    }
-  }
-
-  /** Returns the project's containers as they are now. Throws if the plan no longer holds, since the question and the images take time. */
+  /** Returns the project's containers as they are now. Throws if the plan no longer holds. */
   async #unchangedContainers() {
     const { engine } = this.#deployment, { application, project: planned, copies } = this.#plan;
     // The volumes to which this deployment has begun to copy folders are incomplete, and do not count.
     const known = await knownFolders(this.#deployment.project, this.#deployment);
     await refuseIfPresent({ ...this.#deployment, known });
-    const docker = await engine.state();
+    const docker = without(this.#deployment.others, await engine.state());
     const project = projectsOf(docker).find(({ name }) => name === planned.name) ??
       { ...planned, containers: [] };
     const idsOf = ({ containers }: typeof project) => containers.map(({ Id }) => Id).sort().join();
@@ -153,7 +112,7 @@ export class DockerMove {
   async #readFilesAgain(): Promise<void> {
     const { project: { application }, options, io } = this.#deployment;
     if (application.contents.length === 0) return;
-    const fresh = (await readApplication(composeInput(options, io))).application;
+    const fresh = (await readProject({ ...options, services: [] }, io)).application;
     for (const { name, template } of application.services) {
       const now = fresh.services.find((each) => each.name === name)?.template;
       // Those that were sent in place of a path of the node are only read.
@@ -177,34 +136,15 @@ export class DockerMove {
     );
   }
 
-  /** Returns false, and removes nothing, if the application has begun to serve. */
-  async #removeApplication(): Promise<boolean> {
-    const { api } = this.#deployment, { name: application } = this.#plan.application;
-    const action = `Cannot remove "${application}"`, state = await findApplication(api, application);
-    if (state === undefined) return true;
-    if (state.revision > 0n) return false;
-    const events = await Array.fromAsync(api.client(AppService).remove({ application }, { timeoutMs: 0 }))
-      .catch(api.failure(action));
-    const { event } = events.at(-1)!;
-    if (event.case === "outcome" && event.value.problem !== "") {
-      throw new CommandError(`${action}: ${event.value.problem}`);
-    }
-    return true;
+  #fail({ message }: Error, interrupt: Interrupt): never {
+    const { action } = this.#deployment;
+    throw interrupt.error(
+      action,
+      () => new CommandError(message.startsWith(action) ? message : `${action}: ${message}`),
+    );
   }
 
-  /** Returns the volumes that were copied, and those that the project's folders and the rollout have added. */
-  async #newVolumes(): Promise<string[]> {
-    const { api } = this.#deployment, { application } = this.#plan;
-    // The agent deletes incomplete copies.
-    if (!this.#isFilled) return [];
-    const present = await presentVolumes(application, api).catch(api.failure("Cannot list the volumes"));
-    const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
-    return present.map(({ name }) => name)
-      .filter((name) => this.#plan.copies.some(({ volume }) => volume === name) || !external.includes(name));
-  }
-
-  /** Prints a line. The move goes on without its terminal. */
   #say(text: string): Promise<void> {
-    return this.#deployment.io.err(`${printable(text, Infinity)}\n`).catch(() => {});
+    return this.#deployment.io.err(`${printable(text, Infinity)}\n`);
   }
 }

@@ -26,10 +26,19 @@ export interface DockerContainer {
   Image: string;
   /** `Running` is also true while it is paused or waits for a restart. `StartedAt` is as in RFC 3339. */
   State: { Running: boolean; Paused: boolean; StartedAt: string; Health?: { Status: string } };
-  Config: { Hostname: string; Image: string; Labels: Record<string, string> | null };
+  Config: {
+    Hostname: string;
+    Image: string;
+    Labels: Record<string, string> | null;
+    Env?: string[] | null;
+    Cmd?: string[] | null;
+  };
+  NetworkSettings?: { Networks: Record<string, { Aliases?: string[] | null }> | null };
   HostConfig: {
     RestartPolicy: { Name: string; MaximumRetryCount: number };
     UsernsMode: string;
+    /** `container:ID` if it has the network of another container. */
+    NetworkMode?: string;
     PortBindings: Record<string, { HostPort: string }[] | null> | null;
   };
   Mounts: { Type: string; Name?: string; Source: string; Destination: string; RW: boolean }[];

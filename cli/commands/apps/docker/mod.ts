@@ -1,6 +1,7 @@
 /**
- * Moves a project from Docker Compose into the cluster: `deploy --from-docker`. survey.ts plans the move with the rules of choices.ts, and
- * docker_move.ts makes it. Without the flag, notice.ts keeps a first deployment from starting empty. See docs/explanations/compose.md.
+ * Moves projects from Docker Compose into the cluster: `deploy --from-docker`. joint_move.ts finds those that belong together. survey.ts plans
+ * the move of each with the rules of choices.ts, docker_move.ts makes it, and undo.ts reverses it.
+ * Without the flag, notice.ts keeps a first deployment from starting empty. See docs/explanations/compose.md.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -19,8 +20,8 @@ import { locationOf } from "../mount_sources.ts";
 import { bindsOf, dataBinds } from "../node_folders/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { DockerMove } from "./docker_move.ts";
-import { DockerEngine } from "./engine.ts";
 import { pulledDigests } from "./images.ts";
+import type { JointMove } from "./joint_move.ts";
 import { partsOf, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { survey } from "./survey.ts";
@@ -29,7 +30,9 @@ import { survey } from "./survey.ts";
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
   const { project: { application }, services, api } = deployment, action = actionOf(deployment);
   if (services.length > 0) {
-    throw new UsageError(`${action}: --from-docker moves a whole project; name no services`);
+    throw new UsageError(
+      `${action}: --from-docker moves a whole project; name no services, and other projects with --with`,
+    );
   }
   const bind = dataBinds(bindsOf(application.services), []).find(({ mount }) => mount.pinned !== false);
   if (bind === undefined || isLocalApi(deployment)) return;
@@ -42,15 +45,10 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
 }
 
 /** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the move cannot work. */
-export async function planMove(deployment: Deployment): Promise<DeployTask> {
+export async function planMove(deployment: Deployment, joint: JointMove): Promise<DeployTask> {
   const { project, io } = deployment, action = actionOf(deployment);
   const kept = await refuseIfPresent({ ...deployment, action });
-  const engine = DockerEngine.find(io);
-  if (engine === undefined) throw new CommandError(`${action}: there is no program docker in the PATH`);
-  const plan = await survey(deployment, { engine, kept }).catch((cause) => {
-    if (!(cause instanceof CommandError)) throw cause;
-    throw new CommandError(`${action}: ${printable(cause.message, Infinity)}`, exitCode.failed, { cause });
-  });
+  const plan = await survey(deployment, { ...joint, kept }).catch(failureOf(deployment));
   project.builds = project.builds.filter(({ image }) =>
     !plan.images.some(({ imageRef }) => imageRef === image)
   );
@@ -59,10 +57,11 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
   const takeOver = create(TakeOverSchema, {
     hostnames: hostnamesOf(plan),
     imageDigests: pulledDigests(plan.images),
-    ports: isLocalApi(deployment) ? portsOf(plan.project) : [],
+    ports: isLocalApi(deployment) ? [plan.project, ...joint.others].flatMap(portsOf) : [],
+    opensWith: joint.opensWith,
   });
   const text = planText(plan);
-  const move = new DockerMove(plan, { ...deployment, action, engine });
+  const move = new DockerMove(plan, { ...deployment, action, engine: joint.engine, others: joint.others });
   // Such a service would be refused before its image is there.
   const neverPulls = plan.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
@@ -76,10 +75,10 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
     },
     parts: partsOf(plan),
     prepare: ({ interrupt }) => move.takeImages(takeOver.imageDigests, interrupt),
+    recheck: (interrupt) => move.recheck(interrupt),
     stop: (interrupt) => move.stop(interrupt),
-    fill: () => move.fill(),
+    beforeRollout: () => move.beforeRollout(),
     finish: () => move.finish(),
-    undo: () => move.undo(),
   };
 }
 
@@ -100,7 +99,19 @@ function reportCopies(sources: MountSources, copies: readonly VolumeCopy[]): voi
   }
 }
 
-function actionOf({ project: { application } }: Pick<Deployment, "project">): string {
+/** Returns a handler that makes a whole message of a {@linkcode CommandError} with a reason. */
+export function failureOf(deployment: Pick<Deployment, "project">): (cause: unknown) => never {
+  return (cause) => {
+    if (!(cause instanceof CommandError)) throw cause;
+    throw new CommandError(
+      `${actionOf(deployment)}: ${printable(cause.message, Infinity)}`,
+      exitCode.failed,
+      { cause },
+    );
+  };
+}
+
+export function actionOf({ project: { application } }: Pick<Deployment, "project">): string {
   return `Cannot move "${application.name}" from Docker`;
 }
 

@@ -11,22 +11,39 @@ import { CommandError } from "../../../exit.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 
+/** Volumes by their names, and by the ids of the slots whose images declare them. */
+export interface VolumeSelection {
+  names: string[];
+  slots: string[];
+}
+
 /** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
-export async function presentVolumes(
-  { name: application, services }: Pick<Application, "name" | "services">,
+export function presentVolumes(
+  application: Pick<Application, "name" | "services">,
   api: Api,
 ): Promise<Volume[]> {
-  const named = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+  return selectedVolumes(mountedVolumes(application), api);
+}
+
+export function mountedVolumes(
+  { name: application, services }: Pick<Application, "name" | "services">,
+): VolumeSelection {
+  const names = services.flatMap(({ template }) => requestedVolumes(template!));
   const slots = services.flatMap((service) =>
     Array.from(
       { length: replicaCount(service) || 1 },
       (_, at) => slotId({ application, service: service.name, slot: at + 1 }),
     )
   );
+  return { names, slots };
+}
+
+/** Returns those that exist. Throws the error of the call. */
+export async function selectedVolumes({ names, slots }: VolumeSelection, api: Api): Promise<Volume[]> {
   const { volumes } = await api.client(VolumeService).list({});
   // A deleted volume whose backups remain is listed without a node.
   return volumes.filter(({ name, node }) =>
-    node !== "" && (named.has(name) || slots.some((slot) => isVolumeOfSlot(name, slot)))
+    node !== "" && (names.includes(name) || slots.some((slot) => isVolumeOfSlot(name, slot)))
   );
 }
 

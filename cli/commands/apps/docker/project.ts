@@ -42,6 +42,12 @@ export function projectsNamed(
   return here.length > 0 ? here : named;
 }
 
+/** Returns a state without the containers of these projects. */
+export function without(projects: readonly DockerProject[], docker: DockerState): DockerState {
+  const ids = new Set(projects.flatMap(({ containers }) => containers).map(({ Id }) => Id));
+  return { ...docker, containers: docker.containers.filter(({ Id }) => !ids.has(Id)) };
+}
+
 /** Returns the projects whose containers were started in one of these folders. */
 export function projectsIn(folders: readonly string[], projects: readonly DockerProject[]): DockerProject[] {
   return projects.filter((project) => foldersOf(project).some((folder) => folders.includes(folder)));

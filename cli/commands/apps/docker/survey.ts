@@ -7,8 +7,9 @@ import { CommandError } from "../../../exit.ts";
 import type { Deployment } from "../deployment.ts";
 import { listFolder } from "../folders/local_folder.ts";
 import { type Move, moveProblem, volumeCopies } from "./choices.ts";
-import type { DockerEngine } from "./engine.ts";
+import { DockerEngine, type DockerInfo } from "./engine.ts";
 import { findImages } from "./images.ts";
+import type { JointMove } from "./joint_move.ts";
 import { projectFolders } from "./notice.ts";
 import type { MovePlan } from "./plan.ts";
 import {
@@ -17,15 +18,21 @@ import {
   projectsIn,
   projectsNamed,
   projectsOf,
+  without,
   writtenPaths,
 } from "./project.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
 
-/** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
-export async function survey(
-  deployment: Deployment,
-  { engine, kept }: { engine: DockerEngine; kept: readonly string[] },
-): Promise<MovePlan> {
+/** Docker as the command has found it, and one of its projects. */
+export interface FoundDocker extends Pick<Move, "docker" | "project"> {
+  engine: DockerEngine;
+  info: DockerInfo;
+}
+
+/** Finds the project that a deployment replaces. Throws {@linkcode CommandError} with a reason. */
+export async function findDocker(deployment: Deployment): Promise<FoundDocker> {
+  const engine = DockerEngine.find(deployment.io);
+  if (engine === undefined) throw new CommandError("there is no program docker in the PATH");
   const address = await engine.address();
   if (!address.startsWith("unix://")) {
     throw new CommandError(`its engine is at ${address}; run this command on that machine, with its socket`);
@@ -34,8 +41,19 @@ export async function survey(
     const advice = /permission denied/i.test(error.message) ? "run this command as root" : "start Docker";
     throw new CommandError(`${error.message.replace(/[.?]$/, "")}; ${advice}`);
   });
-  const { application } = deployment.project;
-  const move: Move = { application, docker, project: chooseProject(projectsOf(docker), deployment) };
+  return { engine, info, docker, project: chooseProject(projectsOf(docker), deployment) };
+}
+
+/** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
+export async function survey(
+  deployment: Deployment,
+  { engine, info, docker, project, others, kept }: JointMove & { kept: readonly string[] },
+): Promise<MovePlan> {
+  const move: Move = {
+    application: deployment.project.application,
+    docker: without(others, docker),
+    project,
+  };
   const all = volumeCopies(move), copies = all.filter(({ volume }) => !kept.includes(volume));
   const problem = moveProblem(move, copies) ?? folderProblem(move.project, deployment);
   if (problem !== undefined) throw new CommandError(problem);
@@ -50,7 +68,7 @@ export async function survey(
     copies: await Promise.all(
       copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
     ),
-    kept: all.filter((copy) => !copies.includes(copy)),
+    kept: all.filter(({ volume }) => kept.includes(volume)),
     images: await findImages(move, engine),
     idMaps: has("userns") ? readIdMaps(info.DockerRootDir, deployment) : undefined,
   };

@@ -13,11 +13,10 @@ import { followRollout } from "../rollout.ts";
 import { type Conversion, hasSource, usersOf } from "./conversions.ts";
 import { knownFolders } from "./known_folders.ts";
 
-/** Names the folders to copy, and stops their services for the last changes. After a failure, it starts them again. */
+/** Names the folders to copy, and stops their services for the last changes. */
 export class Copying implements DeployTask {
   readonly #deployment: Deployment;
   readonly #conversions: readonly Conversion[];
-  #stopped: string[] = [];
   #filled = new Set<string>();
 
   constructor(conversions: readonly Conversion[], deployment: Deployment) {
@@ -48,8 +47,9 @@ export class Copying implements DeployTask {
     const present = (await findApplication(api, application, interrupt.signal))?.services ?? [];
     const all = present.filter(({ name }) => users.some(({ service }) => service === name));
     if (all.length === 0) return;
-    this.#stopped = all.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
-    if (await this.#switch("stop", all.map(({ name }) => name)) === exitCode.ok) return;
+    const running = all.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
+    await this.#deployment.journal.add("stoppedServices", { application, services: running });
+    if (await this.#stop(all.map(({ name }) => name)) === exitCode.ok) return;
     throw new CommandError(`${action}: its services must stop before their folders are copied`);
   }
 
@@ -61,7 +61,7 @@ export class Copying implements DeployTask {
   async undo(): Promise<void> {
     const { project: { application: { name } }, api, io } = this.#deployment;
     try {
-      if (this.#filled.size + this.#stopped.length === 0) return;
+      if (this.#filled.size === 0) return;
       const state = await findApplication(api, name), known = await this.#knownFolders();
       const used = state ? known.folders?.volumes.map(({ volume }) => volume) ?? [] : [];
       const kept = this.#conversions.filter(({ volume }) => used.includes(volume));
@@ -70,8 +70,6 @@ export class Copying implements DeployTask {
           `warning: ${name} keeps ${path} in the volume ${volume}, which may have newer data`
         ),
       ));
-      const isRolling = kept.length > 0 && state!.status === "rolling out";
-      if (this.#stopped.length > 0 && !isRolling) await this.#switch("start", this.#stopped);
       // The agent deletes the incomplete ones.
       for (const volume of this.#filled) {
         if (used.includes(volume) || isIncomplete(volume, { known })) continue;
@@ -104,13 +102,13 @@ export class Copying implements DeployTask {
     ]));
   }
 
-  #switch(verb: "stop" | "start", services: string[]): Promise<number> {
+  #stop(services: string[]): Promise<number> {
     const { project: { application: { name: application } }, api, io } = this.#deployment;
     return followRollout({
       api,
       application,
-      action: `Cannot ${verb} the services of "${application}" that use its folders`,
-      call: (options) => api.client(AppService)[verb]({ application, services }, options),
+      action: `Cannot stop the services of "${application}" that use its folders`,
+      call: (options) => api.client(AppService).stop({ application, services }, options),
     }, { ...io, out: () => Promise.resolve() });
   }
 }

@@ -1,0 +1,225 @@
+/** Decides which of Docker's projects move together, and plans them. */
+
+import { existsSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
+import { CommandError, UsageError } from "../../../exit.ts";
+import { isConfirmed } from "../../../input.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Deployment, DeployTask, Planned, ProjectSource } from "../deployment.ts";
+import { stopProject } from "./containers.ts";
+import type { DockerEngine, DockerState } from "./engine.ts";
+import { actionOf, failureOf } from "./mod.ts";
+import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
+import { refuseIfPresent } from "./present.ts";
+import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf, serviceOf } from "./project.ts";
+import { findDocker, type FoundDocker } from "./survey.ts";
+
+/** The place of one project in a move. */
+export interface JointMove extends FoundDocker {
+  /** The other projects that stop. */
+  others: readonly DockerProject[];
+  /** See `TakeOver.opens_with`. */
+  opensWith: string;
+}
+
+/**
+ * Returns the plans of the command's own project and of those that move with it, in the order of their rollouts. `plan` reads and plans one.
+ * Throws {@linkcode CommandError} if the move cannot work.
+ */
+export async function planJointMove(
+  own: Deployment,
+  plan: (source: ProjectSource, joint: JointMove) => Promise<Planned>,
+): Promise<Planned[]> {
+  const command = { ...own, action: actionOf(own) };
+  await refuseIfPresent(command);
+  const found = await findDocker(own).catch(failureOf(own));
+  const all = await chooseProjects(found, command);
+  const replaced = all.filter((each) => each !== found.project && isOnlyTraefik(each));
+  const moving = inStartOrder(all.filter((each) => !replaced.includes(each))), last = moving.at(-1)!;
+  checkVolumes(moving, { ...command, docker: found.docker });
+  const plans: Planned[] = [];
+  for (const project of moving) {
+    plans.push(
+      await plan(project === found.project ? own : sourceOf(project, command), {
+        ...found,
+        project,
+        others: all.filter((each) => each !== project),
+        opensWith: project === last ? "" : normalizedName(last.name),
+      }),
+    );
+  }
+  plans.at(-1)!.tasks.push(
+    ...replaced.map((project) => planStop(project, { ...command, engine: found.engine })),
+    planCuts(plans, { ...command, all, docker: found.docker }),
+  );
+  return plans;
+}
+
+/** Returns the command's own project, and those that the user names or confirms. */
+async function chooseProjects(
+  { project: own, docker }: FoundDocker,
+  command: Deployment,
+): Promise<DockerProject[]> {
+  const { options, isDryRun, io } = command,
+    others = projectsOf(docker).filter(({ name }) => name !== own.name);
+  const withNames = (names: readonly string[]) => others.filter(({ name }) => names.includes(name));
+  const unknown = options.with?.find((name) => name !== own.name && withNames([name]).length === 0);
+  if (unknown !== undefined) {
+    throw new UsageError(
+      `--with: Docker has no project "${printable(unknown)}"; see "docker compose ls --all"`,
+    );
+  }
+  const named = [own, ...withNames(options.with ?? [])];
+  const neighbors = neighborsOf(named, docker).filter(({ kind }) => kind === "project");
+  const lines = neighbors.map((neighbor, at) => {
+    const shared = [...named, ...neighbors.slice(0, at)].find((each) => tiesOf(each, neighbor).length > 0)!;
+    const ties = tiesOf(shared, neighbor).map(tieText).join(" and ");
+    return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; --with ${neighbor.name} moves it too`;
+  });
+  await io.err(formatLines(lines));
+  const names = neighbors.map(({ name }) => name);
+  const areWanted = names.length > 0 && !isDryRun && canAsk(command) &&
+    await isConfirmed(`Move ${printable(names.join(", "), Infinity)} too?`, io);
+  return areWanted ? [...named, ...withNames(names)] : named;
+}
+
+/** `--yes` is no answer about other projects: whoever has put it in a script has not decided about them. */
+function canAsk({ options, io }: Deployment): boolean {
+  return io.stdinIsTerminal && !options.yes;
+}
+
+/** Returns how to read a project as Compose has, by the labels of its containers. */
+function sourceOf(project: DockerProject, { options, action, io }: Deployment): ProjectSource {
+  const { name, containers } = project, [cwd = "/"] = foldersOf(project);
+  // A container that a later `up` has left alone keeps its labels, which lack the files that were added since.
+  const [file, envFile] = ["config_files", "environment_file"].map((key) =>
+    containers.map((each) => labelOf(each, `project.${key}`)?.split(",").filter(Boolean) ?? [])
+      .reduce((most, paths) => paths.length > most.length ? paths : most, []).map((path) =>
+        resolve(cwd, path)
+      )
+  );
+  if (file.length === 0 || dirname(file[0]) !== cwd || ![...file, ...envFile].every(existsSync)) {
+    throw new CommandError(printable(
+      `${action}: the containers of ${name} do not lead to its Compose files; run "docker compose up -d --force-recreate" in their folder`,
+      Infinity,
+    ));
+  }
+  const variables = Object.entries(io.environment()).filter(([name]) => !name.startsWith("COMPOSE_"));
+  const env: Record<string, string> = { ...Object.fromEntries(variables), PWD: cwd };
+  const running = containers.filter(({ State, Config }) => State.Running && !isTraefikImage(Config.Image));
+  // These name paths and services of the command's own project.
+  const unset = { profile: [], overwrite: [], excludeFolder: [], includeFolder: [], mountData: [] };
+  return {
+    options: {
+      ...options,
+      ...unset,
+      file,
+      envFile,
+      projectName: name,
+      activeServices: running.map(serviceOf),
+    },
+    io: { ...io, cwd: () => cwd, env: (name) => env[name], environment: () => env },
+  };
+}
+
+/** Throws if projects share a volume, which only one application can have. One with options stands for a folder. */
+function checkVolumes(
+  projects: readonly DockerProject[],
+  { action, docker }: { action: string; docker: DockerState },
+): void {
+  for (const { Name } of docker.volumes.filter(({ Options }) => Options?.device === undefined)) {
+    const users = projects.filter(({ containers }) =>
+      containers.flatMap(({ Mounts }) => Mounts).some((each) => each.Name === Name)
+    );
+    if (users.length < 2) continue;
+    throw new CommandError(printable(
+      `${action}: ${
+        users.map(({ name }) => name).join(" and ")
+      } share the volume ${Name}, which only one application can have; ` +
+        "first put the services that mount it into one project, or its files into a folder",
+      Infinity,
+    ));
+  }
+}
+
+function isOnlyTraefik({ containers }: DockerProject): boolean {
+  return containers.length > 0 && containers.every(({ Config }) => isTraefikImage(Config.Image));
+}
+
+/** Returns the task that stops a project whose work the nodes do. */
+function planStop(
+  { name, containers }: DockerProject,
+  { engine, journal, action }: Deployment & { engine: DockerEngine },
+): DeployTask {
+  const line =
+    `! stops Docker's project ${name}: the nodes serve the routes in Traefik's labels, without the routes and protections in its own flags and files`;
+  return {
+    paragraph: { text: formatLines([line]), needsConsent: true, isOnce: true },
+    stop: (interrupt) =>
+      stopProject(containers, { services: [], engine, journal, signal: interrupt.signal }).catch((error) => {
+        throw interrupt.error(action, () => new CommandError(`${action}: ${error.message}`));
+      }),
+  };
+}
+
+/** Returns the task that says what breaks for those that stay in Docker. Throws {@linkcode UsageError} if something does, and nobody can be asked. */
+function planCuts(
+  plans: readonly Planned[],
+  command: Deployment & { all: DockerProject[]; docker: DockerState },
+): DeployTask {
+  const { all, docker, isDryRun, action } = command,
+    moving = { containers: all.flatMap(({ containers }) => containers) };
+  const copied = plans.flatMap(copiedPaths);
+  const breaks = ({ kind, name }: Tie) => kind !== "folder" || commonFolder([name], copied) !== undefined;
+  const cuts = neighborsOf(all, docker).map((neighbor) => ({
+    ...neighbor,
+    ties: tiesOf(moving, neighbor).filter(breaks),
+  }))
+    .filter(({ ties }) => ties.length > 0);
+  if (cuts.length > 0 && !isDryRun && !canAsk(command)) {
+    const flags = cuts.flatMap(({ kind, name }) => kind === "project" ? `--with ${name}` : []);
+    const lone = cuts.flatMap(({ kind, name }) => kind === "container" ? name : []);
+    const ways = [
+      ...flags.length > 0 ? [`add ${flags.join(" ")}`] : [],
+      ...lone.length > 0 ? [`stop ${lone.join(", ")}, which cannot move without a Compose file`] : [],
+    ];
+    throw new UsageError(printable(
+      `${action}: ${cuts.map(cutText).join("; ")}; ${
+        ways.join(" and ")
+      }, or accept that in a terminal, without --yes`,
+      Infinity,
+    ));
+  }
+  return {
+    paragraph: {
+      text: formatLines(cuts.map((cut) => `! ${cutText(cut)}`)),
+      needsConsent: cuts.length > 0,
+      isOnce: true,
+    },
+    json: cuts.length > 0 ? { cutOff: cuts.map(({ kind, name, ties }) => ({ kind, name, ties })) } : {},
+  };
+}
+
+function cutText({ kind, name, containers, ties }: Neighbor & { ties: Tie[] }): string {
+  const losses = ties.map((tie) =>
+    tie.kind === "network"
+      ? `lose its connections to what leaves ${tieText(tie)}`
+      : `no longer see the current files of ${tieText(tie)}`
+  );
+  const members = kind === "project" ? ` (${containers.map(nameOf).join(", ")})` : "";
+  return `Docker's ${kind} ${name}${members} would ${losses.join(", and ")}`;
+}
+
+function copiesOf({ project }: Planned) {
+  return project.application.sources!.copies;
+}
+
+/** Returns the folders and files of this machine that become volumes. */
+function copiedPaths(plan: Planned): string[] {
+  return [...copiesOf(plan).flatMap(({ locations }) => locations), ...plan.project.keptFiles].map((
+    { path },
+  ) => path);
+}

@@ -1,0 +1,130 @@
+/** Finds what Docker's projects share, and the order in which they must start. Without I/O. */
+
+import { overlaps } from "../../../../agent/spec/folders.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { belongsToNode } from "../node_folders/system_paths.ts";
+import { portsOf } from "./choices.ts";
+import type { DockerContainer, DockerState } from "./engine.ts";
+import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf } from "./project.ts";
+
+/** Docker's own networks, in which containers have no names. */
+const NAMELESS_NETWORKS = ["bridge", "host", "none"];
+
+/** A project with its running containers, or a running container that belongs to none. */
+export interface Neighbor {
+  name: string;
+  kind: "project" | "container";
+  containers: DockerContainer[];
+}
+
+/** Something that containers share. Of two nested folders, `name` is the inner one. */
+export interface Tie {
+  kind: "network" | "volume" | "folder";
+  name: string;
+}
+
+/** Returns who shares something with these projects, directly or through other projects. */
+export function neighborsOf(projects: readonly DockerProject[], docker: DockerState): Neighbor[] {
+  const all = projectsOf(docker), isRunning = ({ State }: DockerContainer) => State.Running;
+  const lone = docker.containers.filter((each) => isRunning(each) && labelOf(each, "oneoff") !== "False");
+  const candidates: Neighbor[] = [
+    ...all.filter(({ name }) => !projects.some((each) => each.name === name))
+      .map(({ name, containers }) => ({
+        name,
+        kind: "project" as const,
+        containers: containers.filter(isRunning),
+      })),
+    ...lone.map((each) => ({ name: nameOf(each), kind: "container" as const, containers: [each] })),
+  ];
+  const found: Neighbor[] = [], queue: Containers[] = [...projects];
+  for (const from of queue) {
+    const added = candidates.filter((each) => !found.includes(each) && tiesOf(from, each).length > 0);
+    found.push(...added);
+    queue.push(...added.filter(({ kind }) => kind === "project"));
+  }
+  return found;
+}
+
+type Containers = Pick<Neighbor, "containers">;
+
+/** Returns what two sets of containers share. Folders that both only read do not count. */
+export function tiesOf(a: Containers, b: Containers): Tie[] {
+  const networks = [...networksOf(a).intersection(networksOf(b))].map((name): Tie => ({
+    kind: "network",
+    name,
+  }));
+  const data = sharedMounts(a, b).map(([own, other]): Tie =>
+    own.Type === "volume"
+      ? { kind: "volume", name: own.Name! }
+      : { kind: "folder", name: [own.Source, other.Source].sort()[1] }
+  );
+  return [...new Map([...networks, ...data].map((tie) => [tieText(tie), tie])).values()];
+}
+
+export function tieText({ kind, name }: Tie): string {
+  return `the ${kind} ${name}`;
+}
+
+/**
+ * Orders projects so that each follows those whose data it mounts, and if possible those that its settings name. Proxies come as late as they
+ * can, because nginx, for one, does not start without the names of its upstreams.
+ */
+export function inStartOrder(projects: readonly DockerProject[]): DockerProject[] {
+  const exposure = (project: DockerProject) =>
+    Math.max(0, ...portsOf(project).map((port) => [80, 443].includes(port) ? 2 : 1));
+  const left = projects.toSorted((a, b) => exposure(a) - exposure(b)), ordered = [];
+  while (left.length > 0) {
+    const isFree = (needs: typeof mentions) => (project: DockerProject) =>
+      !left.some((other) => other !== project && needs(project, other));
+    const possible = left.filter(isFree(mountsDataOf));
+    const next = possible.find(isFree(mentions)) ?? possible[0] ?? left[0];
+    ordered.push(...left.splice(left.indexOf(next), 1));
+  }
+  return ordered;
+}
+
+function mountsDataOf(user: DockerProject, owner: DockerProject): boolean {
+  const owns = (project: DockerProject, { Name, Source }: Mount) =>
+    project.volumes.some((each) => each.Name === Name) ||
+    foldersOf(project).some((folder) => isWithin(Source, folder));
+  return sharedMounts(user, owner).some(([used, owned]) =>
+    owns(user, used) === owns(owner, owned) ? owned.RW && !used.RW : owns(owner, owned)
+  );
+}
+
+/** Reports whether the variables or commands of a project have a host name that only the other one has. */
+function mentions(client: DockerProject, server: DockerProject): boolean {
+  const texts = client.containers.flatMap(({ Config }) => [...Config.Env ?? [], ...Config.Cmd ?? []]);
+  const words = new Set(texts.flatMap((text) => text.split(/[^\w.-]+/)));
+  return !hostsOf(server).difference(hostsOf(client)).isDisjointFrom(words);
+}
+
+function hostsOf({ containers }: Containers): Set<string> {
+  const networks = containers.flatMap(({ NetworkSettings }) =>
+    Object.values(NetworkSettings?.Networks ?? {})
+  );
+  return new Set([...containers.map(nameOf), ...networks.flatMap(({ Aliases }) => Aliases ?? [])]);
+}
+
+/** Includes the network namespaces that containers have or join. */
+function networksOf({ containers }: Containers): Set<string> {
+  const names = containers.flatMap(({ Id, NetworkSettings, HostConfig: { NetworkMode } }) => [
+    ...Object.keys(NetworkSettings?.Networks ?? {}),
+    NetworkMode?.startsWith("container:") ? NetworkMode : `container:${Id}`,
+  ]);
+  return new Set(names.filter((name) => !NAMELESS_NETWORKS.includes(name)));
+}
+
+type Mount = DockerContainer["Mounts"][number];
+
+function sharedMounts(a: Containers, b: Containers): [Mount, Mount][] {
+  const [own, others] = [a, b].map(({ containers }) =>
+    containers.flatMap(({ Mounts }) => Mounts).filter(({ Type, Source }) =>
+      Type === "volume" || (Type === "bind" && !belongsToNode(Source))
+    )
+  );
+  const isShared = (x: Mount, y: Mount) =>
+    x.Type === y.Type &&
+    (x.Type === "volume" ? x.Name === y.Name : (x.RW || y.RW) && overlaps(x.Source, y.Source));
+  return own.flatMap((x) => others.filter((y) => isShared(x, y)).map((y): [Mount, Mount] => [x, y]));
+}

@@ -1,0 +1,95 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { CommandError } from "../../../exit.ts";
+import { formatLines } from "../../../output/mod.ts";
+import type { Changes } from "../journal/files.ts";
+import type { Journal } from "../journal/mod.ts";
+import type { Undoing } from "../journal/undo.ts";
+import { restoreProject } from "./containers.ts";
+import { DockerEngine } from "./engine.ts";
+import { selectedVolumes } from "./present.ts";
+
+/**
+ * Removes the applications of a move, starts Docker's containers again, and then deletes the copies. Returns false, and changes nothing, if
+ * clients can have reached them. Throws {@linkcode CommandError} if the agent cannot tell that, or Docker does not answer.
+ */
+export async function returnToDocker(
+  journal: Pick<Journal, "changes" | "save">,
+  undoing: Undoing,
+): Promise<boolean> {
+  const { changes } = journal;
+  // The last one decides, because the others open with it.
+  for (const takeOver of changes.takeOvers.toReversed()) {
+    if (await discard(takeOver, { ...undoing, journal })) continue;
+    await undoing.io.err(
+      `warning: "${takeOver.application}" serves already and may have new data, so nothing returns to Docker\n`,
+    );
+    return false;
+  }
+  await startProjects(changes, undoing);
+  await deleteCopies(changes, undoing);
+  return true;
+}
+
+/** Removes an application if it exists. Returns false if the agent refuses that, because it has served. */
+async function discard(
+  takeOver: Changes["takeOvers"][number],
+  { api, journal }: Undoing & { journal: Pick<Journal, "save"> },
+): Promise<boolean> {
+  const { application } = takeOver, action = `Cannot remove "${application}"`;
+  try {
+    for await (
+      const { event } of api.client(AppService).remove({ application, onlyIfWithheld: true }, {
+        timeoutMs: 0,
+      })
+    ) {
+      if (event.case === "plan") {
+        takeOver.isDiscarded = true;
+        await journal.save().catch(() => {}); // at worst, its volumes stay
+      }
+      if (event.case === "outcome" && event.value.problem !== "") {
+        throw new CommandError(`${action}: ${event.value.problem}`);
+      }
+    }
+  } catch (error) {
+    const { code } = ConnectError.from(error);
+    if (code === Code.AlreadyExists) return false;
+    if (code !== Code.NotFound) api.failure(action)(error);
+  }
+  return true;
+}
+
+async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Promise<void> {
+  if (stoppedProjects.length === 0) return;
+  const engine = DockerEngine.find(io);
+  if (engine === undefined) throw new CommandError("there is no program docker in the PATH");
+  await engine.info(); // after a boot, Docker may start later than the agent
+  for (const project of stoppedProjects.toReversed()) {
+    const problems = await restoreProject(project, { engine, io });
+    const names = project.stages.flat().map(({ name }) => name).sort();
+    await io.err(formatLines([
+      ...problems.map((problem) => `warning: Cannot bring Docker's project back: ${problem}`),
+      ...problems.length === 0 && names.length > 0 ? [`Docker runs ${names.join(", ")} again`] : [],
+    ]));
+  }
+}
+
+/** Reports what it cannot delete. The copies for an application that was never stored are incomplete, and the agent deletes those. */
+async function deleteCopies({ takeOvers, images }: Changes, { api, io }: Undoing): Promise<void> {
+  const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
+  for (const { volumes } of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
+    const present = await selectedVolumes(volumes, api).catch(api.failure("Cannot list the volumes")).catch(
+      warn,
+    );
+    for (const { name } of present ?? []) {
+      await api.client(VolumeService).remove({ name }, { timeoutMs: 0 })
+        .catch(api.failure(`Cannot remove volume "${name}"`)).catch(warn);
+    }
+  }
+  for (const imageRef of new Set(images)) {
+    await api.client(ImageService).removeImage({ imageRef })
+      .catch(api.failure(`Cannot remove image "${imageRef}"`)).catch(warn);
+  }
+}

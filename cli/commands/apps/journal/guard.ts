@@ -1,0 +1,74 @@
+/** Ends the journals of deployments that have died. */
+
+import { fromJson } from "@bufbuild/protobuf";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { CopyRequestSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { connectApi } from "../../../client/mod.ts";
+import { CommandError, exitCode } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import { formatLines } from "../../../output/mod.ts";
+import { lockLog, readJournal, type StoredJournal } from "./files.ts";
+import { LoggedOutput } from "./logged_output.ts";
+import { undoChanges } from "./undo.ts";
+
+/** Time between two attempts of a guard, milliseconds, and their maximum number. */
+const [RETRY_MS, MAX_ATTEMPTS] = [5_000, 720];
+
+/** Runs `hypercore node guard-deployment PATH`: waits for the end of a deployment, and undoes what its journal still has. */
+export async function guard(path: string, io: Io): Promise<number> {
+  for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
+    await settle(path, io).catch(() => {}); // the log has the reason
+    if (readJournal(path) === undefined) return exitCode.ok;
+    await io.sleep(RETRY_MS, new AbortController().signal);
+  }
+  return exitCode.failed;
+}
+
+/** Makes one attempt like {@linkcode guard}, if the journal concerns this application. Throws {@linkcode CommandError} if that fails. */
+export async function awaitJournal(
+  path: string,
+  { application, io }: { application: string; io: Io },
+): Promise<void> {
+  if (!readJournal(path)?.applications.includes(application)) return;
+  await io.err(`waiting for an earlier deployment of "${application}"; its output is in ${path}.log\n`);
+  await settle(path, io).catch((cause) => {
+    throw new CommandError(
+      `Cannot undo the earlier deployment of "${application}": ${
+        reasonOf(cause)
+      }; to leave it as it is, delete ${path}.json`,
+      exitCode.failed,
+      { cause },
+    );
+  });
+}
+
+async function settle(path: string, io: Io): Promise<void> {
+  using log = await lockLog(path);
+  const journal = readJournal(path);
+  if (journal === undefined) return;
+  const output = new LoggedOutput({ ...io, environment: () => ({ ...io.environment(), ...journal.env }) });
+  output.logTo(log);
+  try {
+    await undoStored(journal, { path, io: output.io });
+  } catch (error) {
+    output.log(formatLines([`the deployment is not undone yet: ${reasonOf(error)}`]));
+    throw error;
+  } finally {
+    await output.flushed;
+  }
+}
+
+async function undoStored(journal: StoredJournal, { path, io }: { path: string; io: Io }): Promise<void> {
+  const { options, changes } = journal, api = connectApi(options, io);
+  const save = () => io.writePrivateFile(`${path}.json`, JSON.stringify(journal));
+  const outcome = await undoChanges({ changes, save }, { options, api, io });
+  if (outcome === "rolling out") return;
+  for (const request of changes.copies) {
+    await api.client(AppService).cancelCopy(fromJson(CopyRequestSchema, request), { timeoutMs: 0 })
+      .catch(api.failure("Cannot delete the unused copies"))
+      .catch((error) => io.err(formatLines([`warning: ${error.message}`])));
+  }
+  await io.err(outcome === "serving" ? "the deployment has succeeded\n" : "the deployment was interrupted\n");
+  await Deno.remove(`${path}.json`);
+}

@@ -1,0 +1,107 @@
+/**
+ * Makes a deployment that stops something independent of its terminal and its process. It writes each change into a journal first (files.ts),
+ * from which undo.ts reverses them. If it dies, another process does that (guard.ts). See docs/explanations/compose.md.
+ */
+
+import { resolve } from "node:path";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { makeDirectory, syncDirectory } from "../../../../runtime/lib/files.ts";
+import { CommandError, exitCode } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import { stateFolder } from "../consent.ts";
+import type { Deployment } from "../deployment.ts";
+import { rootAccess } from "../node_folders/survey.ts";
+import { type Changes, JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
+import { LoggedOutput } from "./logged_output.ts";
+
+/** The journal of one command. Until {@linkcode begin} it is only in memory. */
+export class Journal implements AsyncDisposable {
+  readonly changes: Changes = {
+    copies: [],
+    images: [],
+    stoppedServices: [],
+    stoppedProjects: [],
+    takeOvers: [],
+  };
+  /** All output of the command must pass through it. */
+  readonly output: LoggedOutput;
+  readonly #folder: string | undefined;
+  readonly #held = new DisposableStack();
+  #file?: { path: string; content: StoredJournal };
+
+  constructor(command: Pick<Deployment, "project" | "options" | "io">) {
+    const { options, io } = command;
+    this.output = new LoggedOutput(io);
+    const parent = io.startDetached && (rootAccess(command) ? options.dataDir : stateFolder(io));
+    this.#folder = parent && resolve(parent, JOURNALS);
+  }
+
+  /** Waits for earlier commands of this user that deploy an application, and undoes those that have died. Throws if it cannot. */
+  async awaitEarlier(application: string): Promise<void> {
+    for (const path of this.#folder === undefined ? [] : openJournals(this.#folder)) {
+      await (await import("./guard.ts")).awaitJournal(path, { application, io: this.output.io });
+    }
+  }
+
+  /** Stores the journal, and starts its guard. Throws {@linkcode CommandError} if it cannot. */
+  async begin(deployments: readonly Deployment[]): Promise<void> {
+    const [{ options, action, io }] = deployments;
+    for (const signal of ["SIGHUP", "SIGTSTP"] as const) this.#held.defer(io.onSignal(signal, () => {}));
+    if (io.startDetached === undefined) return;
+    const applications = deployments.map(({ project }) => project.application.name);
+    const path = `${this.#folder}/${applications[0]}.${new Date().toISOString()}`;
+    try {
+      if (this.#folder === undefined) throw new Error("HOME is not set");
+      await makeDirectory(this.#folder, { mode: 0o700 });
+      this.output.logTo(this.#held.use(await lockLog(path)));
+      this.#file = {
+        path,
+        content: { applications, options, env: dockerVariables(io), changes: this.changes },
+      };
+      await this.save();
+      await startGuard(path, io);
+    } catch (cause) {
+      throw new CommandError(
+        `${action}: it could not be undone if this command died: ${reasonOf(cause)}`,
+        exitCode.failed,
+        { cause },
+      );
+    }
+    await io.err(`if you lose this terminal, the outcome is in ${path}.log\n`);
+  }
+
+  /** Adds a change, and returns when it is on the disk. */
+  add<Kind extends keyof Changes>(kind: Kind, change: Changes[Kind][number]): Promise<void> {
+    (this.changes[kind] as unknown[]).push(change);
+    return this.save();
+  }
+
+  /** Stores the changes. Throws {@linkcode CommandError}. */
+  async save(): Promise<void> {
+    if (this.#file === undefined) return;
+    const { path, content } = this.#file;
+    await this.output.io.writePrivateFile(`${path}.json`, JSON.stringify(content)).catch((cause) => {
+      throw new CommandError(`Cannot write "${path}.json": ${reasonOf(cause)}`, exitCode.failed, { cause });
+    });
+  }
+
+  /** Declares that nothing is left to undo. Without this call, the guard takes over after the disposal. */
+  async end(outcome: "succeeded" | "failed"): Promise<void> {
+    if (this.#file === undefined) return;
+    this.output.log(`the deployment has ${outcome}\n`);
+    await Deno.remove(`${this.#file.path}.json`);
+    await syncDirectory(this.#folder!);
+    this.#file = undefined;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#held.dispose();
+    await this.output.flushed;
+  }
+}
+
+function dockerVariables(io: Io): Record<string, string> {
+  return Object.fromEntries(
+    Object.entries(io.environment()).filter(([name]) => /^(PATH$|HOME$|DOCKER_)/.test(name)),
+  );
+}

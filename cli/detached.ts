@@ -1,0 +1,19 @@
+import { existsSync } from "node:fs";
+
+/**
+ * Starts this program with other arguments, outside this terminal and process group. With systemd it also leaves the login session, whose
+ * processes logind may end. Throws if it cannot be started.
+ */
+export async function startDetached(args: readonly string[]): Promise<void> {
+  // Unlike `Deno.args`, these include the options of Deno and the main module.
+  const words = (await Deno.readTextFile("/proc/self/cmdline")).split("\0").slice(1, -1 - Deno.args.length);
+  const command = ["setsid", "--fork", Deno.execPath(), ...words, ...args];
+  const scope = ["systemd-run", Deno.uid() === 0 ? "--system" : "--user", "--scope", "--collect"];
+  if (existsSync("/run/systemd/system") && await succeeds([...scope, ...command])) return;
+  if (!await succeeds(command)) throw new Error("setsid has failed");
+}
+
+async function succeeds([program, ...args]: readonly string[]): Promise<boolean> {
+  const command = new Deno.Command(program, { args, stdin: "null", stdout: "null", stderr: "null" });
+  return (await command.spawn().status).success;
+}
