@@ -168,6 +168,11 @@ Deno.test("services of one application share an alias", () => {
   assert.deepEqual(node.reach("pool"), [A, B]);
 });
 
+Deno.test("the name of a replica can have underscores, as in Docker", () => {
+  const node = new Node().set(replica("my-shop/db", { address: A }));
+  for (const name of ["my_shop-db-1", "my_shop_db_1"]) assert.deepEqual(node.reach(name), [A], name);
+});
+
 Deno.test("names and addresses of another network are unknown, also within an application", () => {
   const db = replica("shop/db", { address: A, networks: ["back"] });
   const node = new Node().set(db, replica("shop/api", { address: B, networks: ["net", "back"] }));

@@ -1,0 +1,172 @@
+/** Part of `deno task clusters`: several projects move in from a real Docker engine together, whatever happens to the command. */
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { TestDocker } from "../../support/docker.ts";
+import { busyboxImage } from "../../support/images.ts";
+import { until } from "../../support/until.ts";
+import { DockerProject } from "../../e2e/support/docker_project.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
+
+const ALONE = ["up", "--from-docker", "--yes"], MOVE = [...ALONE, "--with", "proxy", "--with", "stats"];
+const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
+const SLOW_TO_STOP = `command: [sh, -c, "trap 'sleep 2; exit' TERM; sleep 1d & wait"]`;
+const EDGE = "networks: { edge: { external: true } }";
+const BLOG = `
+services:
+  web: { ${BOX}, networks: [edge], ports: ["8091:8080"], volumes: ["./uploads:/www"] }
+  cron: { ${BOX}, volumes: ["./uploads:/uploads", "rows:/rows"], ${SLOW_TO_STOP} }
+volumes: { rows: }
+${EDGE}`;
+/** It starts last. JOB makes its rollout fail or last. */
+const PROXY = `
+services:
+  job: { image: test/box:1, command: "\${JOB:-true}", stop_grace_period: 0s }
+  front: { ${BOX}, networks: [edge], ports: ["80:80"], command: "nc -ll -p 80 -e nc my_blog-web-1 8080",
+    depends_on: { job: { condition: service_completed_successfully } } }
+${EDGE}`;
+const STATS = `
+services:
+  reader: { ${BOX}, profiles: [reports], volumes: ["../my_blog/uploads:/relative:ro", "\${UPLOADS}:/absolute:ro"] }`;
+
+/** Starts a command, and returns once it has printed `pattern`. `log` is the file that it names for its outcome. */
+async function runUntil(
+  { agent, dir, env }: DockerProject,
+  pattern: RegExp,
+  { args = MOVE, JOB = "sleep 1d" } = {},
+) {
+  const child = agent.spawnCli(args, {
+    cwd: dir,
+    stdout: "null",
+    env: { ...env, JOB, COMPOSE_FILE: `${dir}/compose.yaml` },
+  });
+  const seen = Promise.withResolvers<void>();
+  let text = "";
+  const write = (part: string) => void (pattern.test(text += part) && seen.resolve());
+  const ended = child.stderr.pipeThrough(new TextDecoderStream()).pipeTo(new WritableStream({ write })).then(
+    () => child.status,
+  );
+  await Promise.race([seen.promise, ended]);
+  assert.match(text, pattern);
+  const signal = (name: Deno.Signal) => (child.kill(name), ended);
+  return { child, signal, log: /the outcome is in (\S+)/.exec(text)![1] };
+}
+
+async function outcomeIn(log: string): Promise<string> {
+  await until("the journal has ended", () => !existsSync(log.replace(/log$/, "json")));
+  return await Deno.readTextFile(log);
+}
+
+async function killGuardOf(log: string): Promise<void> {
+  const args = ["--full", `guard-deployment ${log.replace(/\.log$/, "")}`];
+  const { stdout } = await new Deno.Command("pgrep", { args }).output();
+  Deno.kill(Number(/\d+/.exec(new TextDecoder().decode(stdout))![0]), "SIGKILL");
+}
+
+Deno.test("the projects of a machine move in together, or not at all", async (t) => {
+  await using agent = await LiveAgent.start();
+  await using docker = await TestDocker.start(agent.host);
+  await docker.load(busyboxImage(), "test/box:1");
+  await docker.ok("network", "create", "edge");
+  const create = (name: string, files: Record<string, string>) =>
+    DockerProject.create(name, { agent, docker, files });
+  const blog = await create("my_blog", { "compose.yaml": BLOG, "uploads/index.html": "hello" });
+  const proxy = await create("proxy", { "compose.yaml": PROXY });
+  const stats = await create("stats", { "stack.yaml": STATS, "live.env": `UPLOADS=${blog.dir}/uploads` });
+  for (const project of [blog, proxy]) await project.compose("up", "--detach");
+  await stats.compose(
+    `--file=${stats.dir}/stack.yaml`,
+    `--env-file=${stats.dir}/live.env`,
+    "--profile=reports",
+    "up",
+    "--detach",
+  );
+  const containers = () => Promise.all([blog, proxy, stats].map((project) => project.containers()));
+  const before = await containers();
+  const serves = (text: string, port = 80) =>
+    until(`port ${port} serves "${text}"`, async () => (await agent.request({ port })).text === text);
+  const assertInDocker = async (output: string) => {
+    assert.deepEqual(await containers(), before, output);
+    assert.deepEqual(JSON.parse(await agent.ok("apps", "--json")), [], output);
+    assert.deepEqual(await volumesOn(agent), [], output);
+    await serves("hello");
+  };
+
+  await t.step("--yes neither moves the other projects nor cuts them off", async () => {
+    const { code, err } = await blog.hypercore(ALONE);
+    assert.match(
+      err,
+      /proxy-front-1.* the network edge;.*stats-reader-1.*uploads; add --with proxy --with stats/,
+    );
+    assert.equal(code, 2);
+    await assertInDocker(err);
+  });
+
+  await t.step("a terminal confirms them, and a failure of the last brings all back", async () => {
+    const { code, out } = await blog.terminal("export JOB=/missing; hypercore up --from-docker", [
+      { after: /Move proxy, stats too\?/, type: "y\r" },
+      { after: /Allow the items/, type: "y\r" },
+    ]);
+    assert.match(out, /Cannot deploy "proxy".*job/);
+    assert.equal(code, 1);
+    await assertInDocker(out);
+  });
+
+  for (
+    const [phase, pattern] of [["the copy", /^copying .*uploads/m], [
+      "the stop",
+      /stopping Docker's project my_blog/,
+    ], ["the first rollout", /^web\.1: /m]] as const
+  ) {
+    await t.step(`Docker serves again after the command is killed in ${phase}`, async () => {
+      const { signal, log } = await runUntil(blog, pattern);
+      await signal("SIGKILL");
+      await assertInDocker(await outcomeIn(log));
+    });
+  }
+
+  await t.step("no port opens before the last rollout, and a starting agent undoes a dead move", async () => {
+    const { signal, log } = await runUntil(blog, /^job\.1: running/m);
+    const { status } = await agent.request({ port: 8091 });
+    await killGuardOf(log);
+    await signal("SIGKILL");
+    await agent.end("SIGKILL");
+    await docker.restart(() => agent.run());
+    await assertInDocker(await outcomeIn(log));
+    assert.equal(status, 0);
+  });
+
+  await t.step("a hangup ends nothing, and Docker stays stopped once a client was served", async () => {
+    const { child, signal, log } = await runUntil(blog, /^job\.1: running/m, { JOB: "sleep 3" });
+    child.kill("SIGHUP");
+    child.kill("SIGSTOP");
+    await serves("hello").finally(() => signal("SIGKILL"));
+    assert.match(await outcomeIn(log), /serves already[^]*the deployment has succeeded\n$/);
+    assert.deepEqual((await containers()).flat().filter((line) => !line.includes(" exited ")), []);
+    await serves("hello", 8091);
+  });
+
+  await t.step("the proxy and the reader see what the site writes", async () => {
+    await agent.ok("exec", "my-blog/cron", "sh", "-c", "printf new >/uploads/index.html");
+    await serves("new");
+    assert.equal(
+      await agent.ok("exec", "stats/reader", "cat", "/relative/index.html", "/absolute/index.html"),
+      "newnew",
+    );
+  });
+
+  await t.step("a service runs again after a conversion of its folder is killed", async () => {
+    const { dir } = await create("pages", { "index.html": "page" });
+    const wiki = await create("wiki", {
+      "compose.yaml": `services: { web: { ${BOX}, volumes: ["${dir}:/pages"] } }`,
+    });
+    const { code, err } = await wiki.hypercore(["up", "--yes"]);
+    assert.equal(code, 0, err);
+    const { signal, log } = await runUntil(wiki, /^web\.1: stopped/m, {
+      args: ["up", "--yes", "--backup", "every=1h"],
+    });
+    await signal("SIGKILL");
+    await outcomeIn(log);
+    assert.equal(await agent.ok("exec", "wiki/web", "cat", "/pages/index.html"), "page");
+  });
+});
