@@ -20,8 +20,8 @@ import { withCopies } from "./copier.ts";
 import { planCopyRecord } from "./copy_record.ts";
 import type { DeployFields, Deployment, DeployOptions, DeployTask, Planned } from "./deployment.ts";
 import { DockerEngine } from "./docker/engine.ts";
-import type { JointMove } from "./docker/joint_move.ts";
-import { Journal } from "./journal/mod.ts";
+import type { JointMove } from "./docker/survey.ts";
+import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { knownFolders } from "./node_folders/known_folders.ts";
@@ -57,7 +57,7 @@ export async function deployProject(
   io: Io,
 ): Promise<number> {
   if (options.with?.length && !options.fromDocker) throw new UsageError("--with: it needs --from-docker");
-  await using journal = new Journal({ project, options, io });
+  await using journal = new CommandJournal({ project, options, io });
   const { output } = journal, command = { services, recreated, journal, api: connectApi(options, output.io) };
   try {
     const own = await deploymentOf(project, { ...command, options, io: output.io });
@@ -72,7 +72,7 @@ export async function deployProject(
       })
       : [{ ...own, tasks: await plan(own) }];
     await confirm(plans, own);
-    const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans));
+    const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans, journal));
     for (const { notes } of plans) await notes.summarize();
     return code;
   } catch (error) {
@@ -83,7 +83,9 @@ export async function deployProject(
 
 async function deploymentOf(
   project: ComposeApplication,
-  command: Pick<Deployment, "services" | "recreated" | "options" | "journal" | "api" | "io">,
+  command: Pick<Deployment, "services" | "recreated" | "options" | "api" | "io"> & {
+    journal: CommandJournal;
+  },
 ): Promise<Deployment> {
   const { options, journal, api, io } = command;
   const { name } = project.application, isDryRun = options.dryRun === true;
@@ -111,8 +113,8 @@ async function tryOut(plans: readonly Planned[]): Promise<number> {
 }
 
 /** Takes all steps from the consent to the forecast. Returns the exit code. */
-async function carryOut(plans: readonly Planned[]): Promise<number> {
-  const [{ options, journal, api, io }] = plans, tasks = plans.flatMap(({ tasks }) => tasks);
+async function carryOut(plans: readonly Planned[], journal: CommandJournal): Promise<number> {
+  const [{ options, api, io }] = plans, tasks = plans.flatMap(({ tasks }) => tasks);
   if (options.fromDocker || tasks.some(({ stopsServices }) => stopsServices)) await journal.begin(plans);
   const application = plans.length > 1 ? undefined : plans[0].project.application.name;
   await using _progress = showProgress(api, { io, application });
@@ -122,7 +124,7 @@ async function carryOut(plans: readonly Planned[]): Promise<number> {
     await prepareData(plans);
     code = await rollOutAll(plans);
   } finally {
-    if (code !== exitCode.ok) await undo(tasks, plans[0]);
+    if (code !== exitCode.ok) await undo(tasks, { ...plans[0], journal });
   }
   if (code === exitCode.ok) {
     await journal.end("succeeded");
@@ -137,7 +139,10 @@ async function carryOut(plans: readonly Planned[]): Promise<number> {
 }
 
 /** Starts again what was stopped, and then undoes the tasks. Leaves to the journal's guard what cannot be done yet. */
-async function undo(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
+async function undo(
+  tasks: readonly DeployTask[],
+  deployment: Deployment & { journal: CommandJournal },
+): Promise<void> {
   const { journal, io } = deployment;
   // A further ctrl-c must not end the command before the services run again.
   using _ignored = untilInterrupted(io);

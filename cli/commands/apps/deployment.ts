@@ -7,7 +7,7 @@ import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import type { CopiedPart } from "./copier.ts";
-import type { Journal } from "./journal/mod.ts";
+import type { Journal } from "./journal/changes.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
 import type { Room } from "./room.ts";

@@ -39,6 +39,8 @@ Deno.test("a withheld application receives nothing until a revision serves", () 
   const serving = new Serving(), replicas = [replica("a")];
   serving.set("shop", { serving: "", servingIds: [], servingServices: [], isWithheld: true });
   assert.deepEqual(planServices(replicas, serving), { services: [], receivers: new Map() });
+  serving.set("shop", { ...servingRevision("a"), isWithheld: true, opensWith: "proxy" });
+  assert.deepEqual(planServices(replicas, serving).services, []);
   serving.set("shop", { ...servingRevision("a"), isWithheld: true });
   assert.deepEqual(receivers(replicas, serving), { "shop/web": ["a"] });
 });

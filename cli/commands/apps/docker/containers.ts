@@ -2,22 +2,12 @@ import { inStages } from "../../../../agent/scheduling/apps/core/releases.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import type { Io } from "../../../io.ts";
-import type { Journal } from "../journal/mod.ts";
+import type { Journal, StoppedProject } from "../journal/changes.ts";
 import type { DockerContainer, DockerEngine } from "./engine.ts";
 import { nameOf, serviceOf } from "./project.ts";
 
 /** Time between two looks at a health check, milliseconds, and their maximum number before dependents start anyway. */
 const [HEALTH_POLL_MS, MAX_HEALTH_POLLS] = [500, 240];
-
-/** How a project of Docker ran before it was stopped. */
-export interface StoppedProject {
-  /** The containers that ran, dependencies first. `isAwaited` means that others depend on its health. */
-  stages: { id: string; name: string; isPaused: boolean; isAwaited: boolean }[][];
-  /** The restart policies that were changed. */
-  policies: { id: string; before: string; after: string }[];
-  /** Ids of the containers that were last told to stop. */
-  stopping: string[];
-}
 
 /** Stops containers with their own signals and grace, each before its dependencies, so that they stay stopped after a reboot. */
 export async function stopProject(

@@ -9,7 +9,7 @@ import { hasOnlyBackups } from "../node_folders/binds.ts";
 import { protectionOf } from "../protection.ts";
 import { stopProject } from "./containers.ts";
 import type { DockerContainer } from "./engine.ts";
-import type { JointMove } from "./joint_move.ts";
+import type { JointMove } from "./survey.ts";
 import { takeImage } from "./images.ts";
 import { moveProblem } from "./choices.ts";
 import type { MovePlan } from "./plan.ts";

@@ -15,15 +15,7 @@ import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf, serviceOf } from "./project.ts";
-import { findDocker, type FoundDocker } from "./survey.ts";
-
-/** The place of one project in a move. */
-export interface JointMove extends FoundDocker {
-  /** The other projects that stop. */
-  others: readonly DockerProject[];
-  /** See `TakeOver.opens_with`. */
-  opensWith: string;
-}
+import { findDocker, type FoundDocker, type JointMove } from "./survey.ts";
 
 /**
  * Returns the plans of the command's own project and of those that move with it, in the order of their rollouts. `plan` reads and plans one.

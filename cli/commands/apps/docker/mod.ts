@@ -21,10 +21,9 @@ import { bindsOf, dataBinds } from "../node_folders/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { DockerMove } from "./docker_move.ts";
 import { pulledDigests } from "./images.ts";
-import type { JointMove } from "./joint_move.ts";
 import { partsOf, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
-import { survey } from "./survey.ts";
+import { type JointMove, survey } from "./survey.ts";
 
 /** Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are replaced by volumes. */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {

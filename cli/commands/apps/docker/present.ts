@@ -10,12 +10,7 @@ import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
-
-/** Volumes by their names, and by the ids of the slots whose images declare them. */
-export interface VolumeSelection {
-  names: string[];
-  slots: string[];
-}
+import type { VolumeSelection } from "../journal/changes.ts";
 
 /** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
 export function presentVolumes(

@@ -9,7 +9,6 @@ import { listFolder } from "../folders/local_folder.ts";
 import { type Move, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "./engine.ts";
 import { findImages } from "./images.ts";
-import type { JointMove } from "./joint_move.ts";
 import { projectFolders } from "./notice.ts";
 import type { MovePlan } from "./plan.ts";
 import {
@@ -27,6 +26,14 @@ import { idMapsOf, sizeOf } from "./volume_files.ts";
 export interface FoundDocker extends Pick<Move, "docker" | "project"> {
   engine: DockerEngine;
   info: DockerInfo;
+}
+
+/** The place of one project in a move. */
+export interface JointMove extends FoundDocker {
+  /** The other projects that stop. */
+  others: readonly DockerProject[];
+  /** See `TakeOver.opens_with`. */
+  opensWith: string;
 }
 
 /** Finds the project that a deployment replaces. Throws {@linkcode CommandError} with a reason. */

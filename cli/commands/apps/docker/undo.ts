@@ -4,12 +4,14 @@ import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { Changes } from "../journal/files.ts";
-import type { Journal } from "../journal/mod.ts";
-import type { Undoing } from "../journal/undo.ts";
+import type { Deployment } from "../deployment.ts";
+import type { Changes, Journal } from "../journal/changes.ts";
 import { restoreProject } from "./containers.ts";
 import { DockerEngine } from "./engine.ts";
 import { selectedVolumes } from "./present.ts";
+
+/** The way to the agent and to Docker. */
+export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
  * Removes the applications of a move, starts Docker's containers again, and then deletes the copies. Returns false, and changes nothing, if

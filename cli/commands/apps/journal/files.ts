@@ -4,27 +4,12 @@
  */
 
 import { existsSync, readdirSync } from "node:fs";
-import type { JsonValue } from "@bufbuild/protobuf";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
-import type { StoppedProject } from "../docker/containers.ts";
-import type { VolumeSelection } from "../docker/present.ts";
+import type { Changes } from "./changes.ts";
 
 /** Folder of the journals, in the agent's data directory for root on a node, and else in the user's state. */
 export const JOURNALS = "deployments";
-
-/** What a deployment has changed, or is about to change. */
-export interface Changes {
-  /** The `CopyRequest`s that it has begun. */
-  copies: JsonValue[];
-  /** Names of the images that it has brought from Docker. */
-  images: string[];
-  stoppedServices: { application: string; services: string[] }[];
-  /** In the order in which they stop. */
-  stoppedProjects: StoppedProject[];
-  /** Applications that replace those projects, in the order of their rollouts. `isDiscarded` is set once one can no longer serve. */
-  takeOvers: { application: string; volumes: VolumeSelection; isDiscarded?: boolean }[];
-}
 
 /** Content of `NAME.json`. */
 export interface StoredJournal {

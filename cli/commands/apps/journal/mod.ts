@@ -11,11 +11,12 @@ import type { Io } from "../../../io.ts";
 import { stateFolder } from "../consent.ts";
 import type { Deployment } from "../deployment.ts";
 import { rootAccess } from "../node_folders/survey.ts";
-import { type Changes, JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
+import type { Changes, Journal } from "./changes.ts";
+import { JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
 
 /** The journal of one command. Until {@linkcode begin} it is only in memory. */
-export class Journal implements AsyncDisposable {
+export class CommandJournal implements Journal, AsyncDisposable {
   readonly changes: Changes = {
     copies: [],
     images: [],
@@ -70,13 +71,11 @@ export class Journal implements AsyncDisposable {
     await io.err(`if you lose this terminal, the outcome is in ${path}.log\n`);
   }
 
-  /** Adds a change, and returns when it is on the disk. */
   add<Kind extends keyof Changes>(kind: Kind, change: Changes[Kind][number]): Promise<void> {
     (this.changes[kind] as unknown[]).push(change);
     return this.save();
   }
 
-  /** Stores the changes. Throws {@linkcode CommandError}. */
   async save(): Promise<void> {
     if (this.#file === undefined) return;
     const { path, content } = this.#file;

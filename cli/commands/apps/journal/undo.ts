@@ -1,17 +1,12 @@
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { findApplication } from "../../../client/names.ts";
-import type { Deployment } from "../deployment.ts";
-import { returnToDocker } from "../docker/undo.ts";
+import { returnToDocker, type Undoing } from "../docker/undo.ts";
 import { followRollout } from "../rollout.ts";
-import type { Changes } from "./files.ts";
-import type { Journal } from "./mod.ts";
+import type { Changes, Journal } from "./changes.ts";
 
 /** Time between two looks at replicas that are stopping, milliseconds, and their maximum number. */
 const [POLL_MS, MAX_POLLS] = [500, 1_200];
-
-/** The way to the agent and to Docker. */
-export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
  * Starts again what a deployment has stopped. Can be repeated, and throws `CommandError` if the agent or Docker does not answer. Returns
