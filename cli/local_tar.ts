@@ -8,6 +8,8 @@ export interface ExtractOptions {
    * Whether files keep the owners and permissions from the archive. Otherwise they belong to the current user, whose umask applies.
    */
   keepsOwners: boolean;
+  /** Whether they keep their permissions in any case. */
+  keepsModes?: boolean;
   signal: AbortSignal;
 }
 
@@ -15,10 +17,12 @@ export interface ExtractOptions {
 export async function extract(
   archive: AsyncIterable<{ data: Uint8Array }>,
   directory: string,
-  { keepsOwners, signal }: ExtractOptions,
+  { keepsOwners, keepsModes, signal }: ExtractOptions,
 ): Promise<void> {
   const kept = ["--same-owner", "--same-permissions", "--numeric-owner"];
-  const owners = keepsOwners ? kept : ["--no-same-owner", "--no-same-permissions"];
+  const owners = keepsOwners
+    ? kept
+    : ["--no-same-owner", keepsModes ? "--same-permissions" : "--no-same-permissions"];
   const args = ["tar", "--extract", "--file=-", `--directory=${directory}`, ...owners];
   const child = run(Deno.uid() === 0 ? [...WITHOUT_DEVICES, ...args] : args, { stdin: "piped", signal });
   const errors = new Response(child.stderr).text();

@@ -4,7 +4,7 @@ import { type CommandUnknownOpts, type HelpConfiguration, Option } from "@comman
 const COMMAND_GROUPS = {
   "Everyday:": "deploy list logs exec run restart stop start down pull apps dashboard",
   "Applications and workloads:":
-    "spawn scale update rollback kill remove inspect stats events attach cp port-forward extend move",
+    "spawn scale update rollback checkout kill remove inspect stats events attach cp port-forward extend move",
   "Data:": "volume backup backups restore acknowledge offsite recover secret image images login logout",
   "Cluster:": "check members info join-token join leave cordon uncordon drain node webhook gossip",
   "Access and trust:": "context token certificates audit policy proof attest identity beacon",

@@ -16,6 +16,7 @@ import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
 import { noteDefaults } from "./defaults.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
+import { keptProject } from "./kept_project.ts";
 import { ModelReader } from "./model/mod.ts";
 import {
   findProjectFiles,
@@ -54,7 +55,7 @@ export const ROOT_KEYS = [
  * column and key at the first error.
  */
 export async function readApplication(input: ComposeInput): Promise<ComposeApplication> {
-  const { model, name, isNamedByFiles, variables, notes, reaches } = readModel(input);
+  const { model, name, isNamedByFiles, variables, notes, reaches, files, folder } = readModel(input);
   const contents = new Contents(name);
   const profiles = input.profiles.length > 0
     ? input.profiles
@@ -110,6 +111,13 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       name,
       services: services.map(({ service }) => service),
       contents: contents.all,
+      project: keptProject(input, {
+        ...project,
+        files,
+        folder,
+        builds,
+        services: services.map(({ service }) => service),
+      }),
     }),
     notes: notes.all,
     localMounts: project.localMounts,
@@ -179,7 +187,7 @@ function readModel(input: ComposeInput) {
     }
   }
   const isNamedByUser = Boolean(input.projectName ?? input.environment.COMPOSE_PROJECT_NAME);
-  return { ...result, name, reaches, isNamedByFiles: !isNamedByUser && name !== defaultName };
+  return { ...result, name, files, folder, reaches, isNamedByFiles: !isNamedByUser && name !== defaultName };
 }
 
 function parsedName(text: string): string {

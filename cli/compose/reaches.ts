@@ -1,13 +1,21 @@
 import { basename, dirname, join, resolve } from "node:path";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
-import { isLink, statOf } from "./local_files.ts";
+import type { FileAccess } from "./contents.ts";
+import { MAX_FILE_BYTES } from "./limits.ts";
+import { isLink, readText, statOf } from "./local_files.ts";
 import type { Reach } from "./types.ts";
 
 /** Matches the paths by which a shell passes a pipe. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
 /** Mode bit of folders in which all users keep files, such as /tmp. */
 const STICKY = 0o1000;
+
+/** A file that was read for an application. It has `access` if services see its owner. */
+export interface ReadFile {
+  data: Uint8Array;
+  access?: FileAccess;
+}
 
 /** Collects what the Compose files reach outside the project or the application, without duplicates. */
 export class Reaches {
@@ -18,6 +26,8 @@ export class Reaches {
   readonly folder: string;
   /** Real paths of all arguments of {@linkcode file}, also of those in the project. */
   readonly realPaths = new Map<string, string>();
+  /** The files that were read, except mounted ones, by their absolute paths. */
+  readonly readFiles = new Map<string, ReadFile>();
 
   /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
   constructor(folder: string, home: string | undefined) {
@@ -60,6 +70,13 @@ export class Reaches {
   chosenFile(path: string, user: string): void {
     if (STREAM.test(path)) return;
     if (isLink(path) || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
+  }
+
+  /** Reads a Compose file or variable file, and adds it to {@linkcode readFiles}. Throws {@linkcode UsageError} with the path `shown`. */
+  readText(path: string, shown: string): string {
+    const text = readText(path, { shown, maxBytes: MAX_FILE_BYTES });
+    if (!this.readFiles.has(path)) this.readFiles.set(path, { data: new TextEncoder().encode(text) });
+    return text;
   }
 
   get all(): Reach[] {

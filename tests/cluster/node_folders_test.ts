@@ -10,9 +10,9 @@ import { mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
-import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 import { pathInPart } from "../../agent/spec/volume_parts.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { clientOf, isolate, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 function write(path: string, text: string): void {
   Deno.mkdirSync(dirname(path), { recursive: true });
@@ -241,6 +241,33 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       async () => /if n3 dies, proxy stays down: .* does not allow .*media/.test(await finding()),
     );
   });
+});
+
+Deno.test("a path that a lost node has sent passes to root on another one", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const shop = stack.use(new MirroredShop()), { holder, mirror, voter } = await shop.start();
+  const asRoot = async ({ running, dataDir }: TestNode, ...args: string[]) => {
+    const env = { HYPERCORE_API: `127.0.0.1:${running.apiAddress.port}`, HYPERCORE_DATA_DIR: dataDir };
+    const { code, out, err } = await runCli(args, { env, files: { [`${dataDir}/${TOKEN_FILE}`]: "root" } });
+    assert.equal(code, 0, err);
+    return out;
+  };
+  const conf = `${await Deno.realPath(dir)}/web.conf`, file = `${dir}/site/compose.yaml`;
+  const up = (node: TestNode) => asRoot(node, "up", "-f", file, "--copies", "2", "--yes");
+  write(file, `services: {web: {image: "web:1", scale: 0, volumes: ["${conf}:/conf:ro"]}}`);
+  write(conf, "first");
+  await up(voter);
+  await untilRecordsAgree(shop.nodes);
+  stack.defer(isolate(voter, [holder, mirror]));
+  await until(
+    "it is declared lost",
+    () => asRoot(holder, "node", "lost", voter.name, "--yes").catch(() => undefined),
+  );
+  await asRoot(holder, "checkout", "site", `${dir}/again`);
+  assert.equal(Deno.readTextFileSync(`${dir}/again/.outside${conf}`), "first");
+  assert.match(await up(holder), new RegExp(`^! sends .*conf of ${holder.name}`, "m"));
+  assert.match(await up(mirror), new RegExp(`^= keeps .*conf of ${holder.name}`, "m"));
 });
 
 Deno.test("a token with a scope keeps deploying what root has taken from the node", async () => {

@@ -21,6 +21,7 @@ import {
   type MountSources,
   MountSourcesSchema,
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import type { GetProjectResponse, Project } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
@@ -42,6 +43,7 @@ import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
 import { AppFolders, sourceNodes } from "./app_folders.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppLocks } from "./app_locks.ts";
+import { checkProject, projectContent, readProject } from "./app_projects.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
 import {
@@ -115,7 +117,7 @@ export interface ChangeOptions extends OnBehalf {
   convertsFirst?: boolean;
 }
 
-interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
+interface DeployOptions extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
   /** See `DeployRequest.copies`. */
   copies?: number;
   pullPolicy?: string;
@@ -139,6 +141,8 @@ export interface Change {
 interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "keepsDependents"> {
   services: readonly Service[];
   contents?: readonly Content[];
+  /** A new project, or the value of `AppRevision.project`. By default it stays. */
+  project?: Project | string;
   folders?: Application["folders"];
   /** Set for a deployment and a rollback, which can give mounts other sources. */
   sources?: MountSources;
@@ -198,6 +202,7 @@ export class AppChanges {
       declaredCopies: service.template!.volumeCopies,
     }));
     checkCopies(copies);
+    checkProject(application.project, action);
     checkImages(application, action);
     parseBackup(backup);
     checkPullPolicy(pullPolicy);
@@ -219,6 +224,7 @@ export class AppChanges {
       return {
         services: all,
         contents,
+        project: application.project ?? "",
         folders: application.folders,
         sources: application.sources ?? create(MountSourcesSchema),
         isChosen,
@@ -263,6 +269,7 @@ export class AppChanges {
       return {
         services,
         sources: create(MountSourcesSchema, { choices }),
+        project: earlier.project,
         cause: `rollback to ${earlier.number}`,
       };
     });
@@ -295,6 +302,12 @@ export class AppChanges {
     } finally {
       await lock.release();
     }
+  }
+
+  /** Returns the project of the desired revision or, if its rollout has failed, of the serving one. Throws like {@linkcode readProject}. */
+  project(name: string): GetProjectResponse {
+    const action = `check out "${name}"`;
+    return readProject(baseOf(required(this.#current(name, action), name))!, { ...this.#options, action });
   }
 
   /** Changes the number of replicas of the services in `replicas`. */
@@ -469,7 +482,7 @@ export class AppChanges {
       const wanted = { ...asked, services };
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
       const inherited = { ...this.#inheritedNames(name), ...options.takeOver?.hostnames };
-      const { revision, key, contents, isNew } = this.#revise(name, {
+      const { revision, key, contents, project, isNew } = this.#revise(name, {
         inherited,
         current,
         ...wanted,
@@ -494,6 +507,9 @@ export class AppChanges {
         );
       }
       if (!isNew) {
+        if (!options.isDryRun && project !== undefined) {
+          await this.#keepProject(name, { key, project }, options);
+        }
         if (!options.isDryRun) await store.putFolders(name, moved);
         isChanged = !options.isDryRun && (await images.commit() || asked.sources !== undefined);
         return { plan, revision: key };
@@ -548,6 +564,20 @@ export class AppChanges {
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
+  }
+
+  /** Stores files that have changed without an effect on the services, such as in a comment. */
+  async #keepProject(
+    name: string,
+    { key, project }: { key: string; project: Content },
+    options: ChangeOptions & { action: string },
+  ): Promise<void> {
+    const { store, garbage } = this.#options, value = store.revision(name, key)!;
+    // During a rollout, its controller writes the revision too.
+    if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
+    const { added } = store.growthOf(name, { key, value }, [project]);
+    using _room = await garbage.reserve(name, { added, contents: [] }, options);
+    await store.replaceProject(name, key, project);
   }
 
   /** Returns the services of a change with their current data. Refuses only a deployment or a rollback. */
@@ -611,6 +641,8 @@ export class AppChanges {
       { services: next.services, contents: next.contents ?? [] },
       { application: name, key: contentKey },
     );
+    const project = typeof next.project === "object" ? projectContent(next.project, contentKey) : undefined;
+    const earlierProject = typeof next.project === "string" ? next.project : baseOf(current)?.project;
     const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? baseOf(current)?.backup;
     const asked = next.copies ?? baseOf(current)?.copies, copies = asked === 1 ? 0 : asked;
     const bases = current?.bases ?? [], earlier = bases.flatMap((base) => base.services);
@@ -646,7 +678,7 @@ export class AppChanges {
       isSameBackups(current.revision, { services, backup }) &&
       isSameCopies(current.revision, { services, copies });
     if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
-      return { revision: current.revision, key: current.key, contents, isNew: false };
+      return { revision: current.revision, key: current.key, contents, project, isNew: false };
     }
     const number = numberOf(current?.key ?? "") + 1;
     const revision = create(AppRevisionSchema, {
@@ -658,12 +690,18 @@ export class AppChanges {
       backup,
       copies,
       contentKey,
+      project: project ? `content/${name}/${project.digest}` : earlierProject,
       followsNodes,
       isWithheld: takeOver !== undefined,
       opensWith: takeOver?.opensWith,
       previous: current?.key ?? "",
     });
-    return { revision, key: revisionKey(number, newId()), contents, isNew: true };
+    return {
+      revision,
+      key: revisionKey(number, newId()),
+      contents: contents.concat(project ?? []),
+      isNew: true,
+    };
   }
 
   #inheritedNames(name: string): InheritedNames {

@@ -26,7 +26,7 @@ import type { Suspensions } from "./suspensions.ts";
 export interface AppServiceOptions {
   changes: Pick<
     AppChanges,
-    "deploy" | "protection" | "rollback" | "scale" | "revive" | "setImage" | "remove" | "folders"
+    "deploy" | "protection" | "rollback" | "scale" | "revive" | "setImage" | "remove" | "folders" | "project"
   >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
@@ -53,7 +53,18 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
   };
   return {
     async *deploy(
-      { application, dryRun, onlyConverts, pullPolicy, backup, copies, services, recreated, takeOver },
+      {
+        application,
+        dryRun,
+        onlyConverts,
+        pullPolicy,
+        keepsBuilds,
+        backup,
+        copies,
+        services,
+        recreated,
+        takeOver,
+      },
       context,
     ) {
       if (application === undefined) {
@@ -67,6 +78,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         recreated,
         takeOver,
         pullPolicy,
+        keepsBuilds,
         backup,
         copies,
       };
@@ -82,6 +94,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       return changes.folders(application, optionsOf(context));
+    },
+    getProject({ application }) {
+      checkAppName(application, `check out "${application.slice(0, 64)}"`);
+      return changes.project(application);
     },
     beginCopy: (request, context) => options.originCopies.begin(request, optionsOf(context)),
     async cancelCopy(request, context) {

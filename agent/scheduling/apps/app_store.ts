@@ -321,6 +321,25 @@ export class AppStore
     return contentsOf(revision).every((key) => this.#records.get(key) !== undefined);
   }
 
+  /** Returns the decrypted content with this record key; undefined if this node does not have it. */
+  content(key: string): Uint8Array | undefined {
+    const record = this.#records.get(key);
+    return record && this.#records.open(record);
+  }
+
+  /** Gives a stored revision another project, and deletes its earlier one unless another revision has that. */
+  async replaceProject(name: string, key: string, project: Content): Promise<void> {
+    await this.addContents(name, [project]);
+    const revision = this.revision(name, key)!;
+    const value = toBinary(AppRevisionSchema, {
+      ...revision,
+      project: `${CONTENT}${name}/${project.digest}`,
+    });
+    await this.#records.put(`${REVISION}${name}/${key}`, value, { isSecret: true });
+    const isUsed = this.summaries(name).some(({ contents }) => contents.includes(revision.project));
+    if (revision.project !== "" && !isUsed) await this.#records.remove(revision.project);
+  }
+
   /** Stores the file contents that a new revision refers to, then the revision. */
   async addRevision(
     name: string,
@@ -604,9 +623,9 @@ function newestFirst(a: { key: string }, b: { key: string }): number {
 }
 
 /** Returns the keys of the records with the files of a revision, each once, without those of the cluster's secrets. */
-function contentsOf({ services }: AppRevision): string[] {
+function contentsOf({ services, project }: AppRevision): string[] {
   const records = services.flatMap(({ service }) => service!.template!.files.map(({ record }) => record));
-  return [...new Set(records)].filter((key) => key.startsWith(CONTENT));
+  return [...new Set(records), project].filter((key) => key.startsWith(CONTENT));
 }
 
 function originOf(record: StoredRecord | undefined): Origin | undefined {

@@ -30,6 +30,8 @@ export interface ChoiceRequest {
   before: readonly Service[];
   /** Returns the pull policy that applies to a service; undefined if its image stays as it is. */
   policyOf?: (service: Service) => string | undefined;
+  /** See `DeployRequest.keeps_builds`. */
+  keepsBuilds?: boolean;
   action: string;
   isDryRun?: boolean;
   signal?: AbortSignal;
@@ -77,7 +79,7 @@ export class ImageChoice {
         ? template.imageDigest || (due.includes(service) && digests.get(imageRef)) ||
           keptDigest(service, { before, known: known(service) }) ||
           (policy === "never" ? await this.#requirePresent(service, request.action) : "")
-        : template.imageDigest || (imageRecords.resolve(imageRef) ?? "");
+        : template.imageDigest || this.#loadedDigest(service, request);
       const chosen = { ...template, imageDigest };
       // A dry run can precede the build of the image.
       if (request.isDryRun) return { ...service, template: chosen };
@@ -143,6 +145,17 @@ export class ImageChoice {
     const latest = this.#options.versions.get(application, imageRef)?.latestDigest ?? imageDigest;
     const isOutdated = imageDigest !== "" && latest !== imageDigest;
     return isOutdated && pullPolicy !== "never" && this.isRegistryTag(imageRef) ? latest : "";
+  }
+
+  /** Returns the digest of an image that was loaded or built; empty if there is none yet. */
+  #loadedDigest({ name, template }: Service, { keepsBuilds, before, action }: ChoiceRequest): string {
+    const { imageRef } = template!, latest = this.#options.imageRecords.resolve(imageRef) ?? "";
+    if (!keepsBuilds || ownerOfImage(parseReference(imageRef)) === undefined) return latest;
+    const users = before.filter((each) => each.template!.imageRef === imageRef);
+    const digest = (users.find((each) => each.name === name) ?? users.at(0))?.template!.imageDigest || latest;
+    if (digest !== "") return digest;
+    const reason = `the image of service "${name}" was never built; deploy without --no-build`;
+    throw refusal(action, "precondition", reason);
   }
 
   async #requirePresent({ name, template }: Service, action: string): Promise<string> {

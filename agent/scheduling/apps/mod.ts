@@ -25,6 +25,7 @@ import {
   StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ProjectFileSchema, ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -317,6 +318,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       deploy: { ...CHANGE, stores: "deploy" },
       getProtection: { role: "read", scope: "request" },
       getFolders: { role: "operate", scope: "request" },
+      getProject: changes("admin", "application"),
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       awaitCopies: { role: "operate", scope: "request" },
@@ -347,13 +349,13 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...ORIGIN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        ...all("free", "dryRun onlyConverts services recreated copies"),
+        ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds"),
         pullPolicy: "free",
         takeOver: "refused",
       }),
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
-        ...all("nested", "services contents sources"),
+        ...all("nested", "services contents sources project"),
         folders: "refused",
       }),
       rules(ServiceSchema, {
@@ -361,6 +363,9 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "template dependsOn declaredBackup"),
         ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes declaredCopies"),
       }),
+      // Only `checkout` reads a project, and does not trust it.
+      rules(ProjectSchema, { files: "nested", ...all("free", "folder arguments missing dataFolders") }),
+      rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),
       // Only the application's own volumes count.

@@ -176,12 +176,14 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment, joint);
+  if (options.build === false) project.builds = [];
   const consent = await Consent.of(deployment);
   const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
   const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));
   return [
     {
+      request: { keepsBuilds: options.build === false && !options.fromDocker },
       paragraph: consent.paragraph,
       json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
       accept: () => checkLinks().then(() => consent.remember(io)),

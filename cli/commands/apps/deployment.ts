@@ -15,6 +15,7 @@ import type { Room } from "./room.ts";
 /** Flags of `deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
   deps?: boolean;
+  build?: boolean;
   forceRecreate?: true;
   backup?: BackupFields;
   copies?: number;
@@ -102,7 +103,7 @@ export interface DeployTask {
   undo?(): Promise<void>;
 }
 
-export type DeployFields = Partial<Pick<DeployRequest, "takeOver" | "pullPolicy">>;
+export type DeployFields = Partial<Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds">>;
 
 /** Parameters for filling volumes. */
 export interface Filling {

@@ -36,6 +36,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(onlyFlag(new Option("--force-recreate", "replace the replicas even if nothing has changed")))
     .addOption(impliedOption("-d, --detach"))
     .addOption(impliedOption("--build"))
+    .option("--no-build", "build no images; services keep those that they have")
     .addOption(impliedOption("--wait"))
     .addOption(impliedOption("--remove-orphans"))
     .addOption(
@@ -112,6 +113,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .action(async (app, options) => {
       const { apps } = await import("./apps.ts");
       finish(await apps(app, options, io));
+    });
+  clientCommand(program, "checkout").description("write an application's Compose files into a new folder")
+    .addArgument(argument("<app>", "name of an application", parseName))
+    .argument("[folder]", "the folder to create (default: the application's name)")
+    .action(async (app, folder, options) => {
+      const { checkout } = await import("./checkout.ts");
+      finish(await checkout(app, folder, options, io));
     });
   clientCommand(program, "rollback").description("return an application to an earlier revision")
     .addArgument(argument("[app]", "application name (default: the current project)", parseName))

@@ -45,13 +45,23 @@ export async function validate(
   preparation: Preparation,
   { onlyConverts = false } = {},
 ): Promise<Record<string, string>> {
-  const { api, action, application, services, pullPolicy, copies, takeOver, interrupt } = preparation;
+  const { api, action, application, services, pullPolicy, keepsBuilds, copies, takeOver, interrupt } =
+    preparation;
   const call = { signal: interrupt.signal, timeoutMs: onlyConverts ? 0 : CALL_TIMEOUT_MS };
   let volumeNodes = {};
   try {
     for await (
       const { event } of api.client(AppService).deploy(
-        { application, services, pullPolicy, copies, takeOver, onlyConverts, dryRun: !onlyConverts },
+        {
+          application,
+          services,
+          pullPolicy,
+          keepsBuilds,
+          copies,
+          takeOver,
+          onlyConverts,
+          dryRun: !onlyConverts,
+        },
         call,
       )
     ) {

@@ -83,12 +83,12 @@ async function download(
 /** Extracts an archive into a temporary directory in `directory`, lets `use` take files from there, and removes the rest. */
 export async function withExtracted(
   archive: AsyncIterable<{ data: Uint8Array }>,
-  { directory, keepsOwners, signal }: ExtractOptions & { directory: string },
+  { directory, ...options }: ExtractOptions & { directory: string },
   use: (draft: string) => Promise<void>,
 ): Promise<void> {
   const draft = await local(Deno.makeTempDir({ dir: directory, prefix: ".hypercore-cp-" }));
   try {
-    await extract(archive, draft, { keepsOwners, signal }).finally(() =>
+    await extract(archive, draft, options).finally(() =>
       Deno.uid() === 0 ? undefined : local(makeWritable(draft))
     );
     await use(draft);
@@ -202,7 +202,8 @@ async function placeFiles(draft: string, name: string, { path, type }: LocalTarg
   await Deno.rename(source, path);
 }
 
-async function merge(source: string, target: string): Promise<void> {
+/** Moves a file or directory to `target`, and merges directories. Follows no link at or below `target`. */
+export async function merge(source: string, target: string): Promise<void> {
   const { isDirectory } = await Deno.lstat(source);
   const present = await Deno.lstat(target).catch(ignoreMissing);
   if (present !== undefined && !present.isSymlink && present.isDirectory !== isDirectory) {

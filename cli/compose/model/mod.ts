@@ -9,8 +9,8 @@ import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { canonicalService, completed, mergeFiles, mergeServices } from "./merge.ts";
 import { interpolate, type Variables } from "./variables.ts";
-import { MAX_EXPANDED_LENGTH, MAX_EXTENSIONS, MAX_FILE_BYTES, MAX_FILES } from "../limits.ts";
-import { readText, statOf } from "../local_files.ts";
+import { MAX_EXPANDED_LENGTH, MAX_EXTENSIONS, MAX_FILES } from "../limits.ts";
+import { statOf } from "../local_files.ts";
 import type { Notes } from "../notes.ts";
 import {
   entriesOf,
@@ -108,7 +108,7 @@ export class ModelReader {
       }
       const path = resolve(this.options.cwd, file);
       if (reference !== undefined) this.options.reaches.file(path, reference.path);
-      return readText(path, { shown: file, maxBytes: MAX_FILE_BYTES });
+      return this.options.reaches.readText(path, file);
     } catch (error) {
       throw reference === undefined ? error : invalid(reference, (error as Error).message, { cause: error });
     }
@@ -215,7 +215,11 @@ export class ModelReader {
         files: files.map(shown),
         folder: own,
         value: include,
-        variables: readVariables(envPaths.map((path) => ({ path, shown: shown(path) })), variables),
+        variables: readVariables(
+          envPaths.map((path) => ({ path, shown: shown(path) })),
+          variables,
+          this.options.reaches,
+        ),
       });
     } finally {
       this.#including.pop();

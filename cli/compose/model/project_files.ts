@@ -3,8 +3,6 @@ import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
-import { MAX_FILE_BYTES } from "../limits.ts";
-import { readText } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
 
@@ -39,6 +37,7 @@ export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeI
   const variables = readVariables(
     given.map((path) => ({ path: resolve(cwd, path), shown: path })),
     new Variables({ values: new Map(Object.entries(environment)), reaches, withheld: new Set() }),
+    reaches,
   );
   const listedByFile = listedByUser === undefined ? listedBy((name) => variables.setting(name)) : undefined;
   for (const path of listedByFile ?? chosen) {
@@ -67,10 +66,11 @@ export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeI
 export function readVariables(
   paths: readonly { path: string; shown: string }[],
   before: Variables,
+  reaches: Reaches,
 ): Variables {
   const variables = new Map<string, string>();
   for (const { path, shown } of paths) {
-    const text = readText(path, { shown, maxBytes: MAX_FILE_BYTES });
+    const text = reaches.readText(path, shown);
     try {
       const lookup: Lookup = (name) => before.get(name, shown) ?? variables.get(name);
       for (const [name, value] of parseVariableFile(text, lookup)) variables.set(name, value);

@@ -111,7 +111,9 @@ function readDefinition(
   const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
   try {
     const stat = statOf(path);
-    return { data: readBytes(path, MAX_CONTENT_BYTES), access: stat === undefined ? access : accessOf(stat) };
+    const data = readBytes(path, MAX_CONTENT_BYTES), own = stat === undefined ? access : accessOf(stat);
+    reaches.readFiles.set(path, (own.mode & 0o004) === 0 ? { data, access: own } : { data });
+    return { data, access: own };
   } catch (error) {
     throw invalid(file, `Cannot read "${printable(textOf(file))}": ${fileProblem(error)}`, { cause: error });
   }

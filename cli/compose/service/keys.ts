@@ -16,8 +16,7 @@ import {
   parseMilliCpus,
   parseRestart,
 } from "../../parse/values.ts";
-import { MAX_FILE_BYTES } from "../limits.ts";
-import { readText, statOf } from "../local_files.ts";
+import { statOf } from "../local_files.ts";
 import { type Lookup, parseRawVariableFile, parseVariableFile } from "../model/variables.ts";
 import type { Reaches } from "../reaches.ts";
 import type { NoteKind } from "../../output/notes.ts";
@@ -160,10 +159,7 @@ export const SECURITY_KEYS: KeyReaders = {
       return !isLabel;
     });
     const readTextFile = (path: string) =>
-      readText(project.reaches.file(resolve(value.source.folder, path), value.path), {
-        shown: path,
-        maxBytes: MAX_FILE_BYTES,
-      });
+      project.reaches.readText(project.reaches.file(resolve(value.source.folder, path), value.path), path);
     try {
       Object.assign(
         template,
@@ -453,7 +449,7 @@ function readFile(
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;
   try {
-    text = readText(reaches.file(file, item.path), { shown: textOf(path), maxBytes: MAX_FILE_BYTES });
+    text = reaches.readText(reaches.file(file, item.path), textOf(path));
   } catch (error) {
     throw invalid(path, (error as Error).message, { cause: error });
   }

@@ -4,6 +4,8 @@ import { writeTar } from "../../support/tar.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const BUILT = "hypercore.internal/site/web";
+/** Too large to be sent with the application. */
+const LARGE = "x".repeat(1 << 20);
 
 export const steps: Steps = async (test, trust) => {
   const { agents: [n1] } = trust, dir = `${n1.dir}/pipeline`;
@@ -20,8 +22,11 @@ export const steps: Steps = async (test, trust) => {
     Deno.writeFile(`${dir}/${path}`, typeof data === "string" ? new TextEncoder().encode(data) : data, {
       mode: 0o755,
     });
-  for (const folder of ["bin", "data", "conf"]) await Deno.mkdir(`${dir}/${folder}`, { recursive: true });
+  for (const folder of ["bin", "data", "conf", "large"]) {
+    await Deno.mkdir(`${dir}/${folder}`, { recursive: true });
+  }
   await write("bin/docker", `#!/bin/sh\n[ "$1" != image ] || exec cat ${dir}/image.tar\n`);
+  await write("large/file", LARGE);
   await write("Dockerfile", "FROM scratch\n");
   const web = {
     build: ".",
@@ -29,7 +34,7 @@ export const steps: Steps = async (test, trust) => {
     stop_signal: "SIGKILL",
     healthcheck: { test: ["CMD", "true"], interval: "1s" },
     deploy: { placement: { constraints: ["node.hostname==n2"] } },
-    volumes: ["./data:/data", "./conf:/conf:ro", "./Dockerfile:/Dockerfile:ro"],
+    volumes: ["./data:/data", "./conf:/conf:ro", "./large:/large:ro", "./Dockerfile:/Dockerfile:ro"],
   };
   await write("compose.yaml", JSON.stringify({ name: "site", services: { web } }));
 
@@ -47,6 +52,15 @@ export const steps: Steps = async (test, trust) => {
       );
       assert.match(files, new RegExp(`^(${text}\\s*){3}`));
     }
+  });
+
+  await test.step("only an administrator checks the project out, and goes on without building", async () => {
+    const again = `${n1.dir}/pipeline-again`;
+    await assert.rejects(ci("checkout", "site", again), /admin/);
+    assert.match(await n1.ok("checkout", "site", again), /^missing: the build context \.$/m);
+    assert.match(await n1.ok("audit"), /GetProject/);
+    assert.equal(await Deno.readTextFile(`${again}/large/file`), LARGE);
+    assert.match(await n1.ok("up", "-f", `${again}/compose.yaml`, "--no-build", "--yes"), /^= web +keep/m);
   });
 
   await test.step("a scope reaches no volume or image of others", async () => {

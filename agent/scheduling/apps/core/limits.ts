@@ -13,6 +13,8 @@ export const MAX_APP_REPLICAS = 1_024;
  * Maximum number of configs, secrets and folders that an application includes from its Compose file. Further ones are refused.
  */
 export const MAX_CONTENTS = 256;
+/** Maximum size of the Compose files and env files that a revision keeps, with their paths, bytes. More are refused. */
+export const MAX_PROJECT_BYTES = 500_000;
 /** Number of revisions that are kept per application. Beyond it, or if their quota is nearly full, the oldest are removed. */
 export const MAX_REVISIONS = 10;
 /** Share of the quotas for revisions and contents beyond which old revisions are removed early. Below that at which `check` warns. */

@@ -146,7 +146,7 @@ export function sentLine({ path, realPath, node, binds, state }: Sent): string {
   const what = `${withTarget(path, realPath)} of ${node} (${namesOf(binds).join(", ")})`,
     again = `root deploys on ${node}`;
   return state === "kept"
-    ? `= keeps ${what} as it was last sent; edits arrive when ${again}`
+    ? `= keeps ${what} as it was last sent; edits arrive when ${again} or, once that is lost or removed, on another node with this path`
     : `${
       state === "new" ? "!" : "="
     } sends ${what} to all nodes with the application; later edits arrive only when ${again}`;

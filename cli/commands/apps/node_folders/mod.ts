@@ -74,8 +74,8 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
   forgetUnmounted(project);
   reportSources(application.sources!, { conversions, sent });
   const fresh = sent.map(({ path, realPath, node }) => ({ path, realPath, node }))
-    .filter(({ path, realPath }) =>
-      !before.sent.some((each) => each.path === path && each.realPath === realPath)
+    .filter(({ path, realPath, node }) =>
+      !before.sent.some((each) => each.path === path && each.realPath === realPath && each.node === node)
     );
   if (added.length + fresh.length > 0 || !isDeepStrictEqual(remembered, before.excluded)) {
     application.folders = create(AppFoldersSchema, {

@@ -3,10 +3,12 @@
  * of the project, so that no service needs that node. Only root on it reads them; other deployments keep what was last sent.
  */
 
+import { create } from "@bufbuild/protobuf";
 import { commonFolder, namedNode } from "../../../../agent/spec/folders.ts";
 import { MAX_CONTENTS } from "../../../../agent/scheduling/apps/core/limits.ts";
 import type { ContentFile } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { GetFoldersResponse, SentPath } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ProjectFileSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { Contents } from "../../../compose/contents.ts";
 import { MAX_CONTENTS_BYTES } from "../../../compose/limits.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
@@ -41,7 +43,13 @@ export async function sendSmallPaths(
   const rest = candidates.filter(({ path }) =>
     !stay.includes(path) && !sent.some((each) => each.path === path)
   );
-  return [...sent, ...keepSentPaths(rest, known)];
+  sent.push(...keepSentPaths(rest, known));
+  for (const { path, binds: [{ service, mount: { target } }] } of sent) {
+    project.application.project?.files.push(
+      create(ProjectFileSchema, { path, service: service.name, target }),
+    );
+  }
+  return sent;
 }
 
 /** Replaces those of these mounts that an earlier deployment has sent by what it has sent. */
@@ -65,13 +73,15 @@ async function readOwnPaths(
 ): Promise<{ sent: Sent[]; stay: string[] }> {
   const { project, root, known, api, action, io } = deployment, sent: Sent[] = [], stay: string[] = [];
   if (root === undefined || paths.size === 0) return { sent, stay };
-  const { nodes } = await survey([...paths.keys()], deployment);
+  const { nodes, missing } = await survey([...paths.keys()], deployment);
   const called = nodes.find(({ isCalled }) => isCalled)!;
+  const members = [...nodes.map(({ node }) => node), ...Object.keys(missing)];
   const { smallContent } = await import("./small_content.ts");
   using interrupt = untilInterrupted(io);
   using local = root.sources(await entriesToRead([...paths.keys()], root));
   for (const [path, binds] of paths) {
-    const earlier = known.folders?.sent.find((each) => each.path === path);
+    // The path of a node that is lost or removed passes to the next root who has it.
+    const earlier = known.folders?.sent.find((each) => each.path === path && members.includes(each.node));
     if (
       (earlier?.node ?? called.node) !== called.node ||
       !["file", "folder"].includes(called.facts.get(path)!.kind)

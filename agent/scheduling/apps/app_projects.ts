@@ -1,0 +1,71 @@
+/** Keeps the Compose files of each revision, so that a project outlives its machine. See docs/explanations/compose.md. */
+
+import { createHmac } from "node:crypto";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { type AppRevision, type Content, ContentSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type GetProjectResponse,
+  GetProjectResponseSchema,
+  type Project,
+  type ProjectFile,
+  ProjectSchema,
+} from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import type { AppStore } from "./app_store.ts";
+import { refusal } from "./check_application.ts";
+import { MAX_PROJECT_BYTES } from "./core/limits.ts";
+
+/** Maximum size of a project with its sent files, bytes. Only one that names the same content many times reaches it. */
+const MAX_ANSWER_BYTES = 16 << 20;
+
+type Store = Pick<AppStore, "content">;
+
+/** Throws `invalid` for a project that no record can hold. */
+export function checkProject(project: Project | undefined, action: string): void {
+  if (project === undefined || toBinary(ProjectSchema, project).length <= MAX_PROJECT_BYTES) return;
+  throw refusal(action, "invalid", `its project has more than ${MAX_PROJECT_BYTES} bytes; leave files out`);
+}
+
+/** Returns a project as a content of its application. No workload can mount a content with such a name. */
+export function projectContent(project: Project, contentKey: Uint8Array): Content {
+  const data = toBinary(ProjectSchema, project);
+  const digest = `project-${createHmac("sha256", contentKey).update(data).digest("hex").slice(0, 32)}`;
+  return create(ContentSchema, { digest, data });
+}
+
+/** Returns the project of a revision with the files that were sent. Throws `not-found` if it has none, `unavailable` if this node lacks it. */
+export function readProject(
+  revision: AppRevision,
+  { store, action }: { store: Store; action: string },
+): GetProjectResponse {
+  const { number, cause } = revision;
+  if (revision.project === "") {
+    const reason = `revision ${number} has no Compose files; "hypercore up" in its project stores them`;
+    throw refusal(action, "not-found", reason);
+  }
+  let bytes = 0;
+  const read = (key: string) => {
+    const data = store.content(key);
+    if (data === undefined) {
+      throw refusal(action, "unavailable", "its files have not arrived here; try again");
+    }
+    if ((bytes += data.length) <= MAX_ANSWER_BYTES) return data;
+    throw refusal(action, "exhausted", `its files have more than ${MAX_ANSWER_BYTES} bytes`);
+  };
+  const project = fromBinary(ProjectSchema, read(revision.project));
+  project.files = project.files.map((file) => withSentData(file, { revision, read }));
+  return create(GetProjectResponseSchema, { project, revision: number, cause });
+}
+
+function withSentData(
+  file: ProjectFile,
+  { revision, read }: { revision: AppRevision; read: (key: string) => Uint8Array },
+): ProjectFile {
+  const template = revision.services.find(({ service }) => service!.name === file.service)?.service!.template;
+  const sent = template?.files.find(({ target, record }) =>
+    target === file.target && record.startsWith("content/")
+  );
+  if (sent === undefined) return file;
+  const { record, isDirectory, mode, uid, gid } = sent;
+  const showsOwner = (mode & 0o004) === 0 || template!.mounts.some(({ target }) => target === file.target);
+  return { ...file, data: read(record), isDirectory, mode, gid, uid: showsOwner ? uid : undefined };
+}

@@ -1,0 +1,89 @@
+/** Describes the files from which an application was read, for the cluster to keep. `hypercore checkout` writes them again. */
+
+import { relative, resolve } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import { MAX_PROJECT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
+import { overlaps } from "../../agent/spec/folders.ts";
+import { isWithin } from "../../agent/spec/mounts.ts";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Project, ProjectFileSchema, ProjectSchema } from "../../proto/gen/hypercore/v1/project_pb.ts";
+import type { Reaches, ReadFile } from "./reaches.ts";
+import type { ComposeInput, ImageBuild, LocalMount } from "./types.ts";
+
+/** Maximum size of the files in a project, bytes, which leaves room for their paths. The largest are left out. */
+const MAX_DATA_BYTES = 0.75 * MAX_PROJECT_BYTES;
+
+interface Parts {
+  /** Absolute path of the project, and the paths of its Compose files from the working directory. */
+  folder: string;
+  files: readonly string[];
+  reaches: Reaches;
+  services: readonly Service[];
+  localMounts: readonly LocalMount[];
+  builds: readonly ImageBuild[];
+}
+
+/** Returns the project of an application that was read with this input. */
+export function keptProject(input: ComposeInput, parts: Parts): Project {
+  const { folder, reaches, builds } = parts, { environment } = input;
+  const flags = (flag: string, values: readonly string[]) => values.flatMap((value) => [flag, value]);
+  const paths = (given: readonly string[]) => given.map((path) => pathIn(folder, resolve(input.cwd, path)));
+  const profiles = input.profiles.length > 0 ? input.profiles : environment.COMPOSE_PROFILES?.split(",");
+  const project = create(ProjectSchema, {
+    folder,
+    arguments: [
+      ...flags("-f", input.files.length > 0 || environment.COMPOSE_FILE ? paths(parts.files) : []),
+      ...flags("--env-file", paths(input.envFiles)),
+      ...flags("--profile", profiles?.map((each) => each.trim()).filter(Boolean) ?? []),
+    ],
+    missing: [
+      ...new Set(builds.map((build) => `the build context ${pathIn(folder, build.arguments.at(-1)!)}`)),
+      ...reaches.all.filter(({ kind }) => kind === "variable")
+        .map(({ name }) => `the variable ${name} of the shell`),
+    ],
+  });
+  addReadFiles(project, reaches.readFiles);
+  addMounts(project, parts);
+  return project;
+}
+
+function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): void {
+  let bytes = 0;
+  for (const [absolute, { data, access }] of [...files].sort((a, b) => a[1].data.length - b[1].data.length)) {
+    const path = pathIn(project.folder, absolute), stat = Deno.statSync(absolute);
+    if (!stat.isFile) project.missing.push(`${path}, which was a pipe`);
+    else if ((bytes += data.length) > MAX_DATA_BYTES) project.missing.push(`${path}, which is too large`);
+    else project.files.push(create(ProjectFileSchema, { path, data, mode: stat.mode! & 0o777, ...access }));
+  }
+}
+
+/** Adds the mounted paths by reference, because the cluster has their files already. */
+function addMounts(project: Project, { services, localMounts }: Parts): void {
+  const mounts = localMounts.map((mount) => {
+    const { mounts, files } = services.find(({ name }) => name === mount.service)!.template!;
+    const own = mounts.find(({ target }) => target === mount.target);
+    const isCovered = own !== undefined &&
+      [...mounts, ...files].some(({ target }) => target.startsWith(`${mount.target}/`));
+    return { ...mount, isCovered, isData: own?.readOnly === false && !isFile(mount.path) };
+  });
+  for (const [absolute, all] of Map.groupBy(mounts, ({ path }) => path)) {
+    const path = pathIn(project.folder, absolute), whole = all.find(({ isCovered }) => !isCovered);
+    if (mounts.some((each) => each.isData && overlaps(each.path, absolute))) project.dataFolders.push(path);
+    else if (whole === undefined) project.missing.push(`${path}, which is in a volume`);
+    else {project.files.push(
+        create(ProjectFileSchema, { path, service: whole.service, target: whole.target }),
+      );}
+  }
+}
+
+function pathIn(folder: string, path: string): string {
+  return isWithin(path, folder) ? relative(folder, path) || "." : path;
+}
+
+function isFile(path: string): boolean {
+  try {
+    return Deno.statSync(path).isFile;
+  } catch {
+    return false; // a folder that is absent, or whose volume is away
+  }
+}
