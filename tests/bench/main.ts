@@ -14,6 +14,7 @@ import { largeBench } from "./large/mod.ts";
 import { loadBench } from "./load.ts";
 import { mirrorBench } from "./mirror.ts";
 import { moveBench } from "./move.ts";
+import { movingInBench } from "./moving_in.ts";
 import { peerBench } from "./peer.ts";
 import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench, proxyChangeBench } from "./proxy.ts";
@@ -57,6 +58,7 @@ const BENCHES = {
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
   groups: { title: "Twelve volumes, and a move whose target dies", run: groupsBench },
   large: { title: "Backups, restores and copies of much data", run: largeBench },
+  moving: { title: "Moving in from Docker", run: movingInBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
   entry: { title: "The floating address, beside keepalived", run: entryBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },
