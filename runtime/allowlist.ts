@@ -24,6 +24,7 @@ export interface AllowlistOptions {
 export const ALLOWLIST_FILE = "allowed";
 
 const DEVICE = "device:";
+const DOCKER_MOUNTS = "docker-mounts";
 
 /**
  * What workloads may use of this node. The entries are lines of a file in the data directory, which is read at each check, so a change
@@ -41,6 +42,11 @@ export class Allowlist {
   /** Returns those of the privileges that this node does not allow. */
   refused(privileges: readonly HostPrivilege[]): HostPrivilege[] {
     return privileges.filter((each) => !this.#entries().includes(each));
+  }
+
+  /** Reports whether Docker and other programs may make bind mounts of the folders in place. */
+  allowsDockerMounts(): boolean {
+    return this.#entries().includes(DOCKER_MOUNTS);
   }
 
   /** Returns the TCP and UDP ports of this node that its workloads may reach. */
@@ -97,16 +103,16 @@ export class Allowlist {
   }
 }
 
-/** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER` or a privilege. Throws an Error with the reason. */
+/** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER`, `docker-mounts` or a privilege. Throws an Error with the reason. */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
   const { application, what } = splitEntry(text), path = allowedPath(what);
   if (path !== undefined) return entryFor(application, pathEntry(path));
-  if (allowedPort(text) !== undefined) return text;
+  if (allowedPort(text) !== undefined || text === DOCKER_MOUNTS) return text;
   if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
   throw new Error(
     `it is not one of /PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH, device:NAME, port:NUMBER, ${
-      HOST_PRIVILEGES.join(", ")
+      [...HOST_PRIVILEGES, DOCKER_MOUNTS].join(", ")
     }`,
   );
 }

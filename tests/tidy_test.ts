@@ -58,7 +58,7 @@ const WINGS: Record<string, readonly string[]> = {
     "offsite",
   ],
   scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
-  storage: ["mirrors", "backups", "images", "volumes"],
+  storage: ["places", "mirrors", "backups", "images", "volumes"],
   network: ["entry", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],
   workloads: [],

@@ -8,18 +8,22 @@ import {
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { PlaceConsent } from "../../runtime/places/consent.ts";
+import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
+import { blockPlaces } from "../../runtime/places/mod.ts";
+import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
-export { allowCommand, entryFor, subjectOf };
-export type { SourceFacts };
+export { allowCommand, blockPlaces, entryFor, PlaceStore, subjectOf };
+export type { Place, PlacedFolder, SourceFacts };
 export { type IdMaps, shiftedView } from "../../runtime/userns/shifted_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";
 
 /**
- * What root on a node can do without its agent: look at any folder, and change the allowlist as `node allow` does. The
+ * What root on a node can do without its agent: look at any folder, begin and end folders in place, and change the allowlist as `node allow` does. The
  * permissions of files decide that, and no call of the API takes part.
  */
 export class RootAccess {
@@ -70,6 +74,72 @@ export class RootAccess {
       await allowlist.remove(entries);
       await allowlist.add(replaced);
     };
+  }
+
+  /** Returns the application's folders in place on this node, also those that wait for a deployment. */
+  async places(): Promise<Place[]> {
+    return (await this.#places.list()).filter(({ application }) => application === this.application);
+  }
+
+  /** See {@linkcode PlaceConsent.obstacle}. */
+  placeObstacle(path: string): Promise<string | undefined> {
+    return new PlaceConsent(this.#places, this.application).obstacle(path);
+  }
+
+  /** See {@linkcode PlaceConsent.give}. */
+  allowInPlace(
+    folders: readonly PlacedFolder[],
+    options?: { isAsked?: boolean },
+  ): Promise<() => Promise<void>> {
+    return new PlaceConsent(this.#places, this.application).give(folders, options);
+  }
+
+  /** Does the slow part of {@linkcode endPlace} while the files are in use; see {@linkcode PlaceEnding.prepare}. Returns a function that undoes it. */
+  async prepareEndOfPlaces(paths: readonly string[], signal: AbortSignal): Promise<() => Promise<void>> {
+    const places = (await this.#placesAt(paths)).filter(({ isPlaced }) => isPlaced);
+    const discard = async () => {
+      using ending = new PlaceEnding(this.#places);
+      for (const place of places) await ending.discard(place);
+    };
+    try {
+      using ending = new PlaceEnding(this.#places);
+      for (const place of places) await ending.prepare(place, signal);
+      return discard;
+    } catch (error) {
+      await discard();
+      throw error;
+    }
+  }
+
+  /** Ends a folder in place. With `keepsFiles` it becomes a plain folder with the current files; otherwise it is gone. See {@linkcode PlaceEnding.end}. */
+  endPlace(
+    path: string,
+    { keepsFiles, signal }: { keepsFiles: boolean; signal?: AbortSignal },
+  ): Promise<void> {
+    return this.#end([path], { remains: keepsFiles ? "files" : "nothing", signal });
+  }
+
+  /** Ends these folders in place, by default all, and gives their paths back to the originals. Can be repeated. */
+  putOriginalsBack(paths?: readonly string[]): Promise<void> {
+    return this.#end(paths, { remains: "original" });
+  }
+
+  async #end(
+    paths: readonly string[] | undefined,
+    { remains, signal = new AbortController().signal }: { remains: Remains; signal?: AbortSignal },
+  ): Promise<void> {
+    using ending = new PlaceEnding(this.#places);
+    for (const { id } of await this.#placesAt(paths)) await ending.end(id, { remains, signal });
+  }
+
+  async #placesAt(paths: readonly string[] | undefined): Promise<Place[]> {
+    return (await this.places()).filter(({ path, movedTo }) =>
+      paths?.some((each) => each === path || each === movedTo) ?? true
+    );
+  }
+
+  get #places(): PlaceStore {
+    return new PlaceStore(this.dataDir);
   }
 
   #paths(): AllowedPath[] {

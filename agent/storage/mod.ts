@@ -1,5 +1,6 @@
 /**
  * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups (backups/), and images (images/).
+ * places/ shows volumes at the paths from which they came.
  * It opens in three steps: what is on this disk, what the cluster has recorded about it, and the work with other nodes.
  * After the death of a node, {@linkcode VolumeFailover} brings its volumes here.
  */
@@ -8,6 +9,7 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
+import { blockPlaces } from "../../runtime/places/mod.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
@@ -31,6 +33,7 @@ import type { CopyFiles } from "./mirrors/copy_files.ts";
 import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.ts";
 import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
+import { Places, type PlacesOptions } from "./places/mod.ts";
 import { VolumeFailover } from "./volume_failover.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
@@ -65,6 +68,7 @@ export async function openLocalStorage(
     evict: (name, reason) => later.manager.evict(name, reason),
     log,
   });
+  for (const reason of await blockPlaces(config.dataDir)) log.warn("a folder in place is bare", { reason });
   await volumes.copies.findMirrored();
   const copyFiles = await openCopyFiles(config, { blocks, volumes });
   return { volumes, copyFiles, ...await openBackupStorage(config) };
@@ -125,7 +129,11 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
   stored: StorageRecords;
   /** The stored applications and schedules. */
   desired: Pick<ShareImagesOptions, "schedules"> & {
-    apps: ServiceGroups & ServiceDependencies & Pick<ClusterVolumesOptions, "convertedPaths">;
+    apps:
+      & ServiceGroups
+      & ServiceDependencies
+      & PlacesOptions["apps"]
+      & Pick<ClusterVolumesOptions, "convertedPaths">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
   later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move" | "fitness"> & {
@@ -211,6 +219,19 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     registry,
     log,
   }));
+  const places = volumes.copies.places = stack.add(
+    new Places({
+      nodeId,
+      nodeName,
+      dataDir: config.dataDir,
+      allowlist: new Allowlist(config),
+      volumes,
+      homes: volumeRecords.homes,
+      manager,
+      apps,
+      log,
+    }),
+  );
   stack.add(serveVolumes({
     nodeId,
     nodeName,
@@ -239,6 +260,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     volumeFailover: new VolumeFailover(mirrors.takeovers, backups.lostVolumes),
     async prepareJoin() {
+      await places.load();
       const continueRestores = await backups.inPlace.load();
       return async () => {
         await volumes.join(

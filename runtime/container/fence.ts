@@ -6,6 +6,8 @@ import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
 import { END_WAITING_VOLUMES, IS_RENEWED } from "../mirror/watchdog.ts";
+import { PLACE_PREFIX } from "../places/place_store.ts";
+import { END_PLACE } from "../places/watchdog.ts";
 import { readIfThere } from "./lost_processes.ts";
 
 /**
@@ -14,7 +16,7 @@ import { readIfThere } from "./lost_processes.ts";
  *
  * It also ends the mirrored volumes that keep waiting after their lease, because their processes would not die.
  */
-const WATCHDOG = /* sh */ `${IS_RENEWED}${END_WAITING_VOLUMES}
+const WATCHDOG = /* sh */ `${IS_RENEWED}${END_WAITING_VOLUMES}${END_PLACE}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
   now=\${now%.*} expired=
@@ -22,10 +24,11 @@ while [ -e "$1" ]; do
     [ "$now" -ge "$deadline" ] || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
-    [ -d "$2/$id" ] || continue
+    case $id in ${PLACE_PREFIX}*) ;; *) [ -d "$2/$id" ] || continue ;; esac
     # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
+    case $id in ${PLACE_PREFIX}*) end_place "$id" "$3/mirrors/$copy" & continue ;; esac
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"
@@ -41,7 +44,7 @@ export interface Deadline {
   heartbeat?: { copyId: string; leaseMs: number };
 }
 
-/** Deadlines by container id. A container has at least one, and ends at the first. */
+/** Deadlines by the id of a container, or of a folder in place. Each has at least one, and ends at the first. */
 export type Deadlines = ReadonlyMap<string, readonly Deadline[]>;
 
 /** Ends containers at deadlines, whether or not the agent runs. */

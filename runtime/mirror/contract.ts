@@ -176,7 +176,7 @@ export interface Holder {
   flush(signal?: AbortSignal): Promise<void>;
   /**
    * Flushes, unmounts and ends the daemons. Throws if the flush fails, and then leaves the volume mounted. Returns whether all served peers
-   * are equal to this copy block by block: not if a process still had the volume, or a peer failed after the flush. False without a mount.
+   * are equal to this copy block by block: not if a peer failed after the flush. Files that are still open fail from then on. False without a mount.
    * Unlike {@linkcode flush}, it throws `timeout` within seconds if a peer is silent.
    */
   unmount(): Promise<boolean>;

@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { statfs } from "node:fs/promises";
+import { open, statfs } from "node:fs/promises";
 import { basename } from "node:path";
 import { readCounters, readIfThere } from "../container/lost_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
@@ -9,6 +9,8 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
+import { coversIn, openMount } from "../places/covers.ts";
+import { mountId, readMountTable } from "../volumes/mount_table.ts";
 import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
 import type { FileSystemState } from "./contract.ts";
@@ -23,9 +25,9 @@ import {
 import { readSuperblock } from "./superblock.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
-/** Time for which an unmount waits for the last user of the file system, milliseconds. */
+/** Time for which a check waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
-/** Time after which it first ends the programs with which the agent reads or edits files there, milliseconds. */
+/** Time after which an unmount ends the programs with which the agent reads or edits files there, and fails all others, milliseconds. */
 const HELPERS_MS = 200;
 /** Index of the number of waiting requests in a block device's `stat`. */
 const IN_FLIGHT_FIELD = 8;
@@ -118,7 +120,7 @@ export class FileSystem {
       this.#needsCheck || found.hasErrors ||
       (isSmall && await this.grow(capacityBytes, signal).catch(tolerate) === false)
     ) {
-      if (this.isMounted) await this.unmount(signal);
+      if (this.isMounted) await this.#unmountUnused(signal);
       // An interrupted resize2fs leaves more to repair than what e2fsck does unattended.
       const mode = isSmall && found.hasErrors ? "-y" : "-p";
       try {
@@ -269,27 +271,36 @@ export class FileSystem {
     return run(["sh", "-c", 'touch -c -- "$0" && sync -- "$0"', this.#root], { signal });
   }
 
-  /** Flushes and unmounts. Throws if the file system is still in use; it is then detached. */
+  /**
+   * Flushes and unmounts. If a program of the machine or another mount namespace still has the file system, it is shut down instead,
+   * which leaves the device as clean; only {@linkcode remove} may follow then.
+   */
   async unmount(signal: AbortSignal): Promise<void> {
-    const backingFile = `/sys/block/${this.#loopName()}/loop/backing_file`;
-    const device = (await readIfThere(`/sys/block/${this.#loopName()}/dev`)).trim();
+    const loop = this.#loopName()!, device = (await readIfThere(`/sys/block/${loop}/dev`)).trim();
+    await this.#uncover(signal);
     await this.sync(signal);
     await this.#detach(signal);
-    const isReleasedWithin = async (waitMs: number) => {
-      const endMs = performance.now() + waitMs;
-      while (await readIfThere(backingFile) === `${this.#device}\n`) {
-        if (performance.now() > endMs) return false;
-        await sleep(POLL_MS, signal);
-      }
-      return true;
-    };
-    if (await isReleasedWithin(HELPERS_MS)) return;
+    if (await this.#isReleased(loop, { waitMs: HELPERS_MS, signal })) return;
     await killSandboxesOn(device);
-    if (!await isReleasedWithin(RELEASE_MS)) throw new Error("the file system is still in use");
+    // An open device keeps its file, so no other volume can get it meanwhile.
+    await using opened = await open(`/dev/${loop}`).catch(() => undefined); // it is being deleted
+    if (await this.#isReleased(loop, { waitMs: 0, signal })) return;
+    if (opened === undefined) throw new Error("the file system is still in use");
+    // This mount stays until the front end has ended, because the last unmount would still write to the device.
+    await Deno.mkdir(this.#root, { recursive: true });
+    await run(["mount", "-t", "ext4", "-o", "nosuid,nodev,noinit_itable", "--", `/dev/${loop}`, this.#root], {
+      signal,
+    });
+    if (!await untilAborted(this.#shutDown({ isFlushed: true }), signal)) {
+      throw new Error("the file system is still in use");
+    }
+    await run(["sync", "--", `/dev/${loop}`], { signal });
   }
 
-  /** Removes all mounts, also that of the device. The front end must have ended, so that nothing waits. */
+  /** Removes all mounts, also that of the device, and lets open files fail. The front end must have ended, so that nothing waits. */
   async remove(): Promise<void> {
+    await this.#uncover();
+    if (this.isMounted) await this.#shutDown({ isFlushed: false });
     await this.#detach();
     await removeFuseFile(this.#device);
     await deleteUnusedLoops(this.#calls);
@@ -297,6 +308,50 @@ export class FileSystem {
 
   get #loopDevice(): string {
     return `/dev/${this.#loopName()}`;
+  }
+
+  /** Unmounts a file system that was never bound, for a check. Throws if a new mount namespace keeps it. */
+  async #unmountUnused(signal: AbortSignal): Promise<void> {
+    const loop = this.#loopName()!;
+    await this.#detach(signal);
+    if (!await this.#isReleased(loop, { waitMs: RELEASE_MS, signal })) {
+      throw new Error("the file system is still in use");
+    }
+  }
+
+  /** Waits until the kernel has detached a loop device from the volume, as it does after the last use of the file system. */
+  async #isReleased(
+    loop: string,
+    { waitMs, signal }: { waitMs: number; signal: AbortSignal },
+  ): Promise<boolean> {
+    const endMs = performance.now() + waitMs;
+    while (await readIfThere(`/sys/block/${loop}/loop/backing_file`) === `${this.#device}\n`) {
+      if (performance.now() >= endMs) return false;
+      await sleep(POLL_MS, signal);
+    }
+    return true;
+  }
+
+  /** See `SystemCalls.shutDown`. */
+  async #shutDown(options: { isFlushed: boolean }): Promise<boolean> {
+    await using root = await open(this.#root).catch(() => undefined); // its device fails
+    // Without the mount, this would be the node's own file system.
+    const isOwn = root !== undefined &&
+      readMountTable().some(({ id, path }) => path === this.#root && id === mountId(root.fd));
+    return isOwn && await this.#calls.shutDown(root.fd, options);
+  }
+
+  /** Lets the paths of folders in place fail. Local users can rename those, so a cover that escapes is left to the shutdown. */
+  async #uncover(signal?: AbortSignal): Promise<void> {
+    const table = readMountTable(), own = table.find(({ path }) => path === this.#root);
+    for (const cover of coversIn(table).filter(({ device }) => device === own?.device)) {
+      try {
+        using opened = openMount(cover, this.#trees);
+        await detach(opened.path, signal);
+      } catch (error) {
+        this.#log.debug("cannot uncover a folder in place", { path: cover.path, reason: reasonOf(error) });
+      }
+    }
   }
 
   #shortenQueue(mode: LoopMode): Promise<void> {
@@ -351,10 +406,14 @@ export class FileSystem {
     this.#loop = undefined;
   }
 
-  /** Returns the paths at which the file system or a part of it is mounted, the oldest first. */
+  /** Returns the paths at which the file system or a part of it is mounted, the oldest first, without the folders in place. */
   #mountPoints(): string[] {
-    const mounts = readMounts(), own = mounts.find(({ path }) => path === this.#root);
-    return mounts.filter(({ device }) => device === own?.device).map(({ path }) => path);
+    const mounts = readMountTable(),
+      own = mounts.find(({ path }) => path === this.#root),
+      covers = coversIn(mounts);
+    return mounts.filter((each) => each.device === own?.device && !covers.includes(each)).map(({ path }) =>
+      path
+    );
   }
 
   #loopName(): string | undefined {

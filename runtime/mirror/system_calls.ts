@@ -22,6 +22,7 @@ const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
 const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57];
 const O_DIRECT = Deno.build.arch === "aarch64" ? 0o200000 : 0o40000;
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_SYNC_FL] = [0x8008_6601n, 0x4008_6602n, 8];
+const [FS_IOC_SHUTDOWN, SHUTDOWN_FLUSHED, SHUTDOWN_UNFLUSHED] = [0x8004_587dn, 0, 2];
 const LOOP_CTL_REMOVE = 0x4c81n;
 const [FAN_CLOEXEC, FAN_REPORT_FID, FAN_MARK_ADD_FILESYSTEM, AT_FDCWD] = [1, 0x200, 0x101, -100];
 /** FAN_ATTRIB, FAN_CLOSE_WRITE, FAN_MOVE, FAN_CREATE and FAN_DELETE, with FAN_ONDIR. */
@@ -87,6 +88,12 @@ export class SystemCalls implements Disposable {
     flags[0] ^= FS_SYNC_FL;
     await ioctl(fd, FS_IOC_SETFLAGS, flags);
     return await ioctl(fd, FS_IOC_GETFLAGS, flags) === 0 && isSet();
+  }
+
+  /** Makes all further reads and writes of a file system fail. With `isFlushed` it is first frozen, which writes everything. Returns whether it did. */
+  async shutDown(fd: number, { isFlushed }: { isFlushed: boolean }): Promise<boolean> {
+    const flags = Uint32Array.of(isFlushed ? SHUTDOWN_FLUSHED : SHUTDOWN_UNFLUSHED);
+    return await this.#library.symbols.ioctl(fd, FS_IOC_SHUTDOWN, flags) === 0;
   }
 
   /** Frees a part of a file, which then reads as zeros. Returns false if the file system cannot. */

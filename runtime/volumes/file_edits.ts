@@ -2,6 +2,7 @@
 
 import type { FolderFile } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { FileHelper } from "./file_helper.ts";
+import { isInPlace } from "./setuid_files.ts";
 
 /** Directory in the volume for received files. There they are on the same mount, so putting them in place copies nothing. */
 const STAGE = "./.hypercore-update";
@@ -14,8 +15,9 @@ const LIST = find(String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
 /** Extracts the standard input. What exists keeps its owner, and a directory its mode, because services often set those. */
-const RECEIVE = /* sh */ `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE} || exit
-tar --extract --preserve-permissions --same-owner --numeric-owner --ignore-zeros --file=-
+const receive = (tar: string) =>
+  /* sh */ `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE} || exit
+${tar} --extract --same-owner --numeric-owner --ignore-zeros --file=-
 find . ! -type l -exec sh -ec 'for p; do
   if [ -e "../$p" ]; then chown --reference="../$p" "$p"; fi
   if [ -d "../$p" ] && [ -d "$p" ]; then chmod --reference="../$p" "$p"; fi
@@ -73,7 +75,9 @@ export async function receiveFiles(
   dir: VolumeFolder,
   { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal: AbortSignal },
 ): Promise<void> {
-  await run(RECEIVE, { dir, input: archive, signal });
+  // The first omits the setuid, setgid and sticky bits.
+  const tar = isInPlace(dir.root) ? "umask 0; tar --no-same-permissions" : "tar --preserve-permissions";
+  await run(receive(tar), { dir, input: archive, signal });
 }
 
 /** Deletes `paths`, and puts the received files in place. The caller syncs them. */
@@ -131,6 +135,7 @@ async function run(
   ];
   await using shell = new FileHelper("sh", args, {
     writable: [dir.root, ...others],
+    makesNoDevices: isInPlace(dir.root),
     signal,
   });
   const [failure, output] = await Promise.all([

@@ -19,6 +19,7 @@ import {
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
+import { disarm } from "./setuid_files.ts";
 
 /** Number of bytes by which a file in a volume is compared with deployed ones, which are all smaller. */
 const COMPARED_BYTES = 1 << 20;
@@ -38,6 +39,8 @@ export interface FillOptions {
   /** Path of the directory in the image. */
   source: string;
   layerFiles: LayerAccess;
+  /** Whether setuid bits and devices are left out. */
+  isDisarmed?: boolean;
   signal?: AbortSignal;
 }
 
@@ -62,6 +65,7 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
     const names = Array.from({ length: found.length + 1 }, (_, index) => index).join(":");
     const args = ["--mount", "sh", "-c", COPY, "sh", links, names, image, draft];
     await copy({ program: "unshare", args }, options);
+    if (options.isDisarmed) await disarm(draft, signal);
     await syncTree(draft, signal);
   }
   await Deno.rename(draft, path);

@@ -15,6 +15,7 @@ import {
   resolveSources,
   setuidRefusal,
 } from "./node_paths.ts";
+import { inPlaceRefusal, isInPlace } from "./setuid_files.ts";
 
 /** Options that the kernel does not let a user namespace clear. runc 1.1.5 fails unless they are repeated. */
 const LOCKED_OPTIONS = ["ro", "nodev", "noexec"];
@@ -52,7 +53,16 @@ export class FolderMounts implements Disposable {
 
   /** Reports whether {@linkcode mount} has anything to do for a spec. */
   isNeeded(spec: Record<string, unknown>): boolean {
-    return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "");
+    return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "") ||
+      this.inPlace(spec).length > 0;
+  }
+
+  /** Returns the mounts of a spec whose volumes have a folder in place, on any node. */
+  inPlace(spec: Record<string, unknown>): SpecMount[] {
+    return mountsOf(spec).filter((mount) => {
+      const part = isDirectoryMount(mount) ? this.#partOf(mount) : undefined;
+      return part !== undefined && isInPlace(part.dataPath);
+    });
   }
 
   /** Throws `precondition` if a path of the node in a spec is missing, is behind a symbolic link, or is no longer allowed for its application. */
@@ -116,12 +126,18 @@ export class FolderMounts implements Disposable {
     if (guarded.length > 0 && seccomp === undefined) {
       throw setuidRefusal(guarded.map(({ source }) => source), obstacle);
     }
+    const placed = isPrivileged
+      ? undefined
+      : this.inPlace(spec).find(({ options }) => canRemount || !options.includes("ro"));
+    if (placed !== undefined && seccomp === undefined) {
+      throw inPlaceRefusal(posix.basename(posix.dirname(this.split(placed).base)), obstacle);
+    }
     const isShared = mounts.some(({ options }) => propagationOf(options) === "rshared");
     return {
       ...spec,
       linux: {
         ...linux,
-        ...guarded.length > 0 && { seccomp },
+        ...(guarded.length > 0 || placed !== undefined) && { seccomp },
         ...isShared && { rootfsPropagation: "shared" },
       },
       mounts,

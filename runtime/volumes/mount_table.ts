@@ -4,25 +4,47 @@ import { isWithin } from "./names.ts";
 export interface HostMount {
   id: string;
   parentId: string;
+  /** Device of the file system, `MAJOR:MINOR`, and the directory in it that is mounted. */
+  device: string;
+  root: string;
   /** The mount point. */
   path: string;
   /** Type of the file system. */
   type: string;
+  /** The first is `ro` or `rw`. */
   options: string[];
+  isUnbindable: boolean;
 }
 
 /** Returns the mounts of this process. */
 export function readMountTable(): HostMount[] {
-  return Deno.readTextFileSync("/proc/self/mountinfo").trimEnd().split("\n").map((line) => {
-    const [id, parentId, , , escaped, options] = line.split(" ");
-    const path = escaped.replace(/\\(\d{3})/g, (_, octal) => String.fromCharCode(parseInt(octal, 8)));
-    return { id, parentId, path, type: line.split(" - ")[1].split(" ")[0], options: options.split(",") };
+  return parseMountTable(Deno.readTextFileSync("/proc/self/mountinfo"));
+}
+
+/** Returns the mounts in the text of a process's `mountinfo`. */
+export function parseMountTable(text: string): HostMount[] {
+  const unescape = (path: string) =>
+    path.replace(/\\(\d{3})/g, (_, octal) => String.fromCharCode(parseInt(octal, 8)));
+  return text.split("\n").filter((line) => line !== "").map((line) => {
+    const [[id, parentId, device, root, path, options, ...tags], [type]] = line.split(" - ").map((half) =>
+      half.split(" ")
+    );
+    const paths = { root: unescape(root), path: unescape(path) };
+    return {
+      id,
+      parentId,
+      device,
+      ...paths,
+      type,
+      options: options.split(","),
+      isUnbindable: tags.includes("unbindable"),
+    };
   });
 }
 
 /** Returns the mount that contains a path, followed by those below the path. Goes by the text of the paths alone. */
-export function mountsAt(path: string): HostMount[] {
-  const table = readMountTable().sort((a, b) => a.path.length - b.path.length);
+export function mountsAt(path: string, all: readonly HostMount[] = readMountTable()): HostMount[] {
+  const table = all.toSorted((a, b) => a.path.length - b.path.length);
   const above = table.filter((mount) => isWithin(path, mount.path));
   return [...above.slice(-1), ...table.filter((mount) => mount.path !== path && isWithin(mount.path, path))];
 }

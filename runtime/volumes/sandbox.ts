@@ -9,14 +9,14 @@ const ROOT_SIZE = "512m";
 export const OPENED_DIRECTORY = "/opened";
 
 /**
- * Capabilities with which a program can read and create all kinds of files. Not CAP_DAC_READ_SEARCH, with which it could open any
+ * Capabilities with which a program can read and create all kinds of files but devices. Not CAP_DAC_READ_SEARCH, with which it could open any
  * file of the same disk by a handle.
  */
-const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap,+mknod";
+const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap";
 
 /**
  * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` and mount options if it starts in
- * {@linkcode Access.opened}, pairs of mount options and a path, then `--` and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
+ * {@linkcode Access.opened}, pairs of mount options and a path, then `--`, the option of setpriv with the capabilities, and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
  * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
  * A failure has the exit code 125, which none of the programs uses.
  */
@@ -31,9 +31,9 @@ mount -nci -t proc -o ro,nosuid,nodev,noexec,subset=pid proc proc
 while [ "$1" != -- ]; do
   if [ -e "./$2" ]; then :; elif [ -d "$2" ]; then mkdir -p "./$2"; else mkdir -p "./\${2%/*}"; : >"./$2"; fi
   mount -nci -o "bind,nosuid,nodev,$1" "$2" "./$2"; shift 2
-done
+done; shift
 pivot_root . old; if [ $$ = 1 ]; then umount -ncil /old; else umount -ncil /old /proc; fi; cd "$0"
-exec setpriv --no-new-privs --inh-caps=-all --bounding-set=${CAPABILITIES} "$@"`;
+exec setpriv --no-new-privs --inh-caps=-all "$@"`;
 
 /** What a program in a {@linkcode sandboxed} command can reach, besides /usr. Paths are absolute, and must exist. */
 export interface Access {
@@ -51,6 +51,7 @@ export interface Access {
    * program then has no /proc, which would lead to the files of other processes.
    */
   isOnNetwork?: boolean;
+  makesNoDevices?: boolean;
 }
 
 /** A program and its arguments. */
@@ -69,7 +70,7 @@ export interface Command {
  */
 export function sandboxed(
   command: Command,
-  { readable = [], writable = [], opened, isOpenedReadOnly, cwd = "/", isOnNetwork }: Access,
+  { readable = [], writable = [], opened, isOpenedReadOnly, cwd = "/", isOnNetwork, makesNoDevices }: Access,
 ): Command {
   const path = findProgram(command.program);
   if (path === undefined || Deno.uid() !== 0) return command;
@@ -82,8 +83,22 @@ export function sandboxed(
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
   ];
+  const capabilities = `--bounding-set=${CAPABILITIES}${makesNoDevices ? "" : ",+mknod"}`;
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
-  const args = [...namespaces, "--", "sh", "-c", ENTER, cwd, ...mounts, "--", program, ...command.args];
+  const args = [
+    ...namespaces,
+    "--",
+    "sh",
+    "-c",
+    ENTER,
+    cwd,
+    ...mounts,
+    "--",
+    capabilities,
+    "--",
+    program,
+    ...command.args,
+  ];
   // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
   const enter = opened === undefined ? [] : ["env", `--chdir=${opened.path}`];
   // The copy of a killed agent must not go on writing beside that of the next one.

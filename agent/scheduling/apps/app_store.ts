@@ -225,6 +225,16 @@ export class AppStore
     return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
   }
 
+  /** Reports whether a deployment has succeeded that mounts this volume. */
+  servesWith(application: string, volume: string): boolean {
+    const rollout = this.rollout(application)?.value;
+    if (rollout === undefined || rollout.phase === "rolling" || this.record(application)?.isRemoving) {
+      return false;
+    }
+    const { services = [] } = this.revision(application, rollout.serving) ?? {};
+    return services.some(({ service }) => service!.template!.mounts.some(({ source }) => source === volume));
+  }
+
   /** Returns the services of the revisions that count now. */
   releases(name: string): ServiceRelease[] {
     return this.#current(name).flatMap(({ services }) => services);

@@ -3,6 +3,8 @@ import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/a
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { bootId } from "../../../runtime/mirror/daemon.ts";
+import { ChangeWatch } from "../../../runtime/volumes/change_watch.ts";
+import { adviseSnapshots } from "../../spec/advice.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { PauseWork, ResumeEarly } from "../../workloads/pause.ts";
 import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
@@ -111,6 +113,8 @@ class Capture {
   readonly #options: ConsistentBackupOptions;
   /** Absent without images. */
   #snapshots: VolumeSnapshots | undefined;
+  /** Names of the plain volumes that have changed in the pause. */
+  #disturbed: string[] = [];
   #clockMs = 0;
   #atMs = 0;
 
@@ -130,7 +134,8 @@ class Capture {
     await using stack = new AsyncDisposableStack();
     stack.defer(() => this.#snapshots?.[Symbol.asyncDispose]());
     const onDrafted = () => this.#barrier().then(() => this.#prepareSnapshots());
-    const isUsed = (await this.#usersOf([...images, ...folders])).size > 0;
+    const isUsed = (await this.#usersOf([...images, ...folders])).size > 0 ||
+      (await this.#foldersInPlace()).length > 0;
     const written = new Map<string, string>();
     if (isAlone && !isUsed && images.length === 0) {
       await this.#agreeOnTime();
@@ -150,7 +155,10 @@ class Capture {
       folders.forEach(({ volume }, i) => written.set(volume, ids[i]));
       for (const image of images) written.set(image.volume, await this.#readSnapshot(image));
     }
-    const warnings = this.#snapshots?.unflushed.map(unflushedWarning) ?? [];
+    const warnings = [
+      ...this.#snapshots?.unflushed.map(unflushedWarning) ?? [],
+      ...this.#disturbed.map(disturbedWarning),
+    ];
     return { atMs: this.#atMs, clockMs: this.#clockMs, written, warnings };
   }
 
@@ -187,7 +195,7 @@ class Capture {
         counts = !await wait(this.#anyRetries(Boolean(this.#snapshots?.unflushed.length)), pause.signal);
         if (!counts) return;
       }
-      await readFolders(pause.signal);
+      await this.#watching(() => readFolders(pause.signal));
       await inTime(allPaused, pause.signal);
       await this.#requireOnly(users, this.#folders);
     };
@@ -196,6 +204,30 @@ class Capture {
     if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
     else await allIdle(signal).then(() => paused(signal));
     return counts;
+  }
+
+  /** Notes what changes during `read`. No pause stops the programs of the machine that write to a folder in place. */
+  async #watching(read: () => Promise<unknown>): Promise<void> {
+    using stack = new DisposableStack();
+    const watched = (await this.#foldersInPlace()).map(({ volume, dir }) => ({
+      volume,
+      watch: stack.use(new ChangeWatch(`${dir}/data`)),
+    }));
+    await read();
+    this.#disturbed = [];
+    for (const { volume, watch } of watched) {
+      const changes = await watch.end();
+      if (changes !== undefined && changes.files.size + changes.replaced.size > 0) {
+        this.#disturbed.push(volume);
+      }
+    }
+  }
+
+  async #foldersInPlace(): Promise<VolumeSource[]> {
+    const paths = await Promise.all(
+      this.#folders.map(({ volume }) => this.#options.volumes.copies.places?.pathsOf(volume)),
+    );
+    return this.#folders.filter((_, at) => paths[at]?.length);
   }
 
   /** Takes the snapshots, and resumes those of the paused `users` that have no folder. */
@@ -261,6 +293,12 @@ class Capture {
       );
     }
   }
+}
+
+function disturbedWarning(name: string): string {
+  return `a program of the machine wrote to volume "${name}" while it was read, so the backup may have only a part of that; repeat it, or ${
+    adviseSnapshots(name)
+  }`;
 }
 
 /** Returns a text that changes when a volume's data is replaced, or its file system is mounted again. */

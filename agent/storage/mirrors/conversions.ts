@@ -142,6 +142,7 @@ export class Conversions {
         // Without a majority, the workloads could not start again.
         await mount.change(amend(primary, {}));
       }
+      using _sealed = await directories.places?.seal([name]);
       await pause(async () => {
         await this.#fillImage(copy.finish);
         await this.#remount(async () => {
@@ -198,6 +199,7 @@ export class Conversions {
         await guarded(copy.prepare, pass);
         await mount.change(amend(primary, {}));
       }
+      using _sealed = await this.#context.directories.places?.seal([mount.name]);
       await pause(async () => {
         await guarded(copy.finish, pass);
         pass.signal.throwIfAborted();

@@ -28,6 +28,8 @@ import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { VolumeContent } from "./volume_content.ts";
+import { PLACE_PREFIX } from "../../../runtime/places/place_store.ts";
+import { inPlaceRefusal } from "../../../runtime/volumes/setuid_files.ts";
 
 /** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
 const REPLACED_KEPT_MS = 7 * 86_400_000;
@@ -62,7 +64,16 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const requireFree = this.#requireFree.bind(this);
     const requireUnused = this.#requireUnused.bind(this);
     const copies = this.copies = new VolumeCopies({ store, nodeId, nodeName, evict, nowMs, log });
-    this.#leases = new Leases({ nodeId, store, fence, leaseMs, users, interrupt, log }, copies);
+    this.#leases = new Leases({
+      nodeId,
+      store,
+      fence,
+      leaseMs,
+      users: () => [...users(), ...copies.places?.users() ?? []],
+      // A folder in place needs no time to stop, and is left to the fence.
+      interrupt: (id, how) => id.startsWith(PLACE_PREFIX) ? Promise.resolve() : interrupt(id, how),
+      log,
+    }, copies);
     this.store = store;
     this.operations = new VolumeOperations(nodeName);
     this.taken = new TakenVolumes(store);
@@ -102,11 +113,27 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     } = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
+    await this.checkFilter(mounts, containment);
     await this.copies.mirrors?.check({ mounts, copies: volumeCopies, minCopies: volumeMinCopies });
     const binds = (await this.#resolve(mounts, application)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
       await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths(application) });
     }
+  }
+
+  /** Throws `precondition` if one of these volumes needs the setuid filter, which a workload with this containment cannot get. */
+  async checkFilter(mounts: readonly ContainerMount[], { obstacle }: Containment): Promise<void> {
+    if (obstacle === undefined) return;
+    for (
+      const name of volumeNames(mounts.filter(({ isReadOnly }) => !isReadOnly || obstacle === "SYS_ADMIN"))
+    ) {
+      if (await this.copies.places?.isInPlace(name)) throw inPlaceRefusal(name, obstacle);
+    }
+  }
+
+  /** Like {@linkcode requireCurrent} for a folder in place, but it cancels no move, and mounts nothing. */
+  async requireLease(name: string, signal: AbortSignal): Promise<void> {
+    await this.#leases.require((await this.copies.require(name, { signal })).volume);
   }
 
   /** See {@linkcode findSources}. */
@@ -161,7 +188,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         const found = await this.#find(name, takenFrom);
         if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
         if (found?.takenFrom === undefined) own.push(name);
-        else await this.#leases.forget(name);
+        else await allDone([this.#leases.forget(name), copies.places?.beforeStart(found)]);
       }
       const requireAll = (names: string[]) =>
         allDone(names.map(async (name) => starts.push(await this.#require(name, signal))));
@@ -308,7 +335,11 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { store, nodeId } = this.#options;
     if (isAnonymous(name)) return await this.#delete(name);
     const copies = this.copies;
-    const { registers } = copies.cluster;
+    const { registers } = copies.cluster, [path] = await copies.places?.pathsOf(name) ?? [];
+    if (path !== undefined) {
+      const reason = `it is in place at ${path}; end that first with "hypercore up --no-in-place"`;
+      throw new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
+    }
     await copies.lock.run(name, async () => {
       const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
       if (own === undefined) return;
@@ -447,6 +478,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     try {
       await this.#leases.require(volume);
       if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
+      await this.copies.places?.beforeStart(volume);
       return cancel;
     } catch (error) {
       cancel();

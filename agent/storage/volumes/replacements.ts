@@ -156,6 +156,7 @@ export class Replacements {
    */
   async offer(replacement: Replacement): Promise<Offer[]> {
     const { store, copies, nowMs } = this.#options, { id, atMs, volumes } = replacement;
+    using _sealed = await copies.places?.sealPlain(volumes.map(({ name }) => name));
     const offers = await allDone(volumes.map(async (volume) => {
       const { name, copyId, image } = volume, untilMs = Math.max(volume.untilMs, nowMs());
       await copies.mirrors?.images.unmount(name);

@@ -284,7 +284,7 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
   const node = program.command("node").description("add nodes, declare them lost, and control host access");
   addSshCommands(node, io, finish);
   const allowances =
-    "/PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH (for one application), device:NAME, port:NUMBER, host-network, host-pid or privileged";
+    "/PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH (for one application), device:NAME, port:NUMBER, docker-mounts, host-network, host-pid or privileged";
   node.command("allow").description(
     "allow workloads a path, device, port or privilege of this machine, and list what is allowed",
   )

@@ -1,0 +1,236 @@
+/**
+ * Folders in place: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode Places} follows that
+ * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/places has the mounts.
+ */
+
+import { PlaceService } from "../../../proto/gen/hypercore/v1/place_pb.ts";
+import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { exists } from "../../../runtime/lib/files.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { barsContainers, mountsOfPlace } from "../../../runtime/places/covers.ts";
+import { PlaceMounts } from "../../../runtime/places/mod.ts";
+import { locationOf, type Place, PlaceStore } from "../../../runtime/places/place_store.ts";
+import { programsIn } from "../../../runtime/places/programs.ts";
+import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
+import { clientApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { VolumeUser } from "../../workloads/volume_provider.ts";
+import type { HomeRecords } from "../volumes/home_records.ts";
+import type { PlacedVolumes } from "../volumes/placed_volumes.ts";
+import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
+
+/** Interval of reconciling while a place is not live, and otherwise; milliseconds. */
+const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
+/** Time for which the agent's stop waits for a place whose volume stalls, milliseconds. */
+const CLOSE_MS = 2_000;
+
+export interface PlacesOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
+  nodeName: string;
+  dataDir: string;
+  homes: HomeRecords;
+  log: Log;
+}
+
+/** The folders in place of this node. Their mounts outlast the agent. */
+export class Places implements Feature, PlacedVolumes {
+  readonly clientApis = [clientApi(PlaceService, {
+    methods: { settle: ({ application }, { signal }) => untilAborted(this.#settle(application), signal) },
+    access: { settle: { role: "operate" } },
+  })];
+  readonly #options: PlacesOptions;
+  readonly #store: PlaceStore;
+  readonly #mounts: PlaceMounts;
+  readonly #reconciler: Reconciler;
+  /** By volume, so that one that stalls delays no other. */
+  readonly #turns = new KeyedLock();
+  readonly #publishing = new SharedRuns(() => this.#publish());
+  readonly #closing = new AbortController();
+  /** Why the latest reconciling has failed, by the id of the place. */
+  readonly #problems = new Map<string, string>();
+  /** Result of the latest {@linkcode #read}. */
+  #known: readonly Place[] = [];
+  #woken = new AbortController();
+  #running: Promise<void> | undefined;
+
+  constructor(options: PlacesOptions) {
+    this.#options = options;
+    const store = this.#store = new PlaceStore(options.dataDir),
+      mounts = this.#mounts = new PlaceMounts(options.dataDir);
+    this.#reconciler = new Reconciler({ ...options, store, mounts, signal: this.#closing.signal });
+  }
+
+  /** Finds the covers of an earlier agent. Call it before the leases are taken over. */
+  async load(): Promise<void> {
+    for (const place of await this.#read()) {
+      if (mountsOfPlace(place).cover !== undefined) this.#reconciler.leased.set(place.id, place.volume);
+    }
+  }
+
+  start(): void {
+    this.#running = this.#run();
+  }
+
+  users(): VolumeUser[] {
+    const { copies } = this.#options.volumes;
+    return Array.from(
+      this.#reconciler.leased,
+      ([id, name]) => ({ id, volumes: [name], mayFailOver: copies.isMirrored(name), isRunning: true }),
+    );
+  }
+
+  async isInPlace(name: string): Promise<boolean> {
+    const published = this.#options.homes.of(name.split(".")[0])?.folders ?? [];
+    return [...published, ...await this.#read()].some(({ volume }) => volume === name);
+  }
+
+  async pathsOf(name: string): Promise<string[]> {
+    return (await this.#read()).filter(({ volume, isPlaced }) => isPlaced && volume === name).map(locationOf);
+  }
+
+  async beforeStart({ name, isInPlace: isMarked = false }: StoredVolume): Promise<void> {
+    const isInPlace = await this.isInPlace(name);
+    if (isInPlace !== isMarked) await this.#options.volumes.store.mark(name, "in-place", isInPlace);
+    if (isInPlace) this.#woken.abort();
+  }
+
+  async seal(names: readonly string[]): Promise<Disposable> {
+    using stack = new DisposableStack();
+    stack.defer(() => this.#woken.abort());
+    stack.use(this.#reconciler.ban(names));
+    for (const place of this.#known) if (names.includes(place.volume)) await this.#mounts.seal(place);
+    return stack.move();
+  }
+
+  async sealPlain(names: readonly string[]): Promise<Disposable> {
+    const stored = await Promise.all(names.map((name) => this.#options.volumes.store.get(name)));
+    return await this.seal(names.filter((_, at) => !stored[at]?.isMirrored));
+  }
+
+  uncover(name: string): void {
+    using _ban = this.#reconciler.ban([name]);
+    for (const place of this.#known.filter(({ volume }) => volume === name)) {
+      try {
+        this.#mounts.uncover(place);
+      } catch (error) {
+        this.#report(place, error);
+      }
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    this.#woken.abort();
+    await this.#running;
+    using patience = new AbortScope([], { timeoutMs: CLOSE_MS });
+    const closed = this.#turns.idle().then(() => this.#mounts[Symbol.dispose]());
+    await untilAborted(closed, patience.signal).catch(() => {}); // it closes later
+  }
+
+  async #run(): Promise<void> {
+    while (!this.#closing.signal.aborted) {
+      const { signal } = this.#woken = new AbortController();
+      try {
+        const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
+        for (const place of due) void this.#reconcile(place);
+        await this.#publishing.run();
+      } catch (error) {
+        this.#options.log.warn("cannot publish the folders in place", { reason: reasonOf(error) });
+      }
+      const isSteady = this.#known.every(({ id }) =>
+        this.#reconciler.leased.has(id) && !this.#problems.has(id)
+      );
+      await nextTick(isSteady ? STEADY_MS : WAITING_MS, signal);
+    }
+  }
+
+  async #settle(application: string) {
+    const own = async () => (await this.#read()).filter((each) => each.application === application);
+    // A node that takes over from another home covers only after it has published that.
+    for (let pass = 0; pass < 2; pass++) {
+      await allDone((await own()).map((place) => this.#reconcile(place)));
+      await this.#publishing.run();
+    }
+    return { places: await Promise.all((await own()).map((place) => this.#status(place))) };
+  }
+
+  async #status(place: Place) {
+    const { cover } = mountsOfPlace(place), state = !place.isPlaced ? "pending" : cover ? "live" : "away";
+    const folder = await this.#describe(place),
+      isUnbindable = cover?.isUnbindable && await barsContainers(place);
+    const warnings = [
+      folder.original !== "" && place.warning,
+      folder.original !== "" && await originalWarning(folder),
+      cover?.isUnbindable && !isUnbindable &&
+      `this kernel cannot keep Docker from mounting ${folder.path}, so start no container of Docker with it`,
+    ];
+    return { ...folder, state, isUnbindable, warning: warnings.filter(Boolean).join("; ") };
+  }
+
+  /** Never throws. */
+  async #reconcile(place: Place): Promise<void> {
+    const { signal } = this.#closing;
+    try {
+      await this.#turns.run(place.volume, () => this.#reconciler.reconcile(place.id), { signal });
+      this.#problems.delete(place.id);
+    } catch (error) {
+      if (!signal.aborted) this.#report(place, error);
+    }
+  }
+
+  async #publish(): Promise<void> {
+    const { homes, nodeName: node } = this.#options, { leased } = this.#reconciler;
+    const leasedIds = [...leased.keys()], placed = (await this.#read()).filter(({ isPlaced }) => isPlaced);
+    for (const id of leasedIds) if (!placed.some((each) => each.id === id)) leased.delete(id);
+    const byApplication = Map.groupBy(placed, ({ application }) => application);
+    for (const [application, places] of byApplication) {
+      const folders = await Promise.all(places.map((place) => this.#describe(place)));
+      await homes.publish(application, {
+        node,
+        folders,
+        askedAtMs: Math.max(...places.map(({ askedAtMs }) => askedAtMs)),
+      });
+    }
+    for (const application of homes.published()) {
+      if (!byApplication.has(application)) await homes.withdraw(application);
+    }
+  }
+
+  async #describe(place: Place) {
+    const { id, volume, subpath, original = "" } = place,
+      hasOriginal = original !== "" && await exists(original);
+    return {
+      path: locationOf(place),
+      volume,
+      subpath,
+      original: hasOriginal ? original : "",
+      problem: this.#problems.get(id) ?? "",
+    };
+  }
+
+  async #read(): Promise<readonly Place[]> {
+    return this.#known = await this.#store.list();
+  }
+
+  #report({ id, path }: Place, error: unknown): void {
+    const reason = reasonOf(error);
+    if (reason !== this.#problems.get(id)) {
+      this.#options.log.warn("a folder in place is not live", { path, reason });
+    }
+    this.#problems.set(id, reason);
+  }
+}
+
+/** Returns a warning if programs that were in a folder when it was renamed aside still work there. */
+async function originalWarning(
+  { path, original }: { path: string; original: string },
+): Promise<string | undefined> {
+  const programs = await programsIn(original);
+  if (programs.length === 0) return undefined;
+  return `the original of ${path} is still used by ${
+    programs.join(", ")
+  }; restart that, or enter the folder again`;
+}

@@ -1,0 +1,148 @@
+import { join, relative } from "node:path";
+import type { Allowlist } from "../../../runtime/allowlist.ts";
+import { helperEnvironment } from "../../../runtime/lib/command.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { findProgram } from "../../../runtime/lib/programs.ts";
+import { mountsOfPlace } from "../../../runtime/places/covers.ts";
+import type { PlaceMounts } from "../../../runtime/places/mod.ts";
+import { locationOf, type Place, type PlaceStore } from "../../../runtime/places/place_store.ts";
+import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
+import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
+import { disarm } from "../../../runtime/volumes/setuid_files.ts";
+import { containmentOf } from "../../spec/mounts.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { HomeRecords } from "../volumes/home_records.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+
+export interface ReconcilerOptions {
+  nodeId: string;
+  store: PlaceStore;
+  mounts: PlaceMounts;
+  allowlist: Pick<Allowlist, "allowsDockerMounts">;
+  volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "checkFilter">;
+  homes: Pick<HomeRecords, "of">;
+  manager: Pick<WorkloadManager, "list" | "usersOf" | "suspendUsers" | "resumeUsers">;
+  apps: {
+    /** Reports whether a deployment has succeeded that mounts this volume. */
+    servesWith(application: string, volume: string): boolean;
+  };
+  signal: AbortSignal;
+}
+
+/** Makes the mounts of one place at a time agree with where its volume is. */
+export class Reconciler {
+  /** Volumes of the places that are covered, or are about to be, by their ids. The watchdog uncovers them when their lease ends. */
+  readonly leased = new Map<string, string>();
+  readonly #options: ReconcilerOptions;
+  readonly #bans = new Set<{ names: readonly string[] }>();
+  /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
+  #banCount = 0;
+
+  constructor(options: ReconcilerOptions) {
+    this.#options = options;
+  }
+
+  /** Keeps the places of these volumes from being covered, until disposal. */
+  ban(names: readonly string[]): Disposable {
+    const ban = { names };
+    this.#bans.add(ban);
+    this.#banCount++;
+    return { [Symbol.dispose]: () => void this.#bans.delete(ban) };
+  }
+
+  /** Takes the next steps for a place, unless root's command is changing it. Throws why it cannot be live on this node. */
+  async reconcile(id: string): Promise<void> {
+    const { store, mounts, apps } = this.#options;
+    using lock = await store.tryLock(id);
+    let place = lock && await store.get(id);
+    if (place === undefined) return;
+    if (!place.isPlaced) {
+      if (!apps.servesWith(place.application, place.volume)) return;
+      await this.#checkUsers(place.volume);
+      place = await store.put(await mounts.take(place));
+    }
+    const volume = await this.#heldVolume(place);
+    const source = volume &&
+      join(await Deno.realPath(mounts.volumes.path(volume.name)), "data", place.subpath);
+    const table = readMountTable(), { failing, cover } = mountsOfPlace(place, table);
+    if (failing === undefined) mounts.block(place);
+    else if (failing.path !== locationOf(place)) place = await store.put({ ...place, movedTo: failing.path });
+    if (cover && source && isCurrent(cover, { source, table })) {
+      return mounts.setUnbindable(cover, this.#barsDocker);
+    }
+    if (cover !== undefined) mounts.uncover(place);
+    this.leased.delete(id);
+    if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(place, volume);
+  }
+
+  async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {
+    const { store, mounts, volumes, signal } = this.#options, banCount = this.#banCount;
+    const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
+    if (problem !== undefined) {
+      throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
+    }
+    if (!place.isDisarmed) {
+      await this.#restartUnfiltered(name);
+      await disarm(volumes.store.dataPath(name), signal);
+      await store.put({ ...place, isDisarmed: true });
+    }
+    this.leased.set(place.id, name);
+    await volumes.requireLease(name, signal);
+    using files = await mounts.openFiles(place);
+    if (banCount !== this.#banCount || this.#isBusy(name)) return;
+    mounts.cover(place, files);
+    mounts.setUnbindable(mountsOfPlace(place).cover!, this.#barsDocker);
+  }
+
+  /** Returns the volume of a place if this node is its home, and has its current copy. */
+  async #heldVolume({ application, volume: name }: Place): Promise<StoredVolume | undefined> {
+    const { nodeId, homes, volumes: { store, copies } } = this.#options, volume = await store.get(name);
+    if (volume === undefined || volume.takenFrom !== undefined) return undefined;
+    const isHome = (homes.of(application)?.nodeId ?? nodeId) === nodeId;
+    return isHome && copies.stateOf(volume) === "current" ? volume : undefined;
+  }
+
+  /** Reports whether a volume is being moved, restored or converted. */
+  #isBusy(name: string): boolean {
+    const { volumes, manager } = this.#options;
+    return volumes.copies.reserved.has(name) ||
+      this.#bans.values().some(({ names }) => names.includes(name)) ||
+      manager.list().some(({ hold }) => hold?.volumes.includes(name));
+  }
+
+  /** Throws if a workload of a volume could not start again with the setuid filter. */
+  async #checkUsers(name: string): Promise<void> {
+    const { manager, volumes } = this.#options;
+    for (const { spec } of manager.usersOf(name)) await volumes.checkFilter(spec.mounts, containmentOf(spec));
+  }
+
+  /** Restarts the workloads of a volume if one of them has started before root's consent, and so without the setuid filter. */
+  async #restartUnfiltered(name: string): Promise<void> {
+    const { manager, volumes: { store } } = this.#options;
+    if (!(await store.get(name))?.isInPlace) await store.mark(name, "in-place", true);
+    const markedMs = (await Deno.stat(`${store.path(name)}/in-place`)).mtime!.getTime();
+    const started = manager.usersOf(name).filter(({ phase }) => phase === "running" || phase === "sleeping");
+    if (started.every(({ record }) => record.startedAtMs >= markedMs)) return;
+    await this.#checkUsers(name);
+    await manager.suspendUsers([name], `its volume "${name}" gets a folder in place`).finally(() =>
+      manager.resumeUsers([name])
+    );
+  }
+
+  /** Whether a habitual `docker compose up` must be kept from starting a second database on the live files. */
+  get #barsDocker(): boolean {
+    const dirs = [...helperEnvironment().PATH.split(":"), "/snap/bin"];
+    return ["docker", "dockerd"].some((name) => findProgram(name, dirs)) &&
+      !this.#options.allowlist.allowsDockerMounts();
+  }
+}
+
+/** Reports whether a cover still shows the folder at `source`, which a workload may have renamed or deleted. Touches no file. */
+function isCurrent(
+  cover: HostMount,
+  { source, table }: { source: string; table: readonly HostMount[] },
+): boolean {
+  const [{ device, root, path, options: [access] }] = mountsAt(source, table);
+  return cover.device === device && cover.root === join(root, relative(path, source)) &&
+    cover.options[0] === access;
+}

@@ -1,0 +1,73 @@
+import { RuntimeError } from "../lib/errors.ts";
+import { exists, ignoreMissing } from "../lib/files.ts";
+import { mountsAt } from "../volumes/mount_table.ts";
+import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
+import { follow } from "../volumes/node_paths.ts";
+import { locationOf, type PlacedFolder, type PlaceStore } from "./place_store.ts";
+
+const DOCKER_DIR = "/var/lib/docker";
+
+/** Root's consent to the places of one application. */
+export class PlaceConsent {
+  constructor(private readonly store: PlaceStore, private readonly application: string) {}
+
+  /** Returns why a real path cannot be in place; undefined if it can, or is. A missing folder can. */
+  async obstacle(path: string): Promise<string | undefined> {
+    const overlaps = (other: string) => isWithin(path, other) || isWithin(other, path);
+    const other = (await this.store.list()).find((each) => overlaps(locationOf(each)));
+    if (other?.application === this.application && locationOf(other) === path) return undefined;
+    if (other !== undefined) {
+      return `${locationOf(other)} is in place for the application ${other.application}`;
+    }
+    const reserved = [await Deno.realPath(this.store.dataDir), DOCKER_DIR].find(overlaps);
+    if (reserved !== undefined) return `it overlaps ${reserved}`;
+    if (isSystemPath(path)) return "it belongs to the system";
+    if ((await follow(path, [])).path !== path) return "its path has a symbolic link";
+    if ((await Deno.lstat(path).catch(ignoreMissing))?.isDirectory === false) return "it is not a folder";
+    if (!await exists("/dev/fuse")) return 'the machine lacks /dev/fuse; run "modprobe fuse"';
+    const inner = mountsAt(path).at(1);
+    return inner && `a file system is mounted at ${inner.path}`;
+  }
+
+  /**
+   * Stores the consent for these folders, all or none. With `isAsked`, this node becomes the application's home again. Returns a function
+   * that withdraws the new consents on which the agent has not acted. Throws `precondition`.
+   */
+  async give(folders: readonly PlacedFolder[], { isAsked = false } = {}): Promise<() => Promise<void>> {
+    const { store, application } = this;
+    const own = (await store.list()).filter((each) => each.application === application);
+    const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
+    await using added = new AsyncDisposableStack();
+    for (const { path, volume, subpath } of folders) {
+      const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
+      using _lock = await store.lock(id);
+      const known = await store.get(id);
+      const reason = known?.isPlaced &&
+          (known.volume !== volume || known.subpath !== subpath || locationOf(known) !== path)
+        ? `it shows volume "${known.volume}" at ${
+          locationOf(known)
+        }; end that first with "hypercore up --no-in-place"`
+        : isVolumeName(volume)
+        ? await this.obstacle(path)
+        : "the name of its volume is invalid";
+      if (reason !== undefined) {
+        throw new RuntimeError("precondition", `Cannot leave "${path}" in place: ${reason}`);
+      }
+      if (known?.isPlaced) continue;
+      await store.put({ id, application, path, volume, subpath, askedAtMs });
+      added.defer(() => this.#withdraw(id));
+    }
+    for (const { id } of isAsked ? own : []) {
+      using _lock = await store.lock(id);
+      const place = await store.get(id);
+      if (place !== undefined) await store.put({ ...place, askedAtMs });
+    }
+    const kept = added.move();
+    return () => kept.disposeAsync();
+  }
+
+  async #withdraw(id: string): Promise<void> {
+    using _lock = await this.store.lock(id);
+    if (!(await this.store.get(id))?.isPlaced) await this.store.remove(id);
+  }
+}

@@ -1,0 +1,40 @@
+/** Finds the mounts of places by the type of their failing mount, `fuse.ID`. Their paths change when a folder around them is renamed. */
+
+import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { runCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { type HostMount, mountId, parseMountTable, readMountTable } from "../volumes/mount_table.ts";
+import { locationOf, type Place, PLACE_PREFIX } from "./place_store.ts";
+
+const PROBE_TIMEOUT_MS = 30_000;
+
+/** Returns the failing mount of a place, and the mount that covers it, as far as they exist. */
+export function mountsOfPlace(
+  place: Place,
+  table = readMountTable(),
+): { failing?: HostMount; cover?: HostMount } {
+  const all = table.filter(({ type }) => type === `fuse.${place.id}`);
+  const failing = all.find(({ path }) => path === locationOf(place)) ?? all.at(0);
+  return { failing, cover: table.find(({ parentId }) => parentId === failing?.id) };
+}
+
+/** Returns the covers of a place, or of all. A bind mount of a folder around a place has a copy of its mounts. */
+export function coversIn(table: readonly HostMount[], placeId = PLACE_PREFIX): HostMount[] {
+  const failing = new Set(table.filter(({ type }) => type.startsWith(`fuse.${placeId}`)).map(({ id }) => id));
+  return table.filter(({ parentId }) => failing.has(parentId));
+}
+
+/** Reports whether a cover is unbindable also in a new mount namespace, where a container runtime binds. Some kernels drop the flag there. */
+export async function barsContainers(place: Place): Promise<boolean> {
+  const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];
+  const { stdout } = await runCommand({ program: "unshare", args, timeoutMs: PROBE_TIMEOUT_MS });
+  return mountsOfPlace(place, parseMountTable(stdout)).cover?.isUnbindable === true;
+}
+
+/** Opens the root of exactly this mount, without a request to its file system. Throws if its path leads elsewhere by now. */
+export function openMount({ id, path }: HostMount, trees: ForeignTrees): ForeignFile {
+  const opened = trees.openWithoutLinks(path);
+  if (mountId(opened.fd) === id) return opened;
+  opened[Symbol.dispose]();
+  throw new RuntimeError("unavailable", `Cannot open the mount at "${path}": another one has taken its path`);
+}

@@ -1,0 +1,213 @@
+/**
+ * Folders in place: a part of a volume is mounted at the path from which it came. Such a path has three layers: a bare, immutable folder,
+ * a mount on which every access fails, and, while this node has the volume, the cover with the live files. {@linkcode PlaceMounts} changes
+ * them, place_store.ts has root's consent, and ending.ts makes a plain folder again. agent/storage/places decides when to cover.
+ */
+
+import { basename, dirname } from "node:path";
+import { type ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { sleep } from "../lib/async.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { syncDirectory } from "../lib/files.ts";
+import { retry } from "../lib/retry.ts";
+import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
+import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mount_table.ts";
+import { nameWithTime } from "../volumes/names.ts";
+import { coversIn, mountsOfPlace, openMount } from "./covers.ts";
+import { type Entry, PlaceCalls } from "./place_calls.ts";
+import { locationOf, type Place, PlaceStore } from "./place_store.ts";
+import { programsIn, remainingWriters } from "./programs.ts";
+
+/** Name of the folders that keep originals. */
+const ORIGINALS = ".hypercore-originals";
+/** How long the programs of the machine may take to close their files. */
+const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
+
+/** The mounts of this machine's places. No method follows a symbolic link, in the path or in the volume. */
+export class PlaceMounts implements Disposable {
+  readonly calls = new PlaceCalls();
+  readonly trees = new ForeignTrees();
+  readonly volumes: VolumeStore;
+  readonly #dataDir: string;
+
+  constructor(dataDir: string) {
+    this.#dataDir = dataDir;
+    this.volumes = new VolumeStore(`${dataDir}/${VOLUMES_DIR}`);
+  }
+
+  /** Renames the original aside, and puts the failing mount at its path. Returns the place to store. Can be repeated after a crash. */
+  async take(place: Place): Promise<Place> {
+    using root = this.trees.openRoot("/");
+    using parent = root.openOrCreate(dirname(place.path));
+    const entry = { parent, name: basename(place.path) }, placed = { ...place, isPlaced: true };
+    const inner = mountsAt(place.path).at(1);
+    if (inner !== undefined) throw refusal(place, `a file system is mounted at ${inner.path}`);
+    if (readMountTable().some(({ path, type }) => path === place.path && type !== `fuse.${place.id}`)) {
+      this.block({ ...placed, isMountPoint: true });
+      return { ...placed, isMountPoint: true };
+    }
+    using originals = await this.openOriginals(parent);
+    const aside = {
+      parent: originals,
+      name: nameWithTime(`${place.id.slice(-6)}-${entry.name}`, place.askedAtMs),
+    };
+    if (mountsOfPlace(place).failing === undefined) await this.#swap(place, { entry, aside });
+    if (await originals.stat(aside.name) === undefined) return placed;
+    return { ...placed, original: `${await Deno.realPath(originals.path)}/${aside.name}` };
+  }
+
+  /** Sets up the failing mount of a place that was taken, unless it is there. */
+  block(place: Place): void {
+    if (mountsOfPlace(place).failing !== undefined) return;
+    using parent = this.trees.openWithoutLinks(dirname(locationOf(place)));
+    this.#block(place, { parent, name: basename(locationOf(place)) });
+  }
+
+  /** Removes all mounts of a place. The caller replaces the bare folder at once. */
+  unblock(place: Place): void {
+    this.uncover(place);
+    for (let failing; (failing = mountsOfPlace(place).failing);) this.#detach(failing);
+  }
+
+  /** Opens the files of a place in its volume. Throws if they are missing, or their image is not mounted. */
+  async openFiles(place: Place): Promise<ForeignFile> {
+    const { volume, subpath } = place, isImage = (await this.volumes.get(volume))?.isMirrored;
+    using opened = new DisposableStack();
+    const outer = opened.use(this.trees.openRoot(this.volumes.path(volume)));
+    let files = opened.use(this.trees.openRoot(this.volumes.dataPath(volume)));
+    if (isImage && mountId(files.fd) === mountId(outer.fd)) throw refusal(place, "its volume is not mounted");
+    for (const name of subpath.split("/").filter((each) => each !== "")) {
+      // This also caches the entry, so that the main thread does not wait for the volume.
+      if (!(await files.stat(name))?.isDirectory) {
+        throw refusal(place, `volume "${volume}" has no folder "${subpath}"`);
+      }
+      files = opened.use(files.open(name));
+    }
+    return files.open(".");
+  }
+
+  /** Mounts the result of {@linkcode openFiles} over the failing mount. */
+  cover(place: Place, files: ForeignFile): void {
+    this.block(place);
+    using failing = openMount(mountsOfPlace(place).failing!, this.trees);
+    this.calls.bind(files, failing);
+  }
+
+  /** Forbids or allows bind mounts of a cover, and of the folders in it. */
+  setUnbindable(cover: HostMount, isUnbindable: boolean): void {
+    if (cover.isUnbindable === isUnbindable) return;
+    using opened = openMount(cover, this.trees);
+    this.calls.setPropagation(opened, isUnbindable ? "unbindable" : "private");
+  }
+
+  /** Lets the path fail. Files that are open stay usable. */
+  uncover({ id }: Place): void {
+    for (let cover; (cover = coversIn(readMountTable(), id).at(0));) this.#detach(cover);
+  }
+
+  /**
+   * Lets the path fail, and makes sure that no program of the machine can write to its files any more, as the last pass of a copy needs.
+   * Throws `precondition` with the programs that keep files open for writing.
+   */
+  async seal(place: Place): Promise<void> {
+    await retry(async () => {
+      for (const cover of coversIn(readMountTable(), place.id)) {
+        using opened = openMount(cover, this.trees);
+        if (!this.calls.makeReadOnly(opened)) {
+          throw busy(place, await programsIn(cover.path, { isWriting: true }));
+        }
+      }
+      this.uncover(place);
+      using files = await this.openFiles(place).catch(() => undefined); // nobody writes to files that are not there
+      const writers = files === undefined ? [] : await remainingWriters(place.id, files);
+      if (writers.length > 0) throw busy(place, writers);
+    }, CLOSING);
+  }
+
+  /**
+   * Opens a folder of root to which the entries of `parent` can be renamed. It is as far from them as their file system allows, where
+   * Git, builds and backups of the project do not find it.
+   */
+  async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
+    const path = await Deno.realPath(parent.path), { dev } = await Deno.stat(parent.path);
+    for (const candidate of [await Deno.realPath(this.#dataDir), mountsAt(path)[0].path, path]) {
+      using outer = this.trees.openWithoutLinks(candidate);
+      if (mountId(outer.fd) !== mountId(parent.fd) || (await Deno.stat(outer.path)).dev !== dev) continue;
+      using originals = this.calls.openOrCreate({ parent: outer, name: ORIGINALS });
+      const { uid, mode } = await Deno.stat(originals.path);
+      if (uid !== 0 || (mode! & 0o077) !== 0) continue;
+      if (await originals.stat(".gitignore") === undefined) {
+        await Deno.writeTextFile(`${originals.path}/.gitignore`, "*\n", { createNew: true });
+      }
+      return originals.open(".");
+    }
+    throw new RuntimeError(
+      "precondition",
+      `Cannot use "${path}/${ORIGINALS}": others than root have access to it`,
+    );
+  }
+
+  [Symbol.dispose](): void {
+    this.calls[Symbol.dispose]();
+    this.trees[Symbol.dispose]();
+  }
+
+  /** Replaces the original by the failing mount. After a failure, the original is back. */
+  async #swap(place: Place, { entry, aside }: { entry: Entry; aside: Entry }): Promise<void> {
+    const found = await entry.parent.stat(entry.name);
+    if (found?.isDirectory === false) throw refusal(place, "it is not a folder");
+    const isRenamed = found !== undefined && await aside.parent.stat(aside.name) === undefined;
+    if (isRenamed) this.calls.rename(entry, aside);
+    try {
+      this.#block(place, entry);
+    } catch (error) {
+      if (isRenamed) this.calls.rename(aside, entry);
+      throw error;
+    }
+    for (const { parent } of [aside, entry]) await syncDirectory(parent.path);
+  }
+
+  #block({ id, application, isMountPoint }: Place, entry: Entry): void {
+    using bare = this.calls.openOrCreate(entry);
+    this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
+    if (!isMountPoint) this.calls.setImmutable(bare, true);
+    // The cover then comes and goes in the namespaces of services too.
+    using failing = entry.parent.open(entry.name);
+    this.calls.setPropagation(failing, "shared");
+  }
+
+  #detach(mount: HostMount): void {
+    using opened = openMount(mount, this.trees);
+    this.calls.detach(opened);
+  }
+}
+
+/** Sets up the failing mounts of a node after a boot, without its agent. Returns a sentence for each that it cannot. Can be repeated. */
+export async function blockPlaces(dataDir: string): Promise<string[]> {
+  const store = new PlaceStore(dataDir), problems: string[] = [];
+  using mounts = new PlaceMounts(dataDir);
+  for (const { id, path } of await store.list()) {
+    try {
+      using lock = await store.tryLock(id);
+      const place = lock && await store.get(id);
+      if (place?.isPlaced) mounts.block(place);
+    } catch (error) {
+      problems.push(`Cannot block "${path}": ${reasonOf(error)}`);
+    }
+  }
+  return problems;
+}
+
+function refusal({ path }: Place, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot show the live files at "${path}": ${reason}`);
+}
+
+function busy(place: Place, programs: readonly string[]): RuntimeError {
+  const who = programs.join(", ") || "a program of the machine";
+  return new RuntimeError(
+    "precondition",
+    `Cannot take the files away from "${
+      locationOf(place)
+    }": what ${who} still writes there would be lost; end that, and try again`,
+  );
+}

@@ -1,0 +1,145 @@
+import { constants } from "node:fs";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
+import { RuntimeError } from "../lib/errors.ts";
+
+const SYMBOLS = {
+  __errno_location: { parameters: [], result: "pointer" },
+  close: { parameters: ["i32"], result: "i32" },
+  ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
+  mkdirat: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  mount: { parameters: ["buffer", "buffer", "buffer", "u64", "buffer"], result: "i32" },
+  open: { parameters: ["buffer", "i32", "i32"], result: "i32" },
+  renameat: { parameters: ["i32", "buffer", "i32", "buffer"], result: "i32" },
+  syscall: { parameters: ["i64", "i64", "buffer", "i64", "buffer", "i64"], result: "i64" },
+  umount2: { parameters: ["buffer", "i32"], result: "i32" },
+  unlinkat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+} as const;
+
+const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
+const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, EBUSY, EEXIST] = [0o2000000, 0x200, 2, 16, 17];
+const [AT_EMPTY_PATH, OPEN_TREE_CLONE, MOVE_BETWEEN_DESCRIPTORS] = [0x1000n, 1n, 0x44n];
+/** mount(2) and mount_setattr(2) have the same values for these. */
+const [READ_ONLY, NOSUID_NODEV] = [1n, 6n];
+const PROPAGATIONS = { unbindable: 1n << 17n, private: 1n << 18n, shared: 1n << 20n };
+const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL] = [0x8008_6601n, 0x4008_6602n, 0x10];
+const NONE = new Uint8Array(1);
+
+/** A name in an opened directory. */
+export interface Entry {
+  parent: ForeignFile;
+  name: string;
+}
+
+/**
+ * The system calls for places. They take opened files, so no link or rename can redirect them. They are synchronous, so that a path shows
+ * the states between them only for an instant. Each throws `failed`.
+ */
+export class PlaceCalls implements Disposable {
+  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
+
+  /** Mounts a FUSE file system that has no server, so that every access fails with ENOTCONN. */
+  mountFailing(target: ForeignFile, { source, type }: { source: string; type: string }): void {
+    const { open, mount } = this.#library.symbols;
+    using fuse = this.#own("open /dev/fuse", open(cString("/dev/fuse"), constants.O_RDWR | O_CLOEXEC, 0));
+    const options = cString(`fd=${fuse.fd},rootmode=40000,user_id=0,group_id=0,allow_other`);
+    this.#check(
+      "mount FUSE",
+      mount(cString(source), cString(target.path), cString(type), NOSUID_NODEV, options),
+    );
+  }
+
+  /** Mounts one directory at another, with `nosuid,nodev` from the start. */
+  bind(source: ForeignFile, target: ForeignFile): void {
+    const { syscall } = this.#library.symbols, flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | BigInt(O_CLOEXEC);
+    using tree = this.#own("copy a mount", syscall(SYS_OPEN_TREE, BigInt(source.fd), NONE, flags, NONE, 0n));
+    this.#check(
+      "restrict a mount",
+      this.#setAttributes(tree, { set: NOSUID_NODEV, propagation: PROPAGATIONS.private }),
+    );
+    this.#check(
+      "attach a mount",
+      syscall(SYS_MOVE_MOUNT, BigInt(tree.fd), NONE, BigInt(target.fd), NONE, MOVE_BETWEEN_DESCRIPTORS),
+    );
+  }
+
+  setPropagation(mount: ForeignFile, kind: keyof typeof PROPAGATIONS): void {
+    this.#check(`make a mount ${kind}`, this.#setAttributes(mount, { propagation: PROPAGATIONS[kind] }));
+  }
+
+  /** Makes a mount read-only. Returns false if one of its files is open for writing. */
+  makeReadOnly(mount: ForeignFile): boolean {
+    return this.#check("make a mount read-only", this.#setAttributes(mount, { set: READ_ONLY }), EBUSY);
+  }
+
+  /** Unmounts, even if the mount is in use. */
+  detach(mount: ForeignFile): void {
+    this.#check("unmount", this.#library.symbols.umount2(cString(mount.path), MNT_DETACH));
+  }
+
+  /** Sets or clears the attribute of `chattr +i`, if the file system has it. */
+  setImmutable(directory: ForeignFile, isImmutable: boolean): void {
+    const { open, ioctl } = this.#library.symbols, flags = new Uint32Array(2);
+    using opened = this.#own(
+      "open a folder",
+      open(cString(directory.path), constants.O_DIRECTORY | O_CLOEXEC, 0),
+    );
+    if (ioctl(opened.fd, FS_IOC_GETFLAGS, flags) < 0) return;
+    flags[0] = isImmutable ? flags[0] | FS_IMMUTABLE_FL : flags[0] & ~FS_IMMUTABLE_FL;
+    ioctl(opened.fd, FS_IOC_SETFLAGS, flags);
+  }
+
+  /** Opens an entry. If it is missing, creates it as a directory that only root can enter. */
+  openOrCreate({ parent, name }: Entry): ForeignFile {
+    this.#check(`create "${name}"`, this.#library.symbols.mkdirat(parent.fd, cString(name), 0o700), EEXIST);
+    return parent.open(name);
+  }
+
+  /** Renames an entry. That replaces an empty directory. */
+  rename(from: Entry, to: Entry): void {
+    const { renameat } = this.#library.symbols;
+    this.#check(
+      `rename "${from.name}"`,
+      renameat(from.parent.fd, cString(from.name), to.parent.fd, cString(to.name)),
+    );
+  }
+
+  removeEmpty({ parent, name }: Entry): void {
+    this.#check(`remove "${name}"`, this.#library.symbols.unlinkat(parent.fd, cString(name), AT_REMOVEDIR));
+  }
+
+  [Symbol.dispose](): void {
+    this.#opened?.close();
+    this.#opened = undefined;
+  }
+
+  get #library() {
+    return this.#opened ??= openCLibrary(SYMBOLS);
+  }
+
+  #setAttributes({ fd }: { fd: number }, { set = 0n, propagation = 0n }): bigint {
+    const attributes = new Uint8Array(BigUint64Array.of(set, 0n, propagation, 0n).buffer);
+    return this.#library.symbols.syscall(
+      SYS_MOUNT_SETATTR,
+      BigInt(fd),
+      NONE,
+      AT_EMPTY_PATH,
+      attributes,
+      BigInt(attributes.length),
+    );
+  }
+
+  #own(action: string, result: number | bigint): { fd: number } & Disposable {
+    this.#check(action, result);
+    const fd = Number(result);
+    return { fd, [Symbol.dispose]: () => void this.#library.symbols.close(fd) };
+  }
+
+  /** Returns false for the error number `tolerated`, and throws for any other. */
+  #check(action: string, result: number | bigint, tolerated?: number): boolean {
+    if (result >= 0) return true;
+    const errno = errnoOf(this.#library);
+    if (errno === tolerated) return false;
+    throw new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
+  }
+}

@@ -1,0 +1,176 @@
+import assert from "node:assert/strict";
+import { makeStateDir } from "../../tests/support/state_dir.ts";
+import { until } from "../../tests/support/until.ts";
+import { WatchdogFence } from "../container/fence.ts";
+import { run } from "../mirror/context.ts";
+import { MIN_COPY_BYTES } from "../mirror/contract.ts";
+import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
+import { FULL_SPEED } from "../mirror/testing/store_node.ts";
+import { disarm } from "../volumes/setuid_files.ts";
+import { PlaceConsent } from "./consent.ts";
+import { barsContainers, mountsOfPlace } from "./covers.ts";
+import { PlaceEnding, type Remains } from "./ending.ts";
+import { blockPlaces, PlaceMounts } from "./mod.ts";
+import { PlaceStore } from "./place_store.ts";
+import { FAILS, OpenShell, shell } from "./testing.ts";
+
+/** A machine on a tmpfs, whose folder `site 1/data` is in place. `prepare` is a script that runs in that folder's parent before. */
+async function placedFolder(prepare = "") {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await makeStateDir("hc-place-"), (dir) => Deno.remove(dir));
+  await run(["mount", "-t", "tmpfs", "--make-private", "tmpfs", dir]);
+  stack.defer(() => run(["umount", "--lazy", dir]));
+  const path = `${dir}/site 1/data`,
+    store = new PlaceStore(`${dir}/agent`),
+    mounts = stack.use(new PlaceMounts(store.dataDir));
+  const volume = mounts.volumes.dataPath("site.files"), consent = new PlaceConsent(store, "site");
+  await shell(
+    `mkdir -p "$1" "$2/part"; cd "$1/.."; ${prepare}\necho old >"$1/photo"; echo live >"$2/part/photo"`,
+    path,
+    volume,
+  );
+  await consent.give([{ path, volume: "site.files", subpath: "part" }]);
+  const place = await store.put(await mounts.take((await store.list())[0]));
+  const cover = async () => {
+    using files = await mounts.openFiles(place);
+    mounts.cover(place, files);
+  };
+  const end = async (remains: Remains) => {
+    using ending = new PlaceEnding(store);
+    await ending.end(place.id, { remains, signal: new AbortController().signal });
+  };
+  const photo = () => shell('cat "$1/photo"', path);
+  return Object.assign(stack.move(), { dir, path, store, mounts, volume, consent, place, cover, end, photo });
+}
+
+Deno.test("a path in place is live or fails, and its original leaves the project", async () => {
+  await using site = await placedFolder();
+  const { dir, path, place, mounts, store, photo } = site;
+  assert.match(await photo(), FAILS);
+  assert.equal(await shell('ls -A "$1/site 1"; cat "$2/photo"', dir, place.original!), "data\nold");
+  assert.deepEqual(await mounts.take(place), place);
+  await site.cover();
+  assert.equal(await photo(), "live");
+  assert.deepEqual(mountsOfPlace(place).cover!.options.slice(0, 3), ["rw", "nosuid", "nodev"]);
+  mounts.setUnbindable(mountsOfPlace(place).cover!, true);
+  assert.match(await shell('mount --rbind "$1" "$2"', path, store.dataDir), /^mount: /);
+  const asRunc = await shell(
+    'unshare --mount --propagation=slave mount --rbind "$1" "$2"',
+    path,
+    store.dataDir,
+  );
+  assert.equal(await barsContainers(place), asRunc !== "");
+  // As after a boot.
+  mounts.unblock(place);
+  assert.match(await shell('touch "$1/new"', path), /not permitted/);
+  assert.deepEqual([await blockPlaces(store.dataDir), await blockPlaces(store.dataDir)], [[], []]);
+  assert.match(await photo(), FAILS);
+});
+
+Deno.test("a path in place follows no link, in the volume or in its parents", async () => {
+  await using site = await placedFolder();
+  const { dir, place, mounts, volume, store, consent } = site;
+  await shell('cd "$1"; mv "site 1" renamed; mkdir -p other/data; ln -s other "site 1"', dir);
+  await site.cover();
+  assert.equal(await shell('cd "$1"; cat renamed/data/photo; ls other/data', dir), "live");
+  mounts.unblock(place);
+  assert.equal((await blockPlaces(store.dataDir)).length, 1);
+  await shell('cd "$1"; mv part moved; ln -s moved part', volume);
+  await assert.rejects(site.cover, /has no folder "part"/);
+  assert.match((await consent.obstacle(`${dir}/site 1/more`))!, /symbolic link/);
+  assert.match((await consent.obstacle(`${place.path}/inner`))!, /is in place/);
+  assert.match((await consent.obstacle(volume))!, /overlaps/);
+});
+
+Deno.test("a path in place is sealed only once no program can write there", async () => {
+  await using site = await placedFolder();
+  const { path, place, mounts } = site;
+  await site.cover();
+  await using user = new OpenShell(), service = OpenShell.unshared("slave");
+  for (const each of [user, service]) await each.run(`cd '${path}'; exec 3>>log`);
+  await assert.rejects(mounts.seal(place), /what bash \(pid \d+\).* still writes there/);
+  assert.equal(await site.photo(), "live");
+  await user.run("exec 3>&-");
+  await assert.rejects(
+    mounts.seal(place),
+    new RegExp(`what bash \\(pid ${await service.run("echo $$")}\\) still`),
+  );
+  await service.run("exec 3>&-; cd /");
+  await mounts.seal(place);
+  assert.match(await user.run("touch late"), /Read-only/);
+  assert.match(await service.run(`ls '${path}'`), FAILS);
+  await site.cover();
+  assert.equal(await service.run(`cat '${path}/photo'`), "live");
+});
+
+Deno.test("a path in place ends with the live files, the original or nothing", async () => {
+  const cases: [Remains, RegExp, prepare?: string][] = [
+    ["files", /^live$/],
+    ["original", /^old$/],
+    ["nothing", /No such file/],
+    ["files", /^live$/, "mount -t tmpfs tmpfs data"],
+    ["original", /^old$/, "mount -t tmpfs tmpfs data"],
+  ];
+  for (const [remains, expected, prepare] of cases) {
+    await using site = await placedFolder(prepare);
+    await assert.rejects(site.end("files"), /not on this node now/);
+    await site.cover();
+    await shell('cd "$1"; chmod u+s photo; mknod null c 1 3', site.path);
+    await site.end(remains);
+    assert.match(await site.photo(), expected);
+    assert.equal(await shell('find "$1/site 1" -perm -u+s -o -type c', site.dir), "");
+    assert.deepEqual([await site.store.list(), mountsOfPlace(site.place).failing], [[], undefined]);
+  }
+});
+
+Deno.test("a path in place loses setuid bits and devices, but not setgid folders", async () => {
+  await using site = await placedFolder();
+  await shell(
+    'cd "$1/part"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
+    site.volume,
+  );
+  await disarm(site.volume);
+  assert.equal(
+    await shell('cd "$1/part"; stat -c "%n %a" . *', site.volume),
+    ". 2775\nphoto 755\nwhiteout 0",
+  );
+});
+
+Deno.test("programs of the machine neither keep a mirror nor write to one that has left", async (t) => {
+  await using site = await placedFolder();
+  await using nodes = await copyNodes(2, { hasOwnDisks: false });
+  const [a, b] = nodes, { path, place, mounts } = site;
+  for (const node of nodes) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a });
+  await a.copy.holder.catchUp(b, FULL_SPEED);
+  const mount = async () => {
+    await a.mount([b]);
+    using files = mounts.trees.openRoot(a.data);
+    mounts.cover(place, files);
+  };
+  await mount();
+  await using user = new OpenShell(), other = OpenShell.unshared("private");
+
+  await t.step("a planned unmount is clean, and keeps what they have not synced", async () => {
+    for (const each of [user, other]) await each.run(`cd '${path}'; exec 3>>log; echo unsynced >&3`);
+    assert.equal(await a.copy.holder.unmount(), true);
+    for (const each of [user, other]) assert.match(await each.run("echo late >&3"), /Input\/output error/);
+    assert.match(await site.photo(), FAILS);
+    await a.assertEqualTo(b);
+    await mount();
+    assert.equal(await user.run(`cat '${path}/log'`), "unsynced\nunsynced");
+  });
+
+  await t.step("at the end of the lease, the watchdog lets the path and open files fail", async () => {
+    await user.run(`exec 4>>'${path}/log'`);
+    const fence = new WatchdogFence({ stateDir: a.site.dir, containerdNamespace: "unused" });
+    await using _ = { [Symbol.asyncDispose]: () => fence.set(new Map()) };
+    await b.kill("export", "SIGSTOP");
+    await fence.set(new Map([[place.id, [{ atMs: 0, heartbeat: { copyId: a.id, leaseMs: 1_000 } }]]]));
+    await until("it is uncovered", () => mountsOfPlace(place).cover === undefined);
+    assert.match(await site.photo(), FAILS);
+    await until(
+      "the open file fails",
+      async () => /Input\/output error/.test(await user.run("echo late >&4")),
+    );
+  });
+});

@@ -1,0 +1,126 @@
+/** What the programs of a machine see of a folder in place, whatever happens to its volume: a part of `deno task mirrors`. */
+import assert from "node:assert/strict";
+import { RootAccess } from "../../../agent/node/root_access.ts";
+import { FAILS, OpenShell, shell } from "../../../runtime/places/testing.ts";
+import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
+import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
+import { BASE_IMAGE, loadBaseImage } from "../../faults/confirmed_writes.ts";
+
+const VOLUME = "site.files";
+const COMPOSE = `name: site
+services:
+  web:
+    image: ${BASE_IMAGE}
+    command: [sh, -c, "trap exit TERM; while :; do sleep 0.2; done"]
+    restart: always
+    volumes: [{ type: volume, source: files, target: /data, volume: { subpath: part } }]
+volumes: { files: {} }
+`;
+
+Deno.test("a folder in place is live or fails, and loses no write of its machine", async (t) => {
+  await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
+  const { agents, lan } = cluster,
+    [home] = agents,
+    path = `${home.dir}/srv/data`,
+    file = `${home.dir}/compose.yaml`;
+  await using _mutable = { [Symbol.asyncDispose]: async () => void await shell('chattr -i "$1"', path) };
+  await using user = new OpenShell((options) => home.host.spawn("bash", [], options));
+  const inside = async (script: string) => {
+    const { out, err } = await home.cli(["exec", "site/web", "--", "sh", "-c", `cd /data; ${script}`]);
+    return (out + err).trim();
+  };
+  const notes = () => user.run(`xargs <${path}/notes`);
+  const untilNotes = (text: string) =>
+    cluster.until(`the path has "${text}"`, async () => await notes() === text);
+  const untilFails = () => cluster.until("the path fails", async () => FAILS.test(await notes()));
+  const assertFiltered = async () => assert.match(await inside("busybox chmod u+s notes"), /not permitted/);
+  const move = (to: string) => home.ok("move", "site/web", "--to", to, "--min-uptime", "1s");
+  const armed = () => user.run(`find ${path} -perm -u+s -o -type c`);
+  await shell('mkdir -p "$1"; echo old >"$1/notes"', path);
+  await Deno.writeTextFile(file, COMPOSE);
+  await loadBaseImage(home);
+  await home.ok("up", "--detach", "--yes", "--file", file);
+  if ((await home.list())[0].node !== home.name) await move(home.name);
+
+  await step(
+    t,
+    "root's consent shows the live files, with their owners and without setuid bits",
+    async () => {
+      await inside("echo 1 >notes; busybox chown 33:33 notes; busybox chmod u+s notes");
+      await new RootAccess(home.dataDir, "site").allowInPlace([{ path, volume: VOLUME, subpath: "part" }]);
+      const { text } = await home.call("hypercore.v1.PlaceService/Settle", { application: "site" });
+      assert.equal(JSON.parse(text).places[0].state, "live", text);
+      assert.equal(await user.run(`stat -c '%u:%g %a' ${path}/notes`), "33:33 644");
+      await cluster.until("it runs again", async () => await inside("cat notes") === "1");
+      await assertFiltered();
+      await shell('echo >"$1"; chmod 4755 "$1"', `${home.dir}/tool`);
+      await home.ok("cp", `${home.dir}/tool`, "site/web:/data/");
+      assert.equal(await armed(), "");
+    },
+  );
+
+  await step(t, "a plain volume leaves only once no file is open for writing", async () => {
+    await user.run(`cd ${path}; exec 3>>notes; echo 2 >&3`);
+    await assert.rejects(move("n2"), /what bash \(pid \d+\) still writes there/);
+    await user.run("exec 3>&-");
+    await move("n2");
+    assert.match(await notes(), FAILS);
+    assert.notEqual(await user.run("echo late >>notes"), "");
+    await assertFiltered();
+    await move(home.name);
+    await untilNotes("1 2");
+  });
+
+  const restore = async () => {
+    await user.run(`chmod u+s ${path}/tool; mknod ${path}/null c 1 3`);
+    await home.ok("backup", "site");
+    await user.run(`echo mistake >>${path}/notes`);
+    await home.ok("restore", "site", "--yes");
+    await untilNotes("1 2");
+    assert.equal(await armed(), "");
+  };
+  await step(t, "a restore brings no setuid file or device", restore);
+
+  await step(t, "the path follows a conversion to a mirror, and its restore", async () => {
+    await home.ok("volume", "set", VOLUME, "--copies", "2");
+    await untilNotes("1 2");
+    await restore();
+  });
+
+  await step(t, "an open file blocks neither the move of a mirror nor its return", async () => {
+    const [, mirror] = await untilInSync(cluster, { name: VOLUME, count: 2 });
+    await user.run(`cd ${path}; exec 3>>notes; echo 3 >&3`);
+    await move(mirror.name);
+    assert.match(await notes(), FAILS);
+    assert.match(await user.run("echo late >&3"), /Input\/output error/);
+    await assertFiltered();
+    await move(home.name);
+    await untilNotes("1 2 3");
+    assert.doesNotMatch(await Deno.readTextFile(home.logFile), /not unmounted cleanly/);
+  });
+
+  await step(t, "the path outlasts the application and the agent", async () => {
+    await untilInSync(cluster, { name: VOLUME, count: 2 });
+    await user.run(`exec 3>>${path}/notes`);
+    await home.ok("down", "--volumes", "--yes", "--file", file);
+    await home.end("SIGKILL");
+    await home.run();
+    assert.equal(await user.run(`echo 4 >&3; sync ${path}/notes`), "");
+    assert.equal(await notes(), "1 2 3 4");
+  });
+
+  await step(t, "without an agent or a workload, the path fails when the lease ends", async () => {
+    await home.end("SIGKILL");
+    await lan.cut([0], [1, 2]);
+    await untilFails();
+    await cluster.until("the open file fails", async () => await user.run("echo late >&3") !== "");
+    await lan.heal();
+    await home.run();
+    await untilNotes("1 2 3 4");
+  });
+
+  await step(t, "the path follows a conversion to a plain volume", async () => {
+    await home.ok("volume", "set", VOLUME, "--copies", "1");
+    await untilNotes("1 2 3 4");
+  });
+});
