@@ -307,7 +307,7 @@ export class FrontEnd {
 
   /** Adds an overlay that stays empty. QEMU refuses an NBD export beside a writable FUSE export, but not one of an overlay. */
   async #addOverlay(monitor: Monitor): Promise<void> {
-    const file = { driver: "file", filename: `${this.daemon.dir}/overlay` };
+    const file = { driver: "file", filename: `${this.daemon.dir}/overlay`, cache: { "no-flush": true } };
     await Deno.writeFile(file.filename, new Uint8Array());
     await formatOverlay(monitor, { file, sizeBytes: MAX_COPY_BYTES + TRAILER_BYTES });
     await monitor.execute("blockdev-add", { driver: "qcow2", "node-name": OVERLAY, file, backing: NODE });

@@ -66,7 +66,9 @@ export async function shortenQueue(name: string, mode: LoopMode): Promise<void> 
   };
   for (const [setting, value] of Object.entries(settings)) {
     const path = `/sys/block/${name}/queue/${setting}`;
-    if (existsSync(path)) await Deno.writeTextFile(path, String(value));
+    // Each write freezes the queue, which is slow, even if it names the scheduler that is selected already.
+    if (!existsSync(path) || (await Deno.readTextFile(path)).includes(`[${value}]`)) continue;
+    await Deno.writeTextFile(path, String(value));
   }
 }
 
