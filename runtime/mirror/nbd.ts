@@ -28,6 +28,8 @@ export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix",
  */
 export class NbdClient implements Disposable {
   readonly #connection: Deno.Conn;
+  /** Serves all small reads, because a slice of scattered blocks has thousands of replies. */
+  readonly #buffer = Buffer.alloc(RECEIVE_BYTES);
   /** Received, but not yet parsed. */
   #unread = Buffer.alloc(0);
 
@@ -167,7 +169,7 @@ export class NbdClient implements Disposable {
 
   async #read(bytes: number): Promise<Buffer> {
     while (this.#unread.length < bytes) {
-      const buffer = Buffer.alloc(Math.max(bytes, RECEIVE_BYTES));
+      const buffer = bytes > RECEIVE_BYTES ? Buffer.alloc(bytes) : this.#buffer;
       const length = await this.#connection.read(buffer);
       if (length === null) throw failure("it has closed the connection");
       this.#unread = Buffer.concat([this.#unread, buffer.subarray(0, length)]);
@@ -184,7 +186,7 @@ function encodeRequest(command: number, { cookie = 0, offset = 0, bytes = 0 }): 
 
 /** Encodes numbers with 32 bits each. */
 function words(...values: number[]): Buffer {
-  const buffer = Buffer.alloc(4 * values.length);
+  const buffer = Buffer.allocUnsafe(4 * values.length);
   values.forEach((value, index) => buffer.writeUInt32BE(value, 4 * index));
   return buffer;
 }

@@ -13,8 +13,17 @@ export const MONITOR_OPTIONS: readonly DaemonOption[] = [
   ["monitor", "chardev=qmp"],
 ];
 
+/** A job has reached a status. `atMs` is the daemon's Unix time. */
+export interface JobEvent {
+  id: string;
+  status: string;
+  atMs: number;
+}
+
 /** A session of the QEMU Machine Protocol. A daemon accepts one at a time; it is unusable after a timeout. */
 export class Monitor implements Disposable {
+  /** Those that this session has read so far. */
+  readonly jobEvents: JobEvent[] = [];
   readonly #connection: Deno.Conn;
   readonly #signal: AbortSignal;
   #unread = "";
@@ -45,7 +54,7 @@ export class Monitor implements Disposable {
       new TextEncoder().encode(JSON.stringify({ execute: command, arguments: args, id })),
     );
     for (;;) {
-      const message = JSON.parse(await untilAborted(this.#line(), scope.signal));
+      const message = await this.#receive(scope.signal);
       if (message.id !== id) continue; // the greeting, or an event
       if (message.error === undefined) return message.return;
       throw new RuntimeError("failed", `Cannot run "${command}": ${message.error.desc}`);
@@ -56,9 +65,8 @@ export class Monitor implements Disposable {
   async awaitJob(id: string, timeoutMs: number): Promise<void> {
     using scope = new AbortScope([this.#signal], { timeoutMs });
     try {
-      for (;;) {
-        const { event, data } = JSON.parse(await untilAborted(this.#line(), scope.signal));
-        if (event === "JOB_STATUS_CHANGE" && data.id === id && data.status === "concluded") return;
+      while (!this.jobEvents.some((event) => event.id === id && event.status === "concluded")) {
+        await this.#receive(scope.signal);
       }
     } catch (error) {
       if (this.#signal.aborted || !scope.signal.aborted) throw error;
@@ -67,6 +75,15 @@ export class Monitor implements Disposable {
 
   [Symbol.dispose](): void {
     this.#connection.close();
+  }
+
+  async #receive(signal: AbortSignal) {
+    const message = JSON.parse(await untilAborted(this.#line(), signal));
+    if (message.event === "JOB_STATUS_CHANGE") {
+      const { seconds, microseconds } = message.timestamp;
+      this.jobEvents.push({ ...message.data, atMs: 1_000 * seconds + microseconds / 1_000 });
+    }
+    return message;
   }
 
   async #line(): Promise<string> {

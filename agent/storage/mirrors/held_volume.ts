@@ -51,6 +51,8 @@ export class HeldVolume {
   readonly #ended = new AbortController();
   /** Error of the latest iteration of each background loop, by the name of the loop. */
   readonly #failures = new Map<string, string>();
+  /** Ends the current pause of each background loop, by the name of the loop. */
+  readonly #wakers = new Map<string, () => void>();
   /** Why the volume must not be mounted now. */
   #blocked: string | undefined;
   /** Times of a monotonic clock, milliseconds. */
@@ -113,6 +115,12 @@ export class HeldVolume {
       this.#repeat("compare", { ...slow, work: () => this.#compareIfDue() }),
     ]);
     await repairs.settled();
+  }
+
+  /** Like `Repairs.complete`, but the repairs begin at once instead of at their next tick. */
+  completeCopies(signal?: AbortSignal): Promise<void> {
+    this.#wakers.get("repair")?.();
+    return this.repairs.complete({ signal });
   }
 
   /** Ends the supervision. The mount stays as it is. */
@@ -213,7 +221,8 @@ export class HeldVolume {
       retryMs === undefined
         ? nextTick(everyMs, signal)
         : sleep(this.#failures.has(loop) ? retryMs : everyMs, signal).then(() => true, () => false);
-    while (await pause()) {
+    const woken = () => new Promise<boolean>((resolve) => this.#wakers.set(loop, () => resolve(true)));
+    while (await Promise.race([pause(), woken()])) {
       try {
         if (this.isHeld) await work();
         this.#failures.delete(loop);

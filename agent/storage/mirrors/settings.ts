@@ -216,7 +216,7 @@ export class SettingsManager {
         for (const each of names) await this.#held.find(each)?.conversions.convert();
       });
       if (wanted > 1) {
-        await Promise.all(names.map((each) => this.#held.require(each).repairs.complete({ signal })));
+        await Promise.all(names.map((each) => this.#held.require(each).completeCopies(signal)));
       }
     }
     await setMinimums(names);

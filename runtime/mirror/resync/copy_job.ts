@@ -4,7 +4,7 @@ import type { Semaphore } from "../../lib/locks.ts";
 import { BLOCK_BYTES, type BlockRange } from "../contract.ts";
 import type { Daemon } from "../daemon.ts";
 import { NbdClient } from "../nbd.ts";
-import { deleteExports, describeNode, Monitor } from "../qmp.ts";
+import { deleteExports, describeNode, type JobEvent, Monitor } from "../qmp.ts";
 import { subtract } from "./block_ranges.ts";
 import type { Slice } from "./transfer.ts";
 
@@ -49,6 +49,8 @@ export class CopyJob {
   readonly #branch: string;
   /** Name of the node by which zeros bypass the job, and of its bitmap; set by {@linkcode attach}. */
   #bypass: string | undefined;
+  /** Events of the latest job. Those between two sessions are missing. */
+  #events: JobEvent[] = [];
 
   /** The jobs of a daemon share `turn`, because it accepts one monitor at a time. All calls reject when `signal` aborts. */
   constructor(
@@ -112,13 +114,16 @@ export class CopyJob {
   }
 
   /** See `Channel.copy`. Throws `exhausted` or `failed` after an error of a node. */
-  async copy({ ranges, ...limits }: Slice): Promise<boolean> {
+  async copy({ ranges, ...limits }: Slice): Promise<number | undefined> {
+    let busyMs = 0;
     while (ranges.length > 0) {
-      if (!await this.#run({ ranges, ...limits })) return false;
+      const startedMs = performance.now();
+      if (!await this.#run({ ranges, ...limits })) return undefined;
+      busyMs += runningMs(this.#events) ?? performance.now() - startedMs;
       // The job may have put old data over zeros that have bypassed it.
       ranges = subtract(ranges, subtract(ranges, await this.#takeZeroed()));
     }
-    return true;
+    return busyMs;
   }
 
   /** Removes whatever the daemon has of this job and its nodes. */
@@ -143,6 +148,7 @@ export class CopyJob {
   }
 
   async #run({ ranges, windowBlocks, limitMs }: Slice): Promise<boolean> {
+    this.#events = [];
     using client = await NbdClient.open(this.#daemon, { name: this.#marks, signal: this.#signal });
     await untilAborted(client.discard(ranges), this.#signal);
     await this.#session(async (monitor) => {
@@ -161,6 +167,7 @@ export class CopyJob {
         "auto-dismiss": false,
         "x-perf": { "max-workers": Math.min(windowBlocks, WORKERS), "max-chunk": chunkBlocks * BLOCK_BYTES },
       });
+      await monitor.awaitJob(node, TURN_MS);
     });
     const job = await this.#finish(limitMs);
     if (job?.error === undefined) return job !== undefined;
@@ -214,9 +221,20 @@ export class CopyJob {
   #session<T>(work: (monitor: Monitor) => Promise<T>): Promise<T> {
     return this.#turn.run(async () => {
       using monitor = await Monitor.open(this.#daemon, this.#signal);
-      return await work(monitor);
+      const result = await work(monitor);
+      this.#events.push(...monitor.jobEvents.filter(({ id }) => id === this.name));
+      return result;
     }, this.#signal);
   }
+}
+
+/**
+ * Returns the time for which a job has moved blocks, if its events tell that. Before and after it, QEMU waits for the workload's pending
+ * requests, which takes seconds on a busy disk.
+ */
+function runningMs(events: readonly JobEvent[]): number | undefined {
+  const [began, ended] = ["running", "waiting"].map((name) => events.find(({ status }) => status === name));
+  return began && ended && ended.atMs > began.atMs ? ended.atMs - began.atMs : undefined;
 }
 
 function addExport(monitor: Monitor, node: string): Promise<void> {

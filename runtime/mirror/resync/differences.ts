@@ -18,7 +18,7 @@ export async function findDifferences(
   let totalBytes = options.dataBytes ?? BLOCK_BYTES * await options.image.dataBlocks();
   let seenBytes = 0, differingBytes = 0;
   for await (const part of compareParts(peer, { ...options, skipsHoles: true })) {
-    const { blocks, differing, ownHoles, peerHoles } = part;
+    const { blocks, differing, ownHoles, peerHoles, readCount } = part;
     const [freed, missing] = options.isReceiving ? [peerHoles, ownHoles] : [ownHoles, peerHoles];
     const data = rangesOf([...differing, ...missing].sort((a, b) => a - b));
     extents.data.push(...data);
@@ -28,7 +28,9 @@ export async function findDifferences(
     totalBytes = Math.max(totalBytes, seenBytes);
     // The rest is assumed to differ as much as what has been compared.
     const leftBytes = totalBytes * differingBytes / Math.max(1, seenBytes);
-    await options.onProgress?.({ doneBytes: seenBytes - differingBytes, totalBytes, leftBytes });
+    const progress = { doneBytes: seenBytes - differingBytes, totalBytes, leftBytes };
+    // A report may wait for the turn on disk and link. A new copy reads nothing, so it can get ready while another one is sent.
+    if (readCount > 0) await options.onProgress?.(progress);
     await pace(0);
   }
   return { extents, comparedBytes: totalBytes };

@@ -72,6 +72,14 @@ Deno.test("a transfer fills a long link, but builds no queue on a slow one", asy
   assert.equal(await lastWindow({ roundTripMs: 1, blockMs: () => 60 }), 1, "9 Mbit/s");
 });
 
+Deno.test("a transfer reaches its full window within 8 MiB, also if a busy disk delays each start", async () => {
+  for (const setupMs of [0, 2_000]) {
+    const slices = await slicesOf({ roundTripMs: 20, blockMs: () => 0.3, setupMs });
+    const small = slices.filter(({ windowBlocks }) => windowBlocks < 192).flatMap(({ ranges }) => ranges);
+    assert.ok(countBlocks(small) * BLOCK_BYTES <= 8 << 20);
+  }
+});
+
 Deno.test("a slice that a slower link delays is repeated in small parts", async () => {
   const slices = await slicesOf({ roundTripMs: 1, blockMs: (first) => first < 500 ? 0.1 : 10 });
   assert.equal(countBlocks(slices.flatMap(({ ranges }) => ranges)), DATA.count + HOLE.count);
@@ -80,20 +88,22 @@ Deno.test("a slice that a slower link delays is repeated in small parts", async 
 
 interface Link {
   roundTripMs: number;
+  /** Time that each slice takes before its blocks move. */
+  setupMs?: number;
   /** Returns the time that each block of a slice takes. */
   blockMs(first: number): number;
 }
 
 /** Returns the slices that a transfer has completed. */
-async function slicesOf({ roundTripMs, blockMs }: Link): Promise<Slice[]> {
+async function slicesOf({ roundTripMs, blockMs, setupMs = 0 }: Link): Promise<Slice[]> {
   using time = new FakeTime();
   const slices: Slice[] = [];
   const copy = async (slice: Slice) => {
     const { ranges, windowBlocks, limitMs } = slice;
     const neededMs = countBlocks(ranges) * Math.max(blockMs(ranges[0].first), roundTripMs / windowBlocks);
-    await sleep(Math.min(neededMs, limitMs));
+    await sleep(setupMs + Math.min(neededMs, limitMs));
     if (neededMs <= limitMs) slices.push(slice);
-    return neededMs <= limitMs;
+    return neededMs <= limitMs ? neededMs : undefined;
   };
   const channel = fake<Channel>({ roundTripMs, copy, flush: () => Promise.resolve() });
   await time.run(transfer(channel, { data: [DATA], holes: [HOLE] }, FULL_SPEED), { stepMs: 10_000 });

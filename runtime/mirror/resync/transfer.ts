@@ -12,8 +12,8 @@ import { countBlocks, takeBlocks } from "./block_ranges.ts";
 
 /** Number of blocks in flight at first, and at most. */
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
-/** Size of a slice, in windows. */
-const SLICE_WINDOWS = 12;
+/** Size of a slice, in windows, and of one that only probes whether the link can carry more. */
+const [SLICE_WINDOWS, PROBE_WINDOWS] = [12, 3];
 /** A window that is too small by the first factor has limited the rate itself. The link is then assumed to be faster by the second. */
 const [FAR_TOO_SMALL, PROBING_GAIN] = [1.5, 2.5];
 /** Largest factor by which the window grows from one slice to the next. */
@@ -30,8 +30,8 @@ const PAUSE_MS = 100;
 /** Moves blocks between this node's copy and a peer's. Zeros become holes. Failures of the peer are `PeerError`s. */
 export interface Channel {
   readonly roundTripMs: number;
-  /** Copies blocks. Returns false if it has given up after `limitMs`. */
-  copy(slice: Slice): Promise<boolean>;
+  /** Copies blocks. Returns the milliseconds for which they were under way; undefined if it has given up after `limitMs`. */
+  copy(slice: Slice): Promise<number | undefined>;
   /** Makes all that was copied durable, and proves that the peer still has the same export. */
   flush(): Promise<void>;
   /** Flushes, and then gives the receiving copy a stamp, durably. */
@@ -76,8 +76,9 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
     for await (const { bytes, left } of copySlices(channel, extents, options)) {
       leftBytes -= bytes;
       unflushedBytes += bytes;
-      // The disk writes some slices while the link carries the next ones.
-      if (!isFlushing || unflushedBytes > MAX_UNFLUSHED_BYTES) {
+      // The disk writes some slices while the link carries the next ones. The caller flushes the last one.
+      const isLast = left.data.length + left.holes.length === 0;
+      if (!isLast && (!isFlushing || unflushedBytes > MAX_UNFLUSHED_BYTES)) {
         await flushed;
         [isFlushing, unflushedBytes] = [true, 0];
         flushed = channel.flush().then(() => options.afterFlush?.(left)).finally(() => isFlushing = false);
@@ -101,18 +102,19 @@ async function* copySlices(
   const overrunMs = Math.max(MIN_OVERRUN_MS, OVERRUN * SLICE_WINDOWS * windowMs);
   for (const kind of ["holes", "data"] as const) {
     const maxBlocks = kind === "data" ? Math.ceil(bytesPerSecond / BLOCK_BYTES) : Infinity;
-    for (let windowBlocks = FIRST_WINDOW; left[kind].length > 0;) {
-      const [ranges, rest] = takeBlocks(left[kind], Math.min(SLICE_WINDOWS * windowBlocks, maxBlocks));
-      const limitMs = windowBlocks > FIRST_WINDOW ? overrunMs : Infinity, startedMs = performance.now();
-      if (!await channel.copy({ ranges, windowBlocks, limitMs })) {
+    for (let windowBlocks = FIRST_WINDOW, windows = PROBE_WINDOWS; left[kind].length > 0;) {
+      const [ranges, rest] = takeBlocks(left[kind], Math.min(windows * windowBlocks, maxBlocks));
+      const limitMs = windowBlocks > FIRST_WINDOW ? overrunMs : Infinity;
+      const busyMs = await channel.copy({ ranges, windowBlocks, limitMs });
+      if (busyMs === undefined) {
         windowBlocks = FIRST_WINDOW;
         continue;
       }
-      const count = countBlocks(ranges),
-        fitting = Math.ceil(count * windowMs / (performance.now() - startedMs));
+      const count = countBlocks(ranges), fitting = Math.ceil(count * windowMs / busyMs);
       const isFarTooSmall = fitting > FAR_TOO_SMALL * windowBlocks + 1;
       const wanted = isFarTooSmall ? Math.ceil(PROBING_GAIN * fitting) : fitting;
       windowBlocks = Math.min(wanted, MAX_GROWTH * windowBlocks, MAX_WINDOW);
+      windows = isFarTooSmall && windowBlocks < MAX_WINDOW ? PROBE_WINDOWS : SLICE_WINDOWS;
       left = { ...left, [kind]: rest };
       yield { bytes: kind === "data" ? count * BLOCK_BYTES : 0, left };
     }

@@ -57,11 +57,12 @@ export class MemoryChannel implements Channel, AsyncDisposable {
     if (performance.now() - this.#silentSinceMs >= patienceMs) this.end();
   }
 
-  async copy({ ranges }: Slice): Promise<boolean> {
+  async copy({ ranges }: Slice): Promise<number> {
+    const startedMs = performance.now();
     await this.#step((source, target) => {
       for (const block of ranges.flatMap(blocksOf)) target.copyBlock(source, block);
     });
-    return true;
+    return performance.now() - startedMs;
   }
 
   flush(): Promise<void> {
