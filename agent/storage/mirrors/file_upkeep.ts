@@ -13,8 +13,6 @@ import type { RestoredImages } from "./restored_images.ts";
 const UPKEEP_MS = 2_000;
 /** Free space of the disk, beyond its reserve, below which a node with copies warns. */
 const LOW_DISK_BYTES = 2 ** 30;
-/** Time after a restore in which no large copy of its volume is deleted, milliseconds; and the least data of such a copy. */
-const [START_MS, LARGE_BYTES] = [20_000, 256 * 2 ** 20];
 
 /** Keeps the files of this node's copies in line with their registers, and warns before they fill the disk. Ends with the agent. */
 export async function keepFiles(
@@ -57,7 +55,6 @@ async function settle(
   if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
   const action = await actionFor(context, { file, value });
   if (action === "keep") return;
-  if (action === "delete" && await wouldDelayStart(context, { file, value })) return;
   if (action !== "delete" && await files.has(file.id)) {
     const createdAtMs = Date.now();
     const name = (action === "diverged" ? divergedName : nameWithTime)(value.name, createdAtMs);
@@ -78,17 +75,6 @@ async function settle(
     );
   }
   await files.remove(file.id);
-}
-
-/** Reports whether a deletion can wait, and would keep the disk busy while the workloads of a restored volume start. */
-async function wouldDelayStart(
-  { files }: MirrorContext,
-  { file, value }: { file: VolumeCopy; value: Register },
-): Promise<boolean> {
-  if (Math.abs(Date.now() - value.replacedUntilMs) > START_MS || !await files.has(file.id)) return false;
-  const { allocatedBytes } = await files.get(file.id).usage();
-  // With less room, another restore would be refused meanwhile.
-  return allocatedBytes >= LARGE_BYTES && await files.freeBytes() > allocatedBytes + LOW_DISK_BYTES;
 }
 
 /** Like {@linkcode actionForFile}, but also checks the copy's stamp for divergence. */
