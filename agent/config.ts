@@ -75,6 +75,8 @@ export interface AgentConfig {
   vm?: VmSettings;
   /** Interval between two proofs of a running workload, milliseconds. */
   proofIntervalMs: number;
+  /** Time for which this node must be well and in sync before applications return whose home it is, milliseconds. */
+  failbackMs: number;
   /** Mirrors of image registries, by registry host: base URLs that are tried before the registry. */
   registryMirrors: Readonly<Record<string, readonly string[]>>;
   /** Hosts of image registries that are accessed by plain HTTP, besides loopback. */

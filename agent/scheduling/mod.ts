@@ -29,7 +29,7 @@ import { requiredImages, secretUsers } from "./in_use.ts";
 import { logTag } from "./logs/log_tag.ts";
 import { openLogs } from "./logs/mod.ts";
 import { FailedStarts } from "./moves/failed_starts.ts";
-import { type Moves, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
+import { type Moves, openFailback, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
 
@@ -233,9 +233,30 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     manager,
     placement,
     apps,
+    homes: volumeRecords.homes,
     otherMembers: (replica) => apps.otherMembers(replica, volumeRecords),
     log,
     takeovers,
+  }));
+  const note = (text: string) => {
+    log.info("moves", { note: text });
+    cluster.events.emit(config.nodeName, { case: "note", value: text }, { isShared: true });
+  };
+  stack.add(openFailback({
+    nodeId: identity.nodeId,
+    afterMs: config.failbackMs,
+    core,
+    network,
+    locks,
+    recordSync: cluster.recordSync,
+    manager,
+    volumes,
+    volumeRecords,
+    apps,
+    local: placement.local,
+    mover: moves.mover,
+    note,
+    log,
   }));
   stack.add(
     new FailedStarts({
@@ -249,10 +270,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
       sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
       placer: placement.placer,
       apps,
-      note(text) {
-        log.info("moves", { note: text });
-        cluster.events.emit(config.nodeName, { case: "note", value: text }, { isShared: true });
-      },
+      note,
       log,
     }),
   );

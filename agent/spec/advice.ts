@@ -9,3 +9,9 @@ export function adviseNodeLost(names = "NODE"): string {
 export function adviseSnapshots(volume: string): string {
   return `run "hypercore volume set ${volume} --snapshots", which makes it a disk image and restarts its workloads`;
 }
+
+/** Returns the ways to end an application's folders in place on a node, which begin with "as root". */
+export function adviseEndOfHome(node: string): string {
+  return `as root in the project's folder on ${node}, run "hypercore up --no-in-place", which keeps the data in the cluster, ` +
+    `or "hypercore down --to-docker", which writes it into plain folders`;
+}

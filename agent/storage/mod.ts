@@ -35,8 +35,10 @@ import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
 import { Places, type PlacesOptions } from "./places/mod.ts";
 import { VolumeFailover } from "./volume_failover.ts";
+import { FolderSharers } from "./volumes/folder_sharers.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
+import { ReadFolders, type ReadFoldersOptions } from "./volumes/read_folders.ts";
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
 import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";
@@ -133,6 +135,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & ServiceGroups
       & ServiceDependencies
       & PlacesOptions["apps"]
+      & ReadFoldersOptions["apps"]
       & Pick<ClusterVolumesOptions, "convertedPaths">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
@@ -168,6 +171,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   const { apps, schedules } = desired;
   // Disposed after the backups, which use them, and before the node leaves.
   const volumes = stack.use(disk.volumes);
+  volumes.sharers = stack.use(new FolderSharers({ manager, homes: volumeRecords.homes, log }));
+  volumes.readFolders = stack.add(new ReadFolders({ nodeId, nodeName, records, core, manager, apps, log }));
   const sharedImages = stack.add(shareImages({
     config,
     nodeId,

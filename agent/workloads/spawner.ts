@@ -98,6 +98,7 @@ export async function checkAdmission(
   await checkSharing(context, request, spec.mounts);
   const chosen = await policies.choose(request);
   await Promise.all([checkMounts(context, spec), devices.check(spec)]);
+  await context.options.volumes.readFolders?.require(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
@@ -135,6 +136,7 @@ async function admit(
   await checkSharing(context, request, spec.mounts);
   await devices.check(spec);
   await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
+  await context.options.volumes.readFolders?.require(request);
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
@@ -240,6 +242,7 @@ async function createContainer(
 ): Promise<ContainerInfo> {
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
+  await volumes.readFolders?.note(record.request);
   const acquired = await volumes.acquire(spec.mounts, {
     application: owningApplication(spec),
     volumeCopies: record.request.volumeCopies,

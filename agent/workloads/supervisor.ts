@@ -7,7 +7,6 @@ import type { WorkloadContext } from "./context.ts";
 import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
-import { volumeNames } from "../spec/mounts.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
@@ -277,7 +276,9 @@ export class Supervisor {
   async #restart(workload: Workload): Promise<void> {
     const { closing, options: { engine, nowMs, observe } } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
-    if (volumeNames(workload.spec.mounts).length > 0 && !await this.#hasVolumes(workload)) return;
+    if (workload.spec.mounts.some(({ type }) => type !== "tmpfs") && !await this.#hasVolumes(workload)) {
+      return;
+    }
     workload.skipsBackoff = false;
     workload.enter("starting", workload.reason);
     const { record, isBooting } = workload;

@@ -1,3 +1,4 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import type { StoredVolume } from "../../runtime/volumes/mod.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
@@ -40,6 +41,8 @@ export interface VolumeProvider {
   /** Deletes a volume and its data. It must not be mounted. */
   remove(name: string): Promise<void>;
   readonly handover: VolumeHandover;
+  /** See `ReadFolders` in agent/storage/volumes/read_folders.ts. */
+  readonly readFolders?: Record<"require" | "note", (request: VmSpawnRequest) => Promise<void>>;
 }
 
 /** The step of a move at which volumes change their node. Implemented by `Handover` in agent/storage/volumes/handover.ts. */

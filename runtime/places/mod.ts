@@ -109,7 +109,7 @@ export class PlaceMounts implements Disposable {
    * Lets the path fail, and makes sure that no program of the machine can write to its files any more, as the last pass of a copy needs.
    * Throws `precondition` with the programs that keep files open for writing.
    */
-  async seal(place: Place): Promise<void> {
+  async seal(place: Place, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
       for (const cover of coversIn(readMountTable(), place.id)) {
         using opened = openMount(cover, this.trees);
@@ -118,6 +118,7 @@ export class PlaceMounts implements Disposable {
         }
       }
       this.uncover(place);
+      await stopContainers?.();
       using files = await this.openFiles(place).catch(() => undefined); // nobody writes to files that are not there
       const writers = files === undefined ? [] : await remainingWriters(place.id, files);
       if (writers.length > 0) throw busy(place, writers);

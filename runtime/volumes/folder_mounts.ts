@@ -16,6 +16,7 @@ import {
   setuidRefusal,
 } from "./node_paths.ts";
 import { inPlaceRefusal, isInPlace } from "./setuid_files.ts";
+import { needsPlace, partBehind, type PlaceMount, placeMounts } from "./place_mounts.ts";
 
 /** Options that the kernel does not let a user namespace clear. runc 1.1.5 fails unless they are repeated. */
 const LOCKED_OPTIONS = ["ro", "nodev", "noexec"];
@@ -24,7 +25,7 @@ export interface FolderMountsOptions {
   allowlist: Pick<Allowlist, "paths">;
   /** Directory of this node's volumes. */
   volumesDir: string;
-  calls: Pick<MountCalls, "mountCopy" | "disableSetuid">;
+  calls: Pick<MountCalls, "mountCopy" | "disableSetuid" | "bind" | "unmount">;
 }
 
 /**
@@ -155,6 +156,8 @@ export class FolderMounts implements Disposable {
       { path, access: mount.options.includes("ro") ? "ro" : "rw" },
       application,
     );
+    const places = placeMounts().filter((place) => needsPlace(path, place));
+    if (places.length > 0) return { copy: this.#mountWithPlaces(mount, { places, target }), hasSetuid: true };
     using outer = this.#trees.openWithoutLinks(folder);
     using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
@@ -164,6 +167,40 @@ export class FolderMounts implements Disposable {
       copy,
       hasSetuid: [table.find(({ id }) => id === outerId), tree[0], ...tree].some(honorsSetuidOrDevices),
     };
+  }
+
+  /** Mounts a path that is in a folder in place, or around some. Their mounts are unbindable, so the files come from their volumes. */
+  #mountWithPlaces(
+    given: SpecMount,
+    { places, target }: { places: readonly PlaceMount[]; target: string },
+  ): SpecMount {
+    const { calls } = this.#options, path = posix.resolve("/", given.source);
+    // The changes below must not reach the node.
+    const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
+    const outer = places.find((place) => isWithin(path, place.path));
+    using opened = outer ? this.#openLive(outer, path) : this.#trees.openWithoutLinks(path);
+    const { copy, tree } = this.#copy(mount, { opened, target });
+    using root = this.#trees.openRoot(target);
+    for (const [index, place] of outer ? [] : places.entries()) {
+      const subpath = posix.relative(path, place.path);
+      // The copy has the failing mount, whose owners no user namespace can translate, and perhaps its cover.
+      for (const _ of tree.filter((each) => each.path === `${tree[0].path}/${subpath}`)) {
+        using top = root.open(subpath);
+        calls.unmount(top.path);
+      }
+      using live = this.#openLive(place, place.path);
+      using point = root.open(subpath);
+      calls.bind(this.#copy(mount, { opened: live, target: `${target}-${index}` }).copy.source, point.path);
+    }
+    return copy;
+  }
+
+  /** Opens the live file at a path in a place, without following links. */
+  #openLive(place: PlaceMount, path: string): ForeignFile {
+    const volumesDir = Deno.realPathSync(this.#options.volumesDir);
+    const { dataPath, subpath } = partBehind(place, { table: readMountTable(), volumesDir });
+    using data = this.#trees.openRoot(dataPath);
+    return data.open(posix.join(subpath, posix.relative(place.path, path)));
   }
 
   /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */

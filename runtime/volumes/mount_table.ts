@@ -49,6 +49,11 @@ export function mountsAt(path: string, all: readonly HostMount[] = readMountTabl
   return [...above.slice(-1), ...table.filter((mount) => mount.path !== path && isWithin(mount.path, path))];
 }
 
+/** Reports whether a mount is the one that lies beneath a folder in place; see runtime/places/covers.ts. */
+export function isFailingMount({ type }: HostMount): boolean {
+  return type.startsWith("fuse.place_");
+}
+
 /** Returns a mount, followed by all mounts below it. */
 export function mountTree(table: readonly HostMount[], rootId: string): HostMount[] {
   const tree = table.filter(({ id }) => id === rootId);

@@ -5,8 +5,9 @@ import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowl
 import type { BindMount } from "../container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
-import { honorsSetuidOrDevices, mountsAt } from "./mount_table.ts";
+import { honorsSetuidOrDevices, isFailingMount, mountsAt } from "./mount_table.ts";
 import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
+import { awayError, needsPlace, placeMounts } from "./place_mounts.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;
@@ -143,7 +144,7 @@ export function needsOwners({ source, isReadOnly }: Source): boolean {
 /** Throws `precondition` if a container with a user namespace would write to a file system that cannot translate owners. */
 function checkOwners(mounts: readonly Source[]): void {
   for (const { source } of mounts.filter(needsOwners)) {
-    const other = mountsAt(source).find(({ type }) => UNMAPPABLE.test(type));
+    const other = mountsAt(source).find((mount) => UNMAPPABLE.test(mount.type) && !isFailingMount(mount));
     if (other === undefined) continue;
     const remedy = "make it readonly, or use --userns host (in Compose, userns_mode: host)";
     throw mountRefusal(
@@ -170,24 +171,35 @@ export function mountRefusal(source: string, reason: string, cause?: unknown): R
   return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, { cause });
 }
 
-/** Returns paths without their symbolic links, to compare them. One that cannot be resolved stays as it is. */
+/** Returns paths without their symbolic links, to compare them. What cannot be resolved stays as it is. */
 export async function realPaths(paths: readonly string[]): Promise<string[]> {
   const found = [];
-  for (const path of paths) found.push((await follow(path, []).catch(() => ({ path }))).path);
+  for (const path of paths) {
+    found.push((await follow(path, [], { isForComparison: true }).catch(() => ({ path }))).path);
+  }
   return found;
+}
+
+/** Throws `unavailable` if one of these paths is at, in or around a folder in place whose files are away. */
+export async function requireLiveFiles(paths: readonly string[]): Promise<void> {
+  const away = placeMounts().filter(({ cover }) => cover === undefined);
+  const sources = away.length > 0 ? await realPaths(paths) : [];
+  const place = away.find((each) => sources.some((source) => needsPlace(source, each)));
+  if (place !== undefined) throw awayError(place);
 }
 
 /** Resolves the symbolic links in a path, whose end may be missing. Throws `precondition` for a link in an allowed folder. */
 export async function follow(
   source: string,
   allowed: readonly AllowedPath[],
+  { isForComparison = false } = {},
 ): Promise<{ path: string; isMissing: boolean }> {
   const pending = posix.resolve("/", source).split("/");
   let path = "/", links = 0;
   while (pending.length > 0) {
     const next = posix.join(path, pending.shift()!);
     const info = await Deno.lstat(next).catch((error) => {
-      if (error instanceof Deno.errors.NotFound) return undefined;
+      if (error instanceof Deno.errors.NotFound || isForComparison) return undefined;
       const isFile = error instanceof Deno.errors.NotADirectory;
       throw mountRefusal(source, isFile ? `"${path}" is not a directory` : reasonOf(error), error);
     });

@@ -329,6 +329,7 @@ export const TEST_CONFIG: AgentConfig = {
   subnet: "192.168.127.0/24",
   registryMirrors: {},
   insecureRegistries: [],
+  failbackMs: 300_000,
   proofIntervalMs: 60_000,
   logMaxBytes: 1,
   diskReserve: 0.05,

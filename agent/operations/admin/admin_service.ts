@@ -46,7 +46,8 @@ const LEAVE_ANSWER_MS = 200;
 export interface AdminServiceOptions {
   membership: SerfMember;
   core: Pick<ClusterCore, "nodes">;
-  mover: Pick<Mover, "cordon" | "drain" | "move">;
+  mover: Pick<Mover, "cordon" | "drain">;
+  explicitMove: Mover["move"];
   events: Pick<ClusterEvents, "watch">;
   enrolled: EnrolledNodes;
   tunnel?: Pick<NodeTunnel, "pathTo" | "failure">;
@@ -158,7 +159,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
     drain: ({ node, minUptimeMs }, context) =>
       mover.drain(node, { minUptimeMs, signal: context.signal, by: clientName(context) }),
     move: ({ id, to, minUptimeMs }, context) =>
-      mover.move(id, { to, minUptimeMs, signal: context.signal, by: clientName(context) }),
+      options.explicitMove(id, { to, minUptimeMs, signal: context.signal, by: clientName(context) }),
     watchCluster: (_request, { signal }) => events.watch(signal),
   };
 }

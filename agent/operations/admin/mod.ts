@@ -44,6 +44,7 @@ export interface AdminOptions {
   manager: WorkloadManager;
   placement: Placement;
   mover: Mover;
+  explicitMove: Mover["move"];
   addresses: AdminServiceOptions["addresses"];
   tunnel: NodeTunnel | undefined;
   /** Returns the pin of the API's certificate if that is self-signed. */
@@ -92,6 +93,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
           membership,
           core,
           mover,
+          explicitMove: options.explicitMove,
           events,
           enrolled,
           revocation,

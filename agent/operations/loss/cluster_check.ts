@@ -16,6 +16,9 @@ import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
+import type { HomeRecords } from "../../storage/volumes/home_records.ts";
+import { formerHomeFinding, homeFindings } from "./core/home_findings.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -69,6 +72,8 @@ export interface ClusterCheckOptions extends ProbeOptions {
   snapshots: Snapshots;
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
+  appHomes: Pick<AppHomes, "of">;
+  homes: Pick<HomeRecords, "all" | "former">;
   core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
   fitness: RefusalsOptions["fitness"];
@@ -100,6 +105,7 @@ export class ClusterCheck {
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...problemsOf(snapshot),
+      ...this.#folderFindings(),
       ...entryFindings(snapshot, domains),
       ...omissions,
       ...sampling,
@@ -120,7 +126,8 @@ export class ClusterCheck {
       workload.id === name || workload.sourceRequest?.name === name
     );
     const down = downFindings(appStates.list(name), named);
-    if (workloads.length + down.length === 0 && !apps.names.has(name)) {
+    const folders = this.#folderFindings(name);
+    if (workloads.length + down.length + folders.length === 0 && !apps.names.has(name)) {
       throw new RuntimeError(
         "not-found",
         `Cannot check "${name.slice(0, 64)}": no application or workload has this name`,
@@ -151,6 +158,7 @@ export class ClusterCheck {
     return [
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
+      ...folders,
       ...firewalls.sort(compareFindings),
     ];
   }
@@ -173,6 +181,18 @@ export class ClusterCheck {
       }
     }
     return outageOf(snapshot);
+  }
+
+  /** Returns the findings about the folders in place of one application, or of all. */
+  #folderFindings(name?: string): Finding[] {
+    const { homes, appHomes } = this.#options;
+    const names = name === undefined ? homes.all().map(({ application }) => application) : [name];
+    return [
+      ...names.flatMap((each) => homeFindings(each, appHomes.of(each))),
+      ...homes.former().filter(({ application }) => application === (name ?? application)).map(
+        formerHomeFinding,
+      ),
+    ];
   }
 
   /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */

@@ -23,6 +23,8 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     nodeId: "another",
     snapshots: { take: () => scene, addBackups: () => Promise.resolve() },
     apps: { names: new Set() },
+    homes: { all: () => [], former: () => [] },
+    appHomes: { of: () => undefined },
     appStates: { list: () => [] },
     core: { list: () => [] },
     policies: { judges: () => () => Promise.resolve(judge) },

@@ -8,6 +8,7 @@ import { CheckRequestSchema, LossPeerService, LossService } from "../../../proto
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Revocation } from "../admin/revocation.ts";
+import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { NodeBackups } from "../../storage/backups/mod.ts";
@@ -53,6 +54,7 @@ export interface LossOptions {
   imageRecords: ImageRecords;
   apps: AppStore;
   appStates: AppStates;
+  appHomes: AppHomes;
   engine: ContainerEngine;
   images: Images;
   manager: WorkloadManager;
@@ -118,6 +120,8 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     snapshots,
     apps,
     appStates: options.appStates,
+    appHomes: options.appHomes,
+    homes: registers.records.homes,
     core,
     policies,
     fitness: options.placement.fitness,

@@ -12,6 +12,7 @@ import { parseImage } from "../../spec/mod.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
+import type { AppHomes } from "./app_homes.ts";
 import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
 import { convertEarly } from "./early_conversions.ts";
@@ -30,6 +31,7 @@ export interface AppServiceOptions {
   >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
+  homes: AppHomes;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   rollouts: RolloutSources;
@@ -45,7 +47,7 @@ export interface AppServiceOptions {
  * nodes.
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, backups, rollouts, suspensions, jobs } = options;
+  const { changes, adoption, states, homes, backups, rollouts, suspensions, jobs } = options;
   const follow = (name: string, change: Change, context: HandlerContext, named?: readonly string[]) => {
     const services = servicesToStart(change.plan, named);
     const starts = suspensions.start(name, { ...optionsOf(context), revision: change.revision, services });
@@ -91,9 +93,13 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       else yield* follow(application.name, change, context, services);
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
-    getFolders({ application }, context) {
+    async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
-      return changes.folders(application, optionsOf(context));
+      return {
+        ...await changes.folders(application, optionsOf(context)),
+        home: homes.of(application),
+        shared: scopeOf(context) === undefined ? homes.sharedWith(application) : [],
+      };
     },
     getProject({ application }) {
       checkAppName(application, `check out "${application.slice(0, 64)}"`);
@@ -177,7 +183,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     acknowledge: async ({ application }) => ({ volumes: await backups.acknowledge(application) }),
     list({ application }) {
-      const applications = states.list(application);
+      const applications = states.list(application).map((state) => ({
+        ...state,
+        home: homes.of(state.name),
+      }));
       if (application === "" || applications.length > 0) return { applications };
       const name = application.slice(0, 64);
       throw new RuntimeError("not-found", `Cannot find application "${name}": none has this name`);

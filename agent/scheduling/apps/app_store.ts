@@ -187,17 +187,26 @@ export class AppStore
 
   /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
   groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
-    if (!this.#groups.has(application)) {
-      const current = this.#current(application);
-      // A sealed revision may become readable without a change of its record.
-      if (current.length === 0) return { services: [], volumes: [], slotIds: [slotId] };
-      const all = this.revisions(application).map(({ value }) => value);
-      this.#groups.set(application, serviceGroups(application, { current, all }));
-    }
-    const group = this.#groups.get(application)!.find(({ services }) =>
+    const group = this.#groupsOf(application).find(({ services }) =>
       services.some(({ name }) => name === service)
     );
     return group ?? { services: [], volumes: [], slotIds: [slotId] };
+  }
+
+  /** Returns the group of an application's services that has a volume; undefined if none has. */
+  groupWith(application: string, volume: string): ServiceGroup | undefined {
+    return this.#groupsOf(application).find(({ volumes }) => volumes.includes(volume));
+  }
+
+  #groupsOf(application: string): readonly ServiceGroup[] {
+    if (!this.#groups.has(application)) {
+      const current = this.#current(application);
+      // A sealed revision may become readable without a change of its record.
+      if (current.length === 0) return [];
+      const all = this.revisions(application).map(({ value }) => value);
+      this.#groups.set(application, serviceGroups(application, { current, all }));
+    }
+    return this.#groups.get(application)!;
   }
 
   /** Reports whether the replica with this id should run, and no rollout decides about it. */

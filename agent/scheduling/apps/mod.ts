@@ -62,6 +62,7 @@ import { Adoption } from "./adoption.ts";
 import { AppBackups } from "./app_backups.ts";
 import { AppChanges } from "./app_changes.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
+import { AppHomes } from "./app_homes.ts";
 import { AppLocks } from "./app_locks.ts";
 import { appService } from "./app_service.ts";
 import { AppStates } from "./app_states.ts";
@@ -119,6 +120,7 @@ export interface Apps extends Feature {
   volumes: AppVolumes;
   urls: AppUrls;
   states: AppStates;
+  homes: AppHomes;
   imageUpdates: ImageUpdates;
 }
 
@@ -161,6 +163,7 @@ export function openApps(options: AppsOptions): Apps {
   });
   cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
   const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
+  const homes = new AppHomes({ store, core, volumeRecords });
   const appsView = new LiveAppsView({
     nodeId,
     config: config.cluster,
@@ -238,6 +241,7 @@ export function openApps(options: AppsOptions): Apps {
       nowMs,
     }),
     states: appStates,
+    homes,
     imageUpdates,
     backups: new AppBackups({
       nodeId,
@@ -305,6 +309,7 @@ export function openApps(options: AppsOptions): Apps {
     volumes: appVolumes,
     urls,
     states: appStates,
+    homes,
     imageUpdates,
     clientApis: [appApi(service)],
     recordKinds: { "app": describe, "app-revision": describe, "content": describe },

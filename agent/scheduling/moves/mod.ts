@@ -1,9 +1,10 @@
 /**
- * Moves of workloads to other nodes, with their volumes: move, drain, and the hand-over at a shutdown.
+ * Moves of workloads to other nodes, with their volumes: move, drain, the hand-over at a shutdown, and the return to a home.
  * mover.ts leads a move; volume_receiver.ts on the new node fetches the volumes from transfer_service.ts on the old one.
  * Transfers open before placement, which starts workloads with them, and moves after it.
  */
 
+import { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
@@ -15,11 +16,15 @@ import type { Adopters } from "../placement/local_node.ts";
 import type { Placement } from "../placement/mod.ts";
 import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import type { HomeRecords } from "../../storage/volumes/home_records.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ClusterMoves } from "./cluster_moves.ts";
+import { explicitMove } from "./explicit_moves.ts";
+import { Failback, type FailbackOptions } from "./failback.ts";
 import { handOver } from "./hand_over.ts";
+import { homeService, type HomeServiceOptions } from "./home_service.ts";
 import { Mover } from "./mover.ts";
 import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { StrandedWorkloads, type StrandedWorkloadsOptions } from "./stranded_workloads.ts";
@@ -91,6 +96,7 @@ export interface MovesOptions {
   manager: WorkloadManager;
   placement: Placement;
   apps: ServiceGroups & Adopters;
+  homes: HomeRecords;
   otherMembers: SetMovesOptions["otherMembers"];
   takeovers: StrandedWorkloadsOptions["takeovers"];
   log: Log;
@@ -100,13 +106,15 @@ export interface MovesOptions {
 export interface Moves extends Feature {
   operations: ClusterMoves;
   mover: Mover;
+  /** See {@linkcode explicitMove}. */
+  explicitMove: Mover["move"];
   /** Moves workloads to other nodes because this machine shuts down; see {@linkcode handOver}. */
   handOver(): Promise<void>;
 }
 
 /** Opens moves, drains and the hand-over. */
 export function openMoves(
-  { identity, cluster, network, manager, placement, apps, otherMembers, takeovers, log }: MovesOptions,
+  { identity, cluster, network, manager, placement, apps, homes, otherMembers, takeovers, log }: MovesOptions,
 ): Moves {
   const { nodeId } = identity;
   const { membership, core, view, states } = cluster;
@@ -142,6 +150,17 @@ export function openMoves(
     [Symbol.asyncDispose]: () => stranded[Symbol.asyncDispose](),
     operations,
     mover,
+    explicitMove: explicitMove(mover, { view, homes }),
     handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),
+  };
+}
+
+/** Brings volumes back whose home this node is, and sends others to theirs. */
+export function openFailback(options: FailbackOptions & HomeServiceOptions): Feature {
+  const failback = new Failback(options);
+  return {
+    start: () => failback.start(),
+    [Symbol.asyncDispose]: () => failback[Symbol.asyncDispose](),
+    peerApis: [peerApi(HomeService, { methods: homeService(options) })],
   };
 }

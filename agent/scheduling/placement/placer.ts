@@ -74,7 +74,7 @@ export interface PlacerOptions {
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   spreading: Pick<Spreading, "begin">;
-  volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "withCopies">;
+  volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "preferred">;
   apps: ServiceGroups;
   folders: Pick<FolderRecords, "uses" | "lock" | "add">;
   /** Throws if a new workload mounts a path whose data is in a volume now. Returns warnings. */
@@ -322,9 +322,7 @@ export class Placer {
     const allowed = await this.#withSources(request, { ...options, nodes: choice?.allowed ?? all });
     const tiers = choice
       ? [choice.preferred]
-      : options.dataFrom === undefined
-      ? []
-      : volumes.withCopies(request, all);
+      : volumes.preferred(request, all, { isMove: options.dataFrom !== undefined });
     const preferred = tiers.map((tier) => tier.filter((node) => allowed.includes(node))).filter((tier) =>
       tier.length > 0
     );

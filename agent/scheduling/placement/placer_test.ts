@@ -60,7 +60,10 @@ function scene(heard: number, answer = OFFER, offer?: { workloads: number }) {
         })),
     },
     apps: { groupOf: () => ({ services: [] }) },
-    volumes: { withData: <T>(_request: VmSpawnRequest, candidates: readonly T[]) => candidates },
+    volumes: {
+      withData: <T>(_request: VmSpawnRequest, candidates: readonly T[]) => candidates,
+      preferred: () => [],
+    },
     policies: { judge: (request: VmSpawnRequest) => Promise.resolve({ request }) },
     random: seededRandom(1),
   }));

@@ -11,7 +11,7 @@ import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
 export interface VolumeNodesOptions {
-  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers" | "homes">;
   view: Pick<ClusterView, "nodeName" | "withVolume">;
   apps: ServiceGroups;
 }
@@ -88,6 +88,17 @@ export class VolumeNodes {
     return [inSync, ...copiesOf(mirrored[0]).map((copy) => having(behind, [copy]))].filter((tier) =>
       tier.length > 0
     );
+  }
+
+  /** Returns the candidates to try first, in tiers. A home leads, unless a move would have to wait for its copy. */
+  preferred<N extends { id: string }>(
+    request: VmSpawnRequest,
+    candidates: readonly N[],
+    { isMove }: { isMove: boolean },
+  ): N[][] {
+    const found = this.#options.volumeRecords.homes.groupWith(requestedVolumes(request));
+    const home = found ? inSyncWith(having(candidates, [found.home]), this.#mirrored(request)) : [];
+    return [home, ...isMove ? this.withCopies(request, candidates) : []];
   }
 
   #mirrored(request: VmSpawnRequest): Register[] {

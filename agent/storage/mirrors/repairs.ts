@@ -23,7 +23,7 @@ const BYTES_PER_SECOND = 64 << 20;
 /** Rate limit of the data that a catch-up sends. Below it, the transfer adapts to the link. */
 export const CATCH_UP_BYTES_PER_SECOND = 256 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
-const REPLACE_MS = 600_000;
+export const REPLACE_MS = 600_000;
 /** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
 export const MOVE_PEER_MS = 120_000;
 /** First and longest delay after a failed repair, milliseconds. */
@@ -336,12 +336,24 @@ export class Repairs {
     ]
       .filter((id) => nodes.isLive(id));
     const leader = leaderOf(volumes, (id) => nodeIds.includes(id)) ?? value;
-    const group = fit.describe(key, { members, nodeIds });
+    const homeId = this.#homeId();
+    const group = fit.describe(key, { members, nodeIds: [...new Set(nodeIds.concat(homeId ?? []))] });
     const candidates = nodes.candidates(leader.name, {
       members,
       groupNodes: leader.id === value.id ? [] : nodesOf(leader),
     });
-    return { group, candidates: candidates.map((each) => fit.judge(group, each)) };
+    // A home that cannot run the workloads must not keep their only mirror.
+    const withHome = (each: Candidate) =>
+      each.id === homeId && !each.isUnfit ? { ...each, hasGroup: true } : each;
+    return { group, candidates: candidates.map((each) => withHome(fit.judge(group, each))) };
+  }
+
+  /** Returns the id of the volume's home, if that is another node which can have a mirror now. */
+  #homeId(): string | undefined {
+    const { registers, nodes, nodeId } = this.#context, { name, value } = this.#mount;
+    if (value.mirroring!.wanted < 2) return undefined;
+    const id = registers.records.homes.groupWith([name])?.home.nodeId;
+    return id !== undefined && id !== nodeId && nodes.canStore(id) ? id : undefined;
   }
 
   #placementView(): Omit<PlacementView, "candidates"> {

@@ -101,7 +101,9 @@ export class Places implements Feature, PlacedVolumes {
     using stack = new DisposableStack();
     stack.defer(() => this.#woken.abort());
     stack.use(this.#reconciler.ban(names));
-    for (const place of this.#known) if (names.includes(place.volume)) await this.#mounts.seal(place);
+    for (const place of this.#known.filter(({ volume }) => names.includes(volume))) {
+      await this.#mounts.seal(place, () => this.#options.volumes.sharers?.refresh());
+    }
     return stack.move();
   }
 

@@ -19,7 +19,7 @@ export interface ReconcilerOptions {
   store: PlaceStore;
   mounts: PlaceMounts;
   allowlist: Pick<Allowlist, "allowsDockerMounts">;
-  volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "checkFilter">;
+  volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "checkFilter" | "sharers">;
   homes: Pick<HomeRecords, "of">;
   manager: Pick<WorkloadManager, "list" | "usersOf" | "suspendUsers" | "resumeUsers">;
   apps: {

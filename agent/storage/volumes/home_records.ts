@@ -1,11 +1,13 @@
 import { create, equals, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import {
-  type Failback,
   type HomeFolderSchema,
+  type HomeGroup,
+  HomeGroupSchema,
   type HomeRecord,
   HomeRecordSchema,
 } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { ownerByName } from "../../../runtime/volumes/names.ts";
 import { DENIED_PREFIX, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 
@@ -51,9 +53,11 @@ export class HomeRecords {
 
   /** Returns the homes of all applications, also lost ones. */
   all(): Home[] {
-    return [...new Set(this.#ranked().map(({ application }) => application))].flatMap((name) =>
-      this.of(name) ?? []
-    );
+    return Array.from(
+      Map.groupBy(this.#ranked(), ({ application }) => application).values(),
+      ([best]) => best,
+    )
+      .filter(({ folders }) => folders.length > 0);
   }
 
   /** Returns the members that still have failing mounts of an application whose home they no longer are. */
@@ -65,9 +69,17 @@ export class HomeRecords {
 
   /** Returns the member on which a folder of one of these volumes is in place; undefined if there is none. */
   ofVolumes(names: readonly string[]): Home | undefined {
-    return names.map((name) => this.of(name.split(".")[0])).find((home) =>
+    return names.map((name) => this.of(ownerByName(name) ?? "")).find((home) =>
       home?.isLost === false && home.folders.some(({ volume }) => names.includes(volume))
     );
+  }
+
+  /** Like {@linkcode ofVolumes}, also for the volumes that move together with one that is in place. */
+  groupWith(names: readonly string[]): { home: Home; group: HomeGroup } | undefined {
+    return this.all().filter(({ isLost }) => !isLost).flatMap((home) =>
+      home.groups.map((group) => ({ home, group }))
+    )
+      .find(({ group }) => group.volumes.some((name) => names.includes(name)));
   }
 
   /** Returns the applications for which this node has a record. */
@@ -81,10 +93,13 @@ export class HomeRecords {
   publish(application: string, claim: HomeClaim): Promise<void> {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
-      if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank, failback: own.failback };
+      if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank, groups: own.groups };
       // A clock that was far ahead must not keep its node the home for good.
       const future = others.map(({ rank }) => rank + 1).filter((rank) => rank > Date.now());
-      return { ...asked, rank: Math.max(claim.askedAtMs, ...future) };
+      const groups = (this.of(application)?.groups ?? []).map(({ volumes }) =>
+        create(HomeGroupSchema, { volumes })
+      );
+      return { ...asked, groups, rank: Math.max(claim.askedAtMs, ...future) };
     });
   }
 
@@ -94,13 +109,13 @@ export class HomeRecords {
       if (own === undefined || !others.some(({ rank, folders }) => rank < own.rank && folders.length > 0)) {
         return;
       }
-      return { ...own, folders: [], failback: undefined };
+      return { ...own, folders: [], groups: [] };
     });
   }
 
   /** Stores the state of an application's return to this node. */
-  setFailback({ application, askedAtMs }: Home, failback: Failback): Promise<void> {
-    return this.#change(application, (own) => own?.askedAtMs === askedAtMs ? { ...own, failback } : own);
+  setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
+    return this.#change(application, (own) => own?.askedAtMs === askedAtMs ? { ...own, groups } : own);
   }
 
   /** Reports whether an operator has moved a volume away from its home since root last asked for that home. */

@@ -7,6 +7,7 @@ import {
   checkContainment,
   type Containment,
   findSources,
+  requireLiveFiles,
   resolveSources,
 } from "../../../runtime/volumes/node_paths.ts";
 import { isAnonymous, isReplacedName } from "../../../runtime/volumes/names.ts";
@@ -16,6 +17,8 @@ import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/vol
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
+import { boundPaths, type FolderSharers } from "./folder_sharers.ts";
+import type { ReadFolders } from "./read_folders.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
 import { createCopy, restoreNotice, Restores } from "./restores.ts";
@@ -55,6 +58,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   readonly store: VolumeStore;
   readonly copies: VolumeCopies;
   readonly operations: VolumeOperations;
+  /** Both are set once the node has its records. */
+  sharers: FolderSharers | undefined;
+  readFolders: ReadFolders | undefined;
   readonly #leases: Leases;
   readonly #options: NodeVolumesOptions;
 
@@ -213,6 +219,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
     const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));
+    await this.#requireLive(mounts);
     await requireAll(volumeNames(mounts));
     await requireAll(await this.#restOfGroup(mounts));
   }
@@ -247,6 +254,14 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await this.copies.require(name, { signal });
   }
 
+  /** Throws like {@linkcode requireLiveFiles}. */
+  async #requireLive(mounts: readonly ContainerMount[]): Promise<void> {
+    const paths = boundPaths(mounts);
+    if (paths.length === 0) return;
+    void this.sharers?.refresh();
+    await requireLiveFiles(paths);
+  }
+
   /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
   async #resolve(
     mounts: readonly ContainerMount[],
@@ -254,6 +269,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   ): Promise<ContainerMount[]> {
     const binds = mounts.filter((mount) => mount.type === "bind");
     if (binds.length === 0) return [...mounts];
+    await this.#requireLive(binds);
     return [
       ...mounts.filter(({ type }) => type !== "bind"),
       ...await resolveSources(binds, this.#options.allowlist.paths(application)),

@@ -39,7 +39,7 @@ import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import { VolumeExports, type VolumeExportsOptions } from "./volume_export.ts";
 import type { VolumeRecords } from "./volume_records.ts";
-import { adviseNodeLost } from "../../spec/advice.ts";
+import { adviseEndOfHome, adviseNodeLost } from "../../spec/advice.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;
@@ -63,7 +63,7 @@ export interface LocalVolumesOptions {
     NodeVolumes,
     "create" | "checkRoom" | "requireRoom" | "giveUp" | "restores" | "copies" | "operations" | "store"
   >;
-  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers" | "homes">;
 }
 
 /** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
@@ -106,6 +106,15 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     async remove({ name, lost }) {
       const volume = (await manager.volumes()).find((each) => each.name === name);
       if (volume === undefined) throw notFound(name);
+      const home = volumeRecords.homes.ofVolumes([name]);
+      if (home !== undefined) {
+        const { path } = home.folders.find((each) => each.volume === name)!;
+        throw refusal(
+          "remove",
+          name,
+          `it is in place at ${path} on ${home.node}; first, ${adviseEndOfHome(home.node)}`,
+        );
+      }
       const isMissing = volume.path === undefined && !volume.isMirrored;
       if (isMissing && !lost) {
         throw refusal(

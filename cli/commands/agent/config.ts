@@ -84,6 +84,7 @@ export function agentConfig(
     connectionShare: options.connectionShare / 100,
     diskReserve: options.diskReserve / 100,
     imageDiskLimit: options.imageDiskLimit / 100,
+    failbackMs: options.failbackAfter,
     proofIntervalMs: options.proofInterval,
     logMaxBytes: options.logMaxBytes,
     logMaxFiles: options.logMaxFiles,

@@ -260,6 +260,13 @@ function addCapacityOptions(command: Command) {
       ).default(60_000, "60s"),
     )
     .addOption(
+      parsed(
+        "--failback-after <duration>",
+        "time for which this node must be well and in sync before applications with folders in place here return",
+        (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
+      ).default(300_000, "5m"),
+    )
+    .addOption(
       new Option(
         "--cluster-policy <file>",
         "policy of the cluster, read again when it changes and on SIGHUP",

@@ -4,6 +4,7 @@ import {
   type RevisionState,
   type ServiceState,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { homeFolderText } from "../../../agent/spec/home_text.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -105,12 +106,13 @@ function details(
   application: AppState,
   { operations, nowMs }: { operations: string[]; nowMs: number },
 ): string {
-  const { name, problem, troubles, services, revisions, urls } = application;
+  const { name, problem, troubles, services, revisions, urls, home } = application;
   const head = [
     `${name}: ${statusText(application)}`,
     ...troubles,
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
+    ...home?.folders.map((state) => homeFolderText(state, home)) ?? [],
     ...volumeLines(application),
     ...operations,
     ...imageLines(application),
@@ -152,7 +154,9 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
   ];
 }
 
-function appJson({ name, revision, status, problem, troubles, services, revisions, urls, copies }: AppState) {
+function appJson(
+  { name, revision, status, problem, troubles, services, revisions, urls, copies, home }: AppState,
+) {
   return {
     name,
     revision: Number(revision),
@@ -161,6 +165,15 @@ function appJson({ name, revision, status, problem, troubles, services, revision
     troubles: troubles.length > 0 ? troubles : undefined,
     urls,
     copies: copies || undefined,
+    home: home && {
+      node: home.node,
+      folders: home.folders.map(({ folder, holder, absence }) => ({
+        path: folder!.path,
+        holder,
+        absence: absence || undefined,
+        original: folder!.original || undefined,
+      })),
+    },
     services: services.map((
       { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, copies, restoredAtMs },
     ) => ({

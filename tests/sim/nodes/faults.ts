@@ -6,6 +6,7 @@ import { OF_AILING_MACHINES } from "./ailments.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import { OF_FITNESS } from "./fitness_faults.ts";
+import { OF_HOMES } from "./home_faults.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import { OF_SNAPSHOTS } from "./snapshot_faults.ts";
@@ -473,6 +474,7 @@ export const FAULTS = {
   ...OF_DISKS,
   ...OF_AILING_MACHINES,
   ...OF_FITNESS,
+  ...OF_HOMES,
   ...OF_SNAPSHOTS,
   ...OPERATIONS,
   "a storm": STORM,

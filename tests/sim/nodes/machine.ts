@@ -4,6 +4,7 @@ import { openKeys } from "../../../agent/node/keys.ts";
 import { type NodeOptions, type RunningNode, startNode } from "../../../agent/node/mod.ts";
 import type { Mirrors } from "../../../agent/storage/mirrors/mod.ts";
 import type { Register } from "../../../agent/storage/volumes/core/register.ts";
+import type { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { FakeProxy } from "../../../agent/workloads/testing.ts";
 import { type CliResult, runCli } from "../../../cli/testing/run_cli.ts";
@@ -140,6 +141,12 @@ export class Machine extends Host {
   withBackups<T>(work: (backups: NodeBackups) => T): T {
     const { process, node } = this.#agent!;
     return process.run(() => work(node!.features.find((feature) => "inPlace" in feature) as NodeBackups));
+  }
+
+  /** Runs `work` in its agent. */
+  withHomes<T>(work: (homes: HomeRecords) => T): T {
+    const { process, node } = this.#agent!;
+    return process.run(() => work(handlesOf(node!).volumeRecords.homes));
   }
 
   /** Makes its link lose a share of the packets, from 0 to 1. */

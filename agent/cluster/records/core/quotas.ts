@@ -55,6 +55,7 @@ export const QUOTAS = {
       "folder",
       "home",
       "moved-away",
+      "read-folder",
     ],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "applications",

@@ -38,6 +38,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "offsite/progress",
     "offsite/recovery",
     "public-networks",
+    "read-folder",
     "sent-folder",
     "subnet",
     "tunnel",

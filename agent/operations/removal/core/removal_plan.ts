@@ -18,7 +18,7 @@ import {
   someOf,
   type WorkloadInfo,
 } from "../../loss/core/snapshot.ts";
-import { adviseNodeLost } from "../../../spec/advice.ts";
+import { adviseEndOfHome, adviseNodeLost } from "../../../spec/advice.ts";
 
 /** Smallest cluster that has a majority after a failure. */
 const FAILOVER_NODES = 3;
@@ -43,6 +43,8 @@ export interface Belongings {
   staying: readonly { name: string; kind: keyof typeof ENDINGS | "suspended" }[];
   /** The volumes that it holds. */
   volumes: readonly { name: string; isMissing: boolean }[];
+  /** The applications whose home it is; none if absent. */
+  homes?: readonly { application: string; folders: readonly { path: string }[] }[];
   /** The volumes whose backups it stores. */
   backups: readonly { id: string; name: string }[];
   /** Its images that no registry has. */
@@ -72,6 +74,14 @@ export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
   const plan: RemovalPlan = { changes: [], obstacles: memberObstacles(snapshot, self), transfers: [] };
   if (plan.obstacles.length > 0) return plan;
   const scene = { snapshot, own, self, others };
+  for (const { application, folders } of own.homes ?? []) {
+    plan.obstacles.push(
+      `${application} has ${
+        someOf(folders.map(({ path }) => path))
+      } in place on it; make another node its home with ` +
+        `"hypercore up --in-place" there; or, ${adviseEndOfHome(self.name)}`,
+    );
+  }
   placeUsers(plan, scene);
   for (const { name, kind } of own.staying) {
     if (kind === "suspended") {

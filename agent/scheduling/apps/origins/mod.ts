@@ -112,13 +112,17 @@ export class DataGuard {
       );
       const binds = (claim: Overlap) =>
         !claim.isScoped || claim.application === application || scope?.covers(claim.application);
-      const overlaps = found[at].filter((claim) =>
+      const missed = found[at].filter((claim) =>
+        use.mount.type !== "bind" || claim.application === application ||
+        !this.#options.paths.isLive(use.place, claim)
+      );
+      const overlaps = missed.filter((claim) =>
         (claim.depth < 0 || !binds(claim)) && !seen.some(({ mount }) => isInPart(mount, claim))
       );
       warnings.push(...outdatedWarning(mountName(use), { overlaps, scope }));
       const claim = conflictOf(use, {
         proposal,
-        claims: found[at].filter((each) => each.depth >= 0 && binds(each)),
+        claims: missed.filter((each) => each.depth >= 0 && binds(each)),
       }) ?? overlaps.find((claim) => replacedGuard(use, { claim, proposal }));
       if (claim === undefined) continue;
       const key = createHash("sha256").update(`${mountName(use)}\n${partName(claim)}`).digest("hex").slice(
@@ -235,6 +239,9 @@ function remedyFor(
     return place.projectPath && claim.projectPath
       ? `add ${flagsFor([use], "keep")} to use that data`
       : `mount it as ${locationText(claim)}, as before`;
+  }
+  if (claim.liveOn !== undefined && use.mount.type === "bind" && scope === undefined) {
+    return `give the service the placement constraint "node.hostname == ${claim.liveOn}", where that path has the live files`;
   }
   const isSameProject =
     [place, claim].every(({ projectPath }) => projectPath && !projectPath.startsWith("..")) &&

@@ -7,8 +7,9 @@ import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import { askNodes } from "../../../rpc/ask_nodes.ts";
 import type { Scope } from "../../../rpc/scope.ts";
 import { commonFolder, namedNode } from "../../../spec/folders.ts";
-import { isPublicPath, requestedVolumes } from "../../../spec/mounts.ts";
+import { isPublicPath, isWithin, requestedVolumes } from "../../../spec/mounts.ts";
 import { partName } from "../../../spec/volume_parts.ts";
+import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { ScheduleRecords } from "../../cron/schedule_records.ts";
 import { CALL_WAIT_MS } from "../../placement/offers.ts";
 import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
@@ -20,6 +21,7 @@ import type { Proposal } from "./mount_rules.ts";
 
 export interface PathGuardOptions extends AppFoldersOptions {
   store: AppFoldersOptions["store"] & Pick<AppStore, "allFolders">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   core: Pick<ClusterCore, "nodes" | "list">;
   schedules: Pick<ScheduleRecords, "list">;
   /** Returns the nodes on which pinned folders were used. */
@@ -28,7 +30,11 @@ export interface PathGuardOptions extends AppFoldersOptions {
 }
 
 /** A claim that a place overlaps. See {@linkcode depthIn}. */
-export type Overlap = Claim & { depth: number };
+export type Overlap = Claim & {
+  depth: number;
+  /** Name of the node on which the claim's path is in place, so that a bind mount there has the live files. */
+  liveOn?: string;
+};
 
 /** A path of a node that a workload or schedule mounts. */
 export interface PathUser extends Place {
@@ -53,16 +59,25 @@ export class PathGuard {
   async check(request: VmSpawnRequest, signal?: AbortSignal): Promise<string[]> {
     this.requireComplete(requestedVolumes(request));
     const places = this.#bindsOf(request, folderUser(request).owner);
-    return (await this.overlaps(places, { signal })).flatMap((overlaps, at) => {
-      const { path } = places[at], claim = overlaps.find(({ depth, isScoped }) => depth >= 0 && !isScoped);
+    return (await this.overlaps(places, { signal })).flatMap((all, at) => {
+      const { path } = places[at], overlaps = all.filter((each) => !this.isLive(places[at], each));
+      const claim = overlaps.find(({ depth, isScoped }) => depth >= 0 && !isScoped);
       if (claim === undefined) return outdatedWarning(path, { overlaps });
       throw refusal(
         `mount "${path.slice(0, 256)}"`,
         "precondition",
-        `its current data is in ${ownerText(claim)}; mount it in a service of that application, ` +
-          "or name another node with --node if you mean that node's folder",
+        claim.liveOn !== undefined
+          ? `its live files are in place on ${claim.liveOn}; add --node ${claim.liveOn}`
+          : `its current data is in ${ownerText(claim)}; mount it in a service of that application, ` +
+            "or name another node with --node if you mean that node's folder",
       );
     });
+  }
+
+  /** Reports whether a bind mount of a place gets the current data of a claim, because that is in place on its node. */
+  isLive({ node }: Place, { liveOn }: Overlap): boolean {
+    if (liveOn === undefined) return false;
+    return node ? node === liveOn : this.#options.core.nodes().every(({ name }) => name === liveOn);
   }
 
   /** Throws `precondition` if one of these volumes is an incomplete copy of any application but `own`. */
@@ -175,9 +190,16 @@ export class PathGuard {
           path: resolved.get(claim.node)?.get(each.path) ?? each.path,
         });
         const depth = depthIn(real(claim), real(place)) ?? depthIn(claim, place);
-        return depth === undefined ? [] : { ...claim, depth };
+        return depth === undefined ? [] : { ...claim, depth, liveOn: this.#homeOf(real(claim)) };
       }).sort((a, b) => rank(a) - rank(b))
     );
+  }
+
+  #homeOf({ path, volume }: Claim): string | undefined {
+    const home = this.#options.volumeRecords.homes.ofVolumes([volume]);
+    return home?.folders.some((each) => each.volume === volume && isWithin(path, each.path))
+      ? home.node
+      : undefined;
   }
 }
 

@@ -23,7 +23,7 @@ export interface Candidate {
   isEligible: boolean;
   /** Whether it has been ineligible for so long that an eligible node should get its copy. */
   isUnfit?: boolean;
-  /** Whether it has a copy of the volume that this one follows; see {@linkcode leaderOf}. */
+  /** Whether it is the home of the group, or has a copy of the volume that this one follows; see {@linkcode leaderOf}. */
   hasGroup: boolean;
 }
 

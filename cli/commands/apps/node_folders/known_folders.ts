@@ -11,6 +11,7 @@ import { describeSources } from "../mount_sources.ts";
 import { useKnownLayout } from "../volume_layout.ts";
 import { bindsOf } from "./binds.ts";
 import { keepSentPaths } from "./sent_paths.ts";
+import { keepSharedMounts, useSharedFolders } from "./shared_folders.ts";
 
 /** Returns what the cluster remembers of a project's folders. */
 export function knownFolders(
@@ -23,8 +24,9 @@ export function knownFolders(
 /** Makes the services of a project mount the volumes that have taken the place of their sources. */
 export function useKnownFolders(
   project: ComposeApplication,
-  { known: { folders }, options, io }: Pick<Deployment, "known" | "options" | "io">,
+  { known, known: { folders }, options, io }: Pick<Deployment, "known" | "options" | "io">,
 ): void {
+  keepSharedMounts(project, known);
   useKnownLayout(project, folders);
   useVolumes(project, folders?.volumes ?? []);
   describeSources(project, { folders, options, io });
@@ -37,6 +39,7 @@ export async function useDeployedFolders(
 ): Promise<void> {
   const known = await knownFolders(project, options);
   useKnownFolders(project, { ...options, known });
+  useSharedFolders(project, known);
   keepSentPaths(bindsOf(project.application.services), known);
   forgetUnmounted(project);
 }

@@ -9,7 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import { nearest, type Placed } from "../../../../agent/spec/folder_volumes.ts";
 import { isPinned } from "../../../../agent/spec/folders.ts";
-import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { AppFoldersSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   LocalMountSchema,
@@ -40,6 +40,7 @@ import { conversionLines, dataLine, dataOf, type FolderPlan, leftLine, sentLine 
 import { exclusionsOf } from "./exclusions.ts";
 import { forgetUnmounted, useKnownFolders, useVolumes } from "./known_folders.ts";
 import { sendSmallPaths } from "./sent_paths.ts";
+import { planSharing, useSharedFolders } from "./shared_folders.ts";
 import { measure, rootAccess, survey, type Surveyor } from "./survey.ts";
 import { belongsToNode } from "./system_paths.ts";
 
@@ -53,7 +54,8 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     before: before.excluded,
     volumes: before.volumes,
   });
-  if (mounted.length === 0 && !given.isDryRun) {
+  const sharing = useSharedFolders(project, known);
+  if (mounted.length + sharing.length === 0 && !given.isDryRun) {
     await shareVolumes([], { ...given, root: undefined });
     return [];
   }
@@ -62,7 +64,7 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     ...given,
     root: mounted.length > 0 ? rootAccess(given) : undefined,
     wanted,
-    excluded,
+    excluded: [...excluded, ...sharing.map(({ path }) => path)],
   };
   const conversions = await shareVolumes(await convert(deployment), deployment);
   const added = placesOf(conversions, before.volumes);
@@ -86,13 +88,21 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
   }
   const staying = bindsOf(application.services).map((bind) => ({
     ...bind,
-    reason: reasonOf(bind, excluded),
+    reason: reasonOf(bind, deployment.excluded),
   }));
   const converted = before.volumes.filter((each) =>
     each.volume !== "" && mounted.some(({ path }) => nearest(path, before.volumes) === each)
   );
+  const isShared = (path: string) => sharing.some(({ folder }) => isWithin(path, folder.path));
   return [
-    reportOf(deployment, { wanted, conversions, converted, sent, staying }),
+    reportOf(deployment, {
+      wanted,
+      conversions,
+      converted,
+      sent,
+      staying: staying.filter(({ path }) => !isShared(path)),
+    }),
+    ...planSharing(sharing),
     ...await planAllowances(staying.filter((bind) => isDeployed(bind, given)), {
       ...deployment,
       homes: known.homes,

@@ -2,15 +2,53 @@
 // @generated from file hypercore/v1/home.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GuardedMount } from "./origin_pb.ts";
+import { file_hypercore_v1_origin } from "./origin_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIpIBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISKAoIZmFpbGJhY2sYBSABKAsyFi5oeXBlcmNvcmUudjEuRmFpbGJhY2siXgoKSG9tZUZvbGRlchIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIPCgdzdWJwYXRoGAMgASgJEhAKCG9yaWdpbmFsGAQgASgJEg8KB3Byb2JsZW0YBSABKAkibgoIRmFpbGJhY2sSEAoIYXR0ZW1wdHMYASABKA0SFwoPYXR0ZW1wdGVkX2F0X21zGAIgASgBEg8KB2Fycml2ZWQYAyADKAkSJgoEYXdheRgEIAMoCzIYLmh5cGVyY29yZS52MS5Bd2F5Vm9sdW1lIlUKCkF3YXlWb2x1bWUSDgoGdm9sdW1lGAEgASgJEhUKDXJldHVybnNfYXRfbXMYAiABKAESDwoHYXdhaXRlZBgDIAEoCRIPCgdmYWlsdXJlGAQgASgJImkKB0FwcEhvbWUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg8KB2lzX2xvc3QYAyABKAgSLgoHZm9sZGVycxgEIAMoCzIdLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyU3RhdGUiXAoPSG9tZUZvbGRlclN0YXRlEigKBmZvbGRlchgBIAEoCzIYLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyEg4KBmhvbGRlchgCIAEoCRIPCgdhYnNlbmNlGAMgASgJYgZwcm90bzM");
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJIpEBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISJwoGZ3JvdXBzGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJeCgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg8KB3N1YnBhdGgYAyABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCSKPAQoJSG9tZUdyb3VwEg8KB3ZvbHVtZXMYASADKAkSFQoNYXJyaXZlZF9hdF9tcxgCIAEoARIPCgdpc19hd2F5GAMgASgIEhAKCGZhaWx1cmVzGAQgASgNEhUKDXJldHVybnNfYXRfbXMYBSABKAESDwoHYXdhaXRlZBgGIAEoCRIPCgdmYWlsdXJlGAcgASgJImkKB0FwcEhvbWUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg8KB2lzX2xvc3QYAyABKAgSLgoHZm9sZGVycxgEIAMoCzIdLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyU3RhdGUiXAoPSG9tZUZvbGRlclN0YXRlEigKBmZvbGRlchgBIAEoCzIYLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyEg4KBmhvbGRlchgCIAEoCRIPCgdhYnNlbmNlGAMgASgJImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDJYCgtIb21lU2VydmljZRJJCghTZW5kSG9tZRIdLmh5cGVyY29yZS52MS5TZW5kSG9tZVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_origin]);
+
+/**
+ * @generated from message hypercore.v1.SendHomeRequest
+ */
+export type SendHomeRequest = Message<"hypercore.v1.SendHomeRequest"> & {
+  /**
+   * @generated from field: string volume = 1;
+   */
+  volume: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SendHomeRequest.
+ * Use `create(SendHomeRequestSchema)` to create a new message.
+ */
+export const SendHomeRequestSchema: GenMessage<SendHomeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 0);
+
+/**
+ * @generated from message hypercore.v1.SendHomeResponse
+ */
+export type SendHomeResponse = Message<"hypercore.v1.SendHomeResponse"> & {
+  /**
+   * See HomeGroup. Unless it is empty, nothing has moved.
+   *
+   * @generated from field: string awaited = 1;
+   */
+  awaited: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SendHomeResponse.
+ * Use `create(SendHomeResponseSchema)` to create a new message.
+ */
+export const SendHomeResponseSchema: GenMessage<SendHomeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 1);
 
 /**
  * Record "home/APP@NODE-ID". Only that node writes it, from root's consent there. It outlives the application, and is in no backup.
@@ -45,9 +83,9 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
   folders: HomeFolder[];
 
   /**
-   * @generated from field: hypercore.v1.Failback failback = 5;
+   * @generated from field: repeated hypercore.v1.HomeGroup groups = 5;
    */
-  failback?: Failback | undefined;
+  groups: HomeGroup[];
 };
 
 /**
@@ -55,7 +93,7 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
  * Use `create(HomeRecordSchema)` to create a new message.
  */
 export const HomeRecordSchema: GenMessage<HomeRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 0);
+  messageDesc(file_hypercore_v1_home, 2);
 
 /**
  * A folder of a node at which a part of a volume is mounted.
@@ -102,83 +140,68 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
  * Use `create(HomeFolderSchema)` to create a new message.
  */
 export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 1);
+  messageDesc(file_hypercore_v1_home, 3);
 
 /**
- * What a home remembers and tells about the return of its volumes. Times are milliseconds since the epoch.
+ * Volumes that return to their home together. Times are milliseconds since the epoch.
  *
- * @generated from message hypercore.v1.Failback
+ * @generated from message hypercore.v1.HomeGroup
  */
-export type Failback = Message<"hypercore.v1.Failback"> & {
+export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   /**
-   * Number of recent attempts to bring them back after a failure, and the time of the latest.
+   * The first has a folder in place.
    *
-   * @generated from field: uint32 attempts = 1;
+   * @generated from field: repeated string volumes = 1;
    */
-  attempts: number;
+  volumes: string[];
 
   /**
-   * @generated from field: double attempted_at_ms = 2;
-   */
-  attemptedAtMs: number;
-
-  /**
-   * The volumes that have been on this node since root asked. The others come without a wait.
+   * When they last came to the home; zero if they have not been there since root asked.
    *
-   * @generated from field: repeated string arrived = 3;
+   * @generated from field: double arrived_at_ms = 2;
    */
-  arrived: string[];
+  arrivedAtMs: number;
 
   /**
-   * @generated from field: repeated hypercore.v1.AwayVolume away = 4;
+   * @generated from field: bool is_away = 3;
    */
-  away: AwayVolume[];
-};
-
-/**
- * Describes the message hypercore.v1.Failback.
- * Use `create(FailbackSchema)` to create a new message.
- */
-export const FailbackSchema: GenMessage<Failback> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 2);
-
-/**
- * @generated from message hypercore.v1.AwayVolume
- */
-export type AwayVolume = Message<"hypercore.v1.AwayVolume"> & {
-  /**
-   * @generated from field: string volume = 1;
-   */
-  volume: string;
+  isAway: boolean;
 
   /**
-   * Zero while there is an obstacle.
+   * Number of recent unplanned departures and failed returns.
    *
-   * @generated from field: double returns_at_ms = 2;
+   * @generated from field: uint32 failures = 4;
+   */
+  failures: number;
+
+  /**
+   * Zero until the wait has begun.
+   *
+   * @generated from field: double returns_at_ms = 5;
    */
   returnsAtMs: number;
 
   /**
-   * What the return waits for, such as "its copy is in sync".
+   * What the return waits for besides, such as "its backup has ended".
    *
-   * @generated from field: string awaited = 3;
+   * @generated from field: string awaited = 6;
    */
   awaited: string;
 
   /**
-   * Why the latest attempt has failed.
+   * Why the latest return has failed.
    *
-   * @generated from field: string failure = 4;
+   * @generated from field: string failure = 7;
    */
   failure: string;
 };
 
 /**
- * Describes the message hypercore.v1.AwayVolume.
- * Use `create(AwayVolumeSchema)` to create a new message.
+ * Describes the message hypercore.v1.HomeGroup.
+ * Use `create(HomeGroupSchema)` to create a new message.
  */
-export const AwayVolumeSchema: GenMessage<AwayVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 3);
+export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 4);
 
 /**
  * Where the files of an application's folders in place are.
@@ -214,7 +237,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
  * Use `create(AppHomeSchema)` to create a new message.
  */
 export const AppHomeSchema: GenMessage<AppHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 4);
+  messageDesc(file_hypercore_v1_home, 5);
 
 /**
  * @generated from message hypercore.v1.HomeFolderState
@@ -245,5 +268,60 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
  * Use `create(HomeFolderStateSchema)` to create a new message.
  */
 export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 5);
+  messageDesc(file_hypercore_v1_home, 6);
+
+/**
+ * A folder that another application has in place.
+ *
+ * @generated from message hypercore.v1.SharedFolder
+ */
+export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * @generated from field: string node = 2;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string path = 3;
+   */
+  path: string;
+
+  /**
+   * The mounts of the asking application's present services that are at, in or around it, and are tied to a node.
+   *
+   * @generated from field: repeated hypercore.v1.GuardedMount mounts = 4;
+   */
+  mounts: GuardedMount[];
+};
+
+/**
+ * Describes the message hypercore.v1.SharedFolder.
+ * Use `create(SharedFolderSchema)` to create a new message.
+ */
+export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 7);
+
+/**
+ * Members only. Implemented in agent/scheduling/moves/home_service.ts.
+ *
+ * @generated from service hypercore.v1.HomeService
+ */
+export const HomeService: GenService<{
+  /**
+   * Has the holder of a volume move it with its group to the caller, which is its home. Returns when the move has ended.
+   *
+   * @generated from rpc hypercore.v1.HomeService.SendHome
+   */
+  sendHome: {
+    methodKind: "unary";
+    input: typeof SendHomeRequestSchema;
+    output: typeof SendHomeResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_home, 0);
 

@@ -1,0 +1,31 @@
+import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { homeFolderText } from "../../../spec/home_text.ts";
+import type { Home } from "../../../storage/volumes/home_records.ts";
+import type { Finding } from "./finding.ts";
+import { someOf } from "./snapshot.ts";
+
+/** Returns a finding for each folder in place. Nobody reads those of a lost home, so they are no warning. */
+export function homeFindings(application: string, home: AppHome | undefined): Finding[] {
+  return (home?.folders ?? []).map((state) => ({
+    status: state.absence === "" || home!.isLost ? "ok" : "warning",
+    topic: "folder",
+    subject: application,
+    text: homeFolderText(state, home!),
+    remedy: "",
+  }));
+}
+
+/** Returns the warning about the failing mounts that a former home keeps. */
+export function formerHomeFinding({ application, node, folders }: Home): Finding {
+  return {
+    status: "warning",
+    topic: "folder",
+    subject: application,
+    text: `${node} is no longer its home, so every access to ${
+      someOf(folders.map(({ path }) => path))
+    } fails there`,
+    remedy:
+      `as root in the project's folder on ${node}, "hypercore up --no-in-place" clears these paths, and ` +
+      `"hypercore up --in-place" makes it the home again; both also deploy that folder's Compose file`,
+  };
+}

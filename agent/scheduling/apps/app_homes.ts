@@ -1,0 +1,87 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type AppHome,
+  AppHomeSchema,
+  type HomeFolder,
+  type SharedFolder,
+  SharedFolderSchema,
+} from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { namedNode, overlaps } from "../../spec/folders.ts";
+import type { Home } from "../../storage/volumes/home_records.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppStore } from "./app_store.ts";
+
+export interface AppHomesOptions {
+  store: Pick<AppStore, "releases" | "groupWith">;
+  core: Pick<ClusterCore, "unreachable">;
+  volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
+}
+
+/** Tells users where the files of folders in place are. The applications need not exist. */
+export class AppHomes {
+  readonly #options: AppHomesOptions;
+
+  constructor(options: AppHomesOptions) {
+    this.#options = options;
+  }
+
+  /** Returns undefined for an application without folders in place. */
+  of(application: string): AppHome | undefined {
+    const { volumeRecords } = this.#options, home = volumeRecords.homes.of(application);
+    if (home === undefined) return undefined;
+    const { node, nodeId, isLost } = home;
+    const folders = home.folders.map((folder) => ({
+      folder,
+      holder: volumeRecords.holders(folder.volume).at(0)?.nodeName,
+      absence: this.#absence(folder, home),
+    })).filter(({ holder }) => holder !== undefined || !isLost);
+    return folders.length === 0 ? undefined : create(AppHomeSchema, { node, nodeId, isLost, folders });
+  }
+
+  /** Returns the folders that the other applications have in place. */
+  sharedWith(application: string): SharedFolder[] {
+    const { store, volumeRecords: { homes } } = this.#options;
+    const binds = store.releases(application).flatMap(({ service }) =>
+      service!.template!.mounts.filter(({ type, pinned }) => type === "bind" && pinned)
+        .map((mount) => ({ service: service!.name, mount, node: namedNode(service!.template!) }))
+    );
+    return homes.all().filter((home) => home.application !== application && !home.isLost).flatMap(
+      ({ application, node, folders }) =>
+        folders.map(({ path }) => {
+          const mounts = binds.filter((bind) => bind.node !== undefined && overlaps(bind.mount.source, path));
+          return create(SharedFolderSchema, { application, node, path, mounts });
+        }),
+    );
+  }
+
+  /** See `HomeFolderState.absence`. */
+  #absence({ volume, problem }: HomeFolder, home: Home): string {
+    const { core, volumeRecords } = this.#options, holder = volumeRecords.holders(volume).at(0);
+    if (holder === undefined) return `its volume ${volume} no longer exists`;
+    const place = `its files are on ${holder.nodeName}`;
+    if (home.isLost) {
+      return `${home.node} is lost, and ${place}; for a new home, run "hypercore up --in-place" as root in the project's folder on a node`;
+    }
+    const isDown = core.unreachable([home.nodeId]).length > 0;
+    if (holder.nodeId === home.nodeId) return isDown ? `${home.node} is unreachable` : problem;
+    if (volumeRecords.homes.isMovedAway(volume, home)) {
+      return `${place} after a move, and return with ${this.#wayBack(volume, home)}`;
+    }
+    return `${place}, and return ${isDown ? `after ${home.node} is back` : returnText(volume, home)}`;
+  }
+
+  #wayBack(volume: string, { application, node }: Home): string {
+    const service = this.#options.store.groupWith(application, volume)?.services.at(-1);
+    return service === undefined
+      ? `"hypercore up --in-place" on ${node}`
+      : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
+  }
+}
+
+function returnText(volume: string, { groups }: Home): string {
+  const { awaited, returnsAtMs, failure } = groups.find(({ volumes }) => volumes.includes(volume)) ?? {};
+  const minutes = Math.ceil(((returnsAtMs ?? 0) - Date.now()) / 60_000);
+  const time = minutes > 0 ? `in about ${minutes} min` : returnsAtMs ? "now" : "by themselves";
+  return (awaited ? `after ${awaited}` : time) + (failure ? `; the last attempt has failed: ${failure}` : "");
+}

@@ -1,0 +1,97 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import type { Mover } from "./mover.ts";
+import { type SendOptions, sendUnused } from "./unused_volumes.ts";
+
+/** Kinds of operations on a volume that a move may interrupt. */
+const BACKGROUND_WORK = ["catch-up", "comparison"];
+
+export interface HomeServiceOptions extends Pick<SendOptions, "network"> {
+  nodeId: string;
+  manager: WorkloadManager;
+  volumes: NodeVolumes;
+  volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
+  mover: Pick<Mover, "move">;
+  locks: Pick<Locks, "take">;
+  apps: {
+    record(application: string): { revision: string; isRemoving: boolean } | undefined;
+    rollout(application: string): { value: AppRollout } | undefined;
+  };
+  /** Emits a message to `hypercore events`. */
+  note(text: string): void;
+}
+
+/** Returns the service with which a home fetches its volumes from this node; see failback.ts. */
+export function homeService(options: HomeServiceOptions): ServiceImpl<typeof HomeService> {
+  const { nodeId, manager, mover, volumeRecords, note } = options;
+  return {
+    async sendHome({ volume }, context) {
+      const { signal } = context, to = callerOf(context).nodeId;
+      const { home, group } = volumeRecords.homes.groupWith([volume]) ?? {};
+      const names = volumeRecords.holders().filter((each) => each.nodeId === nodeId)
+        .map(({ name }) => name).filter((name) => group?.volumes.includes(name));
+      if (home?.nodeId !== to || names.length === 0) return { awaited: "both nodes have the same records" };
+      const awaited = await changeOf(home.application, options) ?? workOn(names, options);
+      if (awaited !== undefined) return { awaited };
+      note(`volume "${volume}" moves to node "${home.node}", the home of "${home.application}"`);
+      // A group with a stopped replica does not move. That stays stopped, and gets a new container at its start.
+      for (const { id } of usersOf(names, options).filter(isStoppedReplica)) await manager.stop(id);
+      const [user] = usersOf(names, options);
+      if (user === undefined) await sendUnused(names, { ...options, to, signal });
+      else await Array.fromAsync(mover.move(user.id, { to, signal }));
+      return {};
+    },
+  };
+}
+
+/** Returns the end of an application's change as something to wait for; undefined without one. */
+async function changeOf(
+  application: string,
+  { apps, locks }: HomeServiceOptions,
+): Promise<string | undefined> {
+  // Not kept, because a long move would then refuse all deploys.
+  for (const key of [`app/${application}`, `app-copy/${application}`]) {
+    const lock = await locks.take(key, "its return to its home");
+    if (lock.kind === "held") return "its deploy or restore has ended";
+    await lock.release(lock.changedOn);
+  }
+  const record = apps.record(application), rollout = apps.rollout(application)?.value;
+  if (record === undefined) return undefined;
+  const isChanging = record.isRemoving || rollout?.revision !== record.revision ||
+    rollout.phase === "rolling";
+  return isChanging ? "its rollout has ended" : undefined;
+}
+
+/** Like {@linkcode changeOf}, for this node's work with some volumes. */
+function workOn(names: readonly string[], options: HomeServiceOptions): string | undefined {
+  const { volumes: { operations, copies }, apps } = options, users = usersOf(names, options);
+  const work = operations.list().find(({ volume, kind }) =>
+    names.includes(volume) && !BACKGROUND_WORK.includes(kind)
+  );
+  if (work !== undefined) return `its ${work.kind} has ended`;
+  if (names.some((name) => copies.reserved.has(name))) return "its restore or conversion has ended";
+  if (users.some(({ spec }) => spec.job)) return "its job has ended";
+  // Until then, its application would start a removed replica again.
+  const isNoted = ({ id, spec }: Workload) =>
+    apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id);
+  const isSettled = users.filter(isStoppedReplica).every(isNoted) &&
+    users.every(({ phase, hold, record }) =>
+      !["starting", "stopping"].includes(phase) && !hold && !record.takenFrom
+    );
+  return isSettled ? undefined : "its services have started or stopped";
+}
+
+function usersOf(names: readonly string[], { manager }: HomeServiceOptions): Workload[] {
+  return [...new Set(names.flatMap((name) => manager.usersOf(name)))];
+}
+
+function isStoppedReplica({ phase, spec }: Workload): boolean {
+  return phase === "stopped" && spec.replica !== undefined;
+}
