@@ -129,6 +129,8 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     reaches: reaches.all,
     ownIfNew,
     realPaths: reaches.realPaths,
+    readPaths: [...reaches.readPaths],
+    inPlace: reaches.inPlace,
   };
 }
 

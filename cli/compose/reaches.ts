@@ -4,7 +4,8 @@ import { printable } from "../output/mod.ts";
 import type { FileAccess } from "./contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { isLink, readText, statOf } from "./local_files.ts";
-import type { Reach } from "./types.ts";
+import { enteredFolder } from "./in_place.ts";
+import type { FolderInPlace, Reach } from "./types.ts";
 
 /** Matches the paths by which a shell passes a pipe. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
@@ -24,13 +25,17 @@ export class Reaches {
   readonly #isProject: boolean;
   /** Real path of the project's folder. */
   readonly folder: string;
-  /** Real paths of all arguments of {@linkcode file}, also of those in the project. */
+  /** Real paths of all arguments of {@linkcode file} and {@linkcode mounted}, also of those in the project. */
   readonly realPaths = new Map<string, string>();
   /** The files that were read, except mounted ones, by their absolute paths. */
   readonly readFiles = new Map<string, ReadFile>();
+  /** The files and folders whose content decides what is deployed. */
+  readonly readPaths = new Set<string>();
+  readonly inPlace: readonly FolderInPlace[];
 
   /** `folder` is the absolute path of the project, `home` that of the user's home directory. */
-  constructor(folder: string, home: string | undefined) {
+  constructor(folder: string, { home, inPlace }: { home?: string; inPlace: readonly FolderInPlace[] }) {
+    this.inPlace = inPlace;
     this.#given = folder;
     this.folder = realPath(folder);
     // A Compose file that was downloaded to such a folder does not own the files around it.
@@ -50,9 +55,16 @@ export class Reaches {
 
   /**
    * Adds a file or folder of this machine if its absolute `path` leads outside the project, also by symbolic links. Returns the path.
-   * Throws {@linkcode UsageError} for the environment of a process.
+   * Throws {@linkcode UsageError} for the environment of a process, and for a path in a folder in place.
    */
   file(path: string, user: string): string {
+    this.#read(path);
+    this.mounted(path, user);
+    return path;
+  }
+
+  /** Like {@linkcode file}, for a path whose files only go to a service. */
+  mounted(path: string, user: string): void {
     const real = realPath(path);
     this.realPaths.set(path, real);
     if (/^\/proc\/.+\/environ$/.test(real)) {
@@ -63,12 +75,12 @@ export class Reaches {
     // A link that cannot be resolved may still be opened, such as one to a pipe.
     if (isLink(real)) this.add("file", resolve(dirname(real), Deno.readLinkSync(real)), user);
     else if (!this.#isProject || !isWithin(real, this.folder)) this.add("file", real, user);
-    return path;
   }
 
   /** Like {@linkcode file}, for a path that the user has chosen. It is added only if the project may have made it a link. */
   chosenFile(path: string, user: string): void {
     if (STREAM.test(path)) return;
+    this.#read(path);
     if (isLink(path) || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
   }
 
@@ -81,6 +93,17 @@ export class Reaches {
 
   get all(): Reach[] {
     return [...this.#reaches.values()];
+  }
+
+  /** Keeps a workload from deciding what a deployment does with its user's rights. No question would help, since scripts pass `--yes`. */
+  #read(path: string): void {
+    const folder = enteredFolder(path, this.inPlace);
+    if (folder === undefined) return void this.readPaths.add(path);
+    throw new UsageError(printable(
+      `Cannot read "${path}": the application ${folder.application} and its tokens can write to ${folder.path}; ` +
+        "check it, and move it out of that folder",
+      Infinity,
+    ));
   }
 }
 

@@ -6,7 +6,7 @@ import type { ComposeApplication, ComposeInput } from "./types.ts";
 /** Files that a test creates in a new folder, by path; `null` creates a subfolder, `link` a symbolic link. */
 export type TestFiles = Readonly<Record<string, string | Uint8Array | null | { link: string }>>;
 
-/** Reads an application from files in a new folder named `shop`, which is removed afterwards. Also returns the texts of its notes. */
+/** Reads an application from files in a new folder named `shop`, which is removed afterwards. Also returns the texts of its notes. Folders in place are relative to it. */
 export async function readFiles(
   files: TestFiles,
   input: Partial<ComposeInput> = {},
@@ -22,7 +22,8 @@ export async function readFiles(
       else if (content !== null) await Deno.symlink(content.link, file);
     }
     const defaults = { files: [], profiles: [], envFiles: [], environment: {}, cwd: folder };
-    const project = await readApplication({ ...defaults, ...input });
+    const plannedInPlace = input.plannedInPlace?.map((each) => ({ ...each, path: join(folder, each.path) }));
+    const project = await readApplication({ ...defaults, ...input, plannedInPlace });
     return { ...project, noteTexts: project.notes.map(({ text }) => text) };
   } finally {
     await Deno.remove(root, { recursive: true });

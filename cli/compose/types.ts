@@ -22,6 +22,15 @@ export interface ComposeInput {
   environment: Readonly<Record<string, string>>;
   /** Absolute path of the working directory. */
   cwd: string;
+  /** Folders that count as in place besides those that this machine has, because the command is about to put them there. */
+  plannedInPlace?: readonly FolderInPlace[];
+}
+
+/** A folder of this machine that shows the live files of an application, or fails while they are on another node. */
+export interface FolderInPlace {
+  /** Absolute, without symbolic links. */
+  path: string;
+  application: string;
 }
 
 /** An application read from Compose files, with the volumes and images that must be created before its deployment. */
@@ -45,6 +54,10 @@ export interface ComposeApplication {
   ownIfNew: readonly Reach[];
   /** The paths of this machine that the files name, with where each led when they were read. */
   realPaths: ReadonlyMap<string, string>;
+  /** Those of them that a deployment reads for itself, such as env files and build contexts; not those that are only mounted. */
+  readPaths: readonly string[];
+  /** Those of all applications. */
+  inPlace: readonly FolderInPlace[];
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */
@@ -99,6 +112,9 @@ export interface LocalMount {
   target: string;
   /** Absolute. */
   path: string;
+  isReadOnly: boolean;
+  /** Name of the volume that this path would have alone. */
+  ownVolume: string;
 }
 
 /** An image to build from local files. */

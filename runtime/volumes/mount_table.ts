@@ -11,6 +11,8 @@ export interface HostMount {
   path: string;
   /** Type of the file system. */
   type: string;
+  /** What is mounted, such as a device. */
+  source: string;
   /** The first is `ro` or `rw`. */
   options: string[];
   isUnbindable: boolean;
@@ -26,9 +28,9 @@ export function parseMountTable(text: string): HostMount[] {
   const unescape = (path: string) =>
     path.replace(/\\(\d{3})/g, (_, octal) => String.fromCharCode(parseInt(octal, 8)));
   return text.split("\n").filter((line) => line !== "").map((line) => {
-    const [[id, parentId, device, root, path, options, ...tags], [type]] = line.split(" - ").map((half) =>
-      half.split(" ")
-    );
+    const [[id, parentId, device, root, path, options, ...tags], [type, source]] = line.split(" - ").map((
+      half,
+    ) => half.split(" "));
     const paths = { root: unescape(root), path: unescape(path) };
     return {
       id,
@@ -36,6 +38,7 @@ export function parseMountTable(text: string): HostMount[] {
       device,
       ...paths,
       type,
+      source,
       options: options.split(","),
       isUnbindable: tags.includes("unbindable"),
     };

@@ -56,7 +56,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     },
   });
   const allowed = () => new Allowlist(node).list().stored.map((entry) => entry.replace(dir, "~"));
-  const shop = project("shop", "~/link:/data"), backup = "--backup every=1h";
+  const shop = project("shop", "~/link:/data"), backup = "--backup every=1h --no-in-place";
 
   await step("the question names the target of a link, and allows it to one application", async () => {
     link("link", "rows");

@@ -42,7 +42,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     return result;
   };
   const up = async (node: TestNode, flags: string[], { isRoot = false, code = 0 } = {}) => {
-    const result = await cli(node, ["up", "-f", file, ...flags], { isRoot });
+    const result = await cli(node, ["up", "-f", file, "--no-in-place", ...flags], { isRoot });
     assert.equal(result.code, code, result.out + result.err);
     return result;
   };

@@ -74,6 +74,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
   appStates: Pick<AppStates, "list">;
   appHomes: Pick<AppHomes, "of">;
   homes: Pick<HomeRecords, "all" | "former">;
+  staleFiles(application: string, signal: AbortSignal): Promise<Finding[]>;
   core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
   fitness: RefusalsOptions["fitness"];
@@ -92,7 +93,7 @@ export class ClusterCheck {
 
   /** Returns all findings, the most severe first. */
   async all(signal: AbortSignal): Promise<Finding[]> {
-    const { snapshots, appStates, core } = this.#options;
+    const { snapshots, apps, appStates, core, staleFiles } = this.#options;
     const snapshot = snapshots.take(), down = downFindings(appStates.list(""), core.list());
     const live = liveNodes(snapshot);
     const [, sampling, domains] = await Promise.all([
@@ -106,6 +107,7 @@ export class ClusterCheck {
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...problemsOf(snapshot),
       ...this.#folderFindings(),
+      ...(await Promise.all(Array.from(apps.names, (name) => staleFiles(name, signal)))).flat(),
       ...entryFindings(snapshot, domains),
       ...omissions,
       ...sampling,
@@ -159,6 +161,7 @@ export class ClusterCheck {
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
       ...folders,
+      ...await this.#options.staleFiles(name, signal),
       ...firewalls.sort(compareFindings),
     ];
   }

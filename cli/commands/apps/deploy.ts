@@ -336,6 +336,7 @@ export function readProject(
   return readApplication({
     ...composeInput(options, io),
     services: options.activeServices ?? options.services,
+    plannedInPlace: options.plannedInPlace,
   });
 }
 

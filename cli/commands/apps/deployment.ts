@@ -1,6 +1,6 @@
 import type { DeployRequest, GetFoldersResponse } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
-import type { ComposeApplication } from "../../compose/types.ts";
+import type { ComposeApplication, FolderInPlace } from "../../compose/types.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
@@ -26,6 +26,10 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   with?: string[];
   /** No flag: the services that Docker runs of such a project, whose profiles are active. */
   activeServices?: string[];
+  /** False to decline or end it. */
+  inPlace?: boolean;
+  /** See `ComposeInput`. No flag sets it. */
+  plannedInPlace?: readonly FolderInPlace[];
   mountData?: MountData[];
   excludeFolder?: string[];
   includeFolder?: string[];
@@ -71,6 +75,8 @@ export interface Planned extends Deployment {
  */
 export interface DeployTask {
   paragraph?: Paragraph;
+  /** The folders that it puts in place. */
+  inPlace?: FolderInPlace[];
   /** Fields for the result of `--json`. */
   json?: Record<string, unknown>;
   /** Fields for the calls of `AppService.Deploy`, also for the dry runs. */

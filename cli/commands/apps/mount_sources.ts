@@ -24,6 +24,7 @@ import {
   MountSourcesSchema,
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { apiEndpoint, sshDestination } from "../../client/mod.ts";
+import { enteredFolder } from "../../compose/in_place.ts";
 import { statOf } from "../../compose/local_files.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { shareCopies } from "../../compose/volume_copies.ts";
@@ -38,8 +39,9 @@ export function describeSources(
 ): void {
   const { application } = project;
   const { choices, localMounts } = application.sources ??= create(MountSourcesSchema, {
-    localMounts: project.localMounts.map(({ path, ...place }) => ({
-      ...place,
+    localMounts: project.localMounts.map(({ service, target, path }) => ({
+      service,
+      target,
       location: locationOf(path, project),
     })),
     choices: options.mountData,
@@ -48,7 +50,7 @@ export function describeSources(
   if (folders === undefined) return;
   const guards = [
     ...folders.mounts,
-    ...localMounts.flatMap((each) => guardByPath(each, { application: application.name, folders }) ?? []),
+    ...localMounts.flatMap((each) => guardByPath(each, { project, folders }) ?? []),
   ];
   for (const service of application.services) {
     const kept = sourceChanges(service, { guards, choices }).filter(({ choice }) => choice === "keep");
@@ -78,24 +80,27 @@ export function checkChoices(
 }
 
 /** Returns the location of an absolute path of this machine. With `project`, it also has the path within that. */
-export function locationOf(path: string, project?: Pick<ComposeApplication, "folder">): Location {
-  const real = realPath(path);
+export function locationOf(path: string, project?: Pick<ComposeApplication, "folder" | "inPlace">): Location {
+  const live = enteredFolder(path, project?.inPlace ?? []);
+  const real = live ? join(live.path, live.rest) : realPath(path), fileId = live ? "" : fileIdOf(real);
   const projectPath = project && (relative(project.folder, real) || ".");
-  return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath, fileId: fileIdOf(real) });
+  return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath, fileId });
 }
 
 /** Returns what `keep` means for a mount without a guard: the part of the application's volume that has taken the place of its path. */
 function guardByPath(
   { service, target, location }: LocalMount,
-  { application, folders }: { application: string; folders: AppFolders },
+  { project, folders }: { project: ComposeApplication; folders: AppFolders },
 ): GuardedMount | undefined {
+  const application = project.application.name;
   const [claim] = claimsOf(application, folders).flatMap((each) => {
     const depth = depthIn(each, { ...location!, application }) ?? -1;
     return depth < 0 || !each.projectPath ? [] : { ...each, depth };
   }).sort((a, b) => a.depth - b.depth);
   if (claim === undefined) return undefined;
   const { volume, depth } = claim, names = location!.path.split("/");
-  const isFileVolume = depth === 0 && statOf(location!.path)?.isFile;
+  const isFileVolume = depth === 0 && !enteredFolder(location!.path, project.inPlace) &&
+    statOf(location!.path)?.isFile;
   const inner = isFileVolume ? [basename(claim.path)] : names.slice(names.length - depth);
   const subpath = join("/", claim.subpath, ...inner).slice(1);
   const mount = { type: "volume", source: volume, subpath, target, noCopy: true };
@@ -116,7 +121,7 @@ function redirectEdits(
     (other ?? seed).folder === seed.folder &&
     folders.origins.some((each) => isInPart(kept, each) && each.kind === "project");
   if (isRenamed && other === undefined) project.seeds = [...project.seeds, { ...seed, ...partOf(kept) }];
-  if (isRenamed || !existsSync(local.path)) return;
+  if (isRenamed || enteredFolder(local.path, project.inPlace) || !existsSync(local.path)) return;
   const text = printable(
     `${mountName(change)} keeps its data in ${kept.source}, and gets no edits of ${local.path}`,
     Infinity,

@@ -3,6 +3,7 @@ import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
+import { foldersInPlace } from "../in_place.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
 
@@ -19,7 +20,9 @@ export interface ProjectFiles {
 }
 
 /** Finds the Compose files, and reads the variable files. */
-export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeInput): ProjectFiles {
+export function findProjectFiles(
+  { files, envFiles, environment, cwd, plannedInPlace = [] }: ComposeInput,
+): ProjectFiles {
   const found = files.length > 0 ? files : defaultFiles(cwd);
   const folderOf = (paths: readonly string[]) => paths.length === 0 ? cwd : dirname(resolve(cwd, paths[0]));
   const listedBy = (lookup: (name: `COMPOSE_${string}`) => string | undefined) => {
@@ -30,7 +33,10 @@ export function findProjectFiles({ files, envFiles, environment, cwd }: ComposeI
   };
   const listedByUser = listedBy((name) => environment[name]);
   const chosen = listedByUser ?? found;
-  const reaches = new Reaches(folderOf(chosen), environment.HOME || undefined);
+  const reaches = new Reaches(folderOf(chosen), {
+    home: environment.HOME || undefined,
+    inPlace: [...foldersInPlace(), ...plannedInPlace],
+  });
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];

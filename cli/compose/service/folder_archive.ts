@@ -41,6 +41,15 @@ export async function archiveFolder(
   };
 }
 
+/** Reports whether a folder has only files and folders, and few enough for an archive. Stops reading at that limit. */
+export function isSmallFolder(folder: string): boolean {
+  try {
+    return listFolder(folder) !== undefined;
+  } catch {
+    return false; // such as for a socket, or a broken link
+  }
+}
+
 /** Lists a folder recursively, sorted by name. Returns undefined if the number or total size of the files exceeds its limit. */
 function listFolder(folder: string): Entry[] | undefined {
   const entries: Entry[] = [];

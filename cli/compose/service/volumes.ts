@@ -1,12 +1,15 @@
 import { createHash } from "node:crypto";
 import { basename, dirname, join, relative, resolve } from "node:path";
-import { isPublicPath } from "../../../agent/spec/mounts.ts";
+import { isPublicPath, isWithin } from "../../../agent/spec/mounts.ts";
 import { isSharedVolume } from "../../../agent/spec/volume_parts.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../contents.ts";
+import { enteredFolder } from "../in_place.ts";
 import { MAX_CONTENT_BYTES } from "../limits.ts";
 import { fileProblem, readBytes, statOf } from "../local_files.ts";
+import { realPath } from "../reaches.ts";
+import type { FolderInPlace } from "../types.ts";
 import {
   booleanOf,
   entriesOf,
@@ -173,6 +176,7 @@ const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
  *
  * - Local files, and small local folders that all services only read, are sent with the application.
  * - Other local folders become volumes, which get the folder's files and its later edits.
+ * - A folder in place is its volume already.
  * - Paths that are not local are bind-mounted from the service's node.
  */
 async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void> {
@@ -193,11 +197,12 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   if (!isBeside(source, { item, path }) && !TIME_ZONE_FILES.includes(path)) {
     return mountFromNode({ ...entry, source: path }, draft);
   }
+  const live = enteredFolder(path, draft.project.reaches.inPlace);
+  if (live !== undefined) return mountInPlace(path, { live, entry, draft });
+  refuseAroundPlace(path, { item, project: draft.project });
   const stat = statOf(path);
-  if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.file(path, item.path);
-  if (!TIME_ZONE_FILES.includes(path)) {
-    draft.project.localMounts.push({ service: draft.service.name, target: entry.target, path });
-  }
+  if (stat !== undefined && !TIME_ZONE_FILES.includes(path)) draft.project.reaches.mounted(path, item.path);
+  if (!TIME_ZONE_FILES.includes(path)) addLocalMount(path, { entry, draft });
   const root = sharedRoot(path, draft.project);
   if (stat?.isFile && root !== undefined) return keepFolder(path, { entry, draft, root });
   if (stat?.isFile && stat.size > MAX_CONTENT_BYTES) return keepLargeFile(path, { entry, draft });
@@ -224,6 +229,66 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   keepFolder(path, { entry, draft, root });
 }
 
+function addLocalMount(
+  path: string,
+  { entry: { target, isReadOnly }, draft: { project, service } }: { entry: VolumeEntry; draft: ServiceDraft },
+): void {
+  project.localMounts.push({
+    service: service.name,
+    target,
+    path,
+    isReadOnly,
+    ownVolume: volumeOf(path, project),
+  });
+}
+
+/** Mounts a path at or in a folder in place, without opening it. That of another application is a folder of the node. */
+function mountInPlace(
+  path: string,
+  { live, entry, draft }: { live: FolderInPlace & { rest: string }; entry: VolumeEntry; draft: ServiceDraft },
+): void {
+  const { project } = draft, { application, rest } = live;
+  if (application === project.name) {
+    // The volume is named after the path in the Compose file, which may be a link to the folder.
+    const folder = rest === ""
+      ? path
+      : path.endsWith(`/${rest}`)
+      ? path.slice(0, -rest.length - 1)
+      : live.path;
+    addLocalMount(path, { entry, draft });
+    return addMount(draft, entry, {
+      type: "volume",
+      source: volumeOf(folder, project),
+      subpath: rest,
+      noCopy: true,
+    });
+  }
+  if (!isWithin(path, project.model.source.folder)) {
+    return mountFromNode({ ...entry, source: join(live.path, rest) }, draft);
+  }
+  throw invalid(
+    entry.item,
+    `${printable(live.path)} has the live files of the application "${
+      printable(application)
+    }"; if this is that project, ` +
+      `add -p ${
+        printable(application)
+      }, which replaces its services by these, and otherwise use a copy of the project`,
+  );
+}
+
+/** Throws for a folder whose copy would contain the live files of a folder in place. */
+function refuseAroundPlace(path: string, { item, project }: { item: Value; project: Project }): void {
+  const inner = project.reaches.inPlace.find((each) => isWithin(each.path, realPath(path)));
+  if (inner === undefined) return;
+  throw invalid(
+    item,
+    `it would get a stale copy of the live files at ${
+      printable(inner.path)
+    }; mount that folder and those beside it one by one`,
+  );
+}
+
 function isBeside(source: string, { item, path }: { item: Value; path: string }): boolean {
   return !/^[/~]/.test(source) || path.startsWith(`${item.source.folder}/`);
 }
@@ -234,6 +299,7 @@ function isBeside(source: string, { item, path }: { item: Value; path: string })
  */
 function sharedRoot(path: string, project: Project): string | undefined {
   const related = localMounts(project).filter((each) =>
+    enteredFolder(each.path, project.reaches.inPlace) === undefined &&
     (contains(each.path, path) || contains(path, each.path)) && !statOf(each.path)?.isFile
   );
   if (related.every(({ isReadOnly }) => isReadOnly)) return undefined;
@@ -274,7 +340,7 @@ function localMounts(project: Project): { path: string; isReadOnly: boolean }[] 
 /**
  * Reports whether a missing path was probably meant as a file: both the source and the target have a file extension.
  */
-function isFileName(source: string, target: string): boolean {
+export function isFileName(source: string, target: string): boolean {
   return [source, target].every((path) => /\.(?!d$)[a-z0-9]{1,5}$/i.test(path));
 }
 
@@ -372,7 +438,14 @@ async function sendFolder(
     const { archiveFolder } = await import("./folder_archive.ts"); // imported on demand, because few applications send folders
     const { archive, links = [] } = await archiveFolder(path) ?? {};
     if (archive === undefined || archive.length > MAX_CONTENT_BYTES) return false;
-    for (const link of links) draft.project.reaches.file(link, entry.item.path);
+    const { reaches } = draft.project;
+    for (const link of links) {
+      // Through a link into a folder in place, a workload would choose which files of this machine are sent.
+      if (enteredFolder(link, reaches.inPlace)) {
+        throw new Error(`${printable(link)} leads into a folder in place`);
+      }
+      reaches.mounted(link, entry.item.path);
+    }
     const target = { path: entry.target, access: { uid: 0, gid: 0, mode: 0o755 }, isDirectory: true };
     draft.template.files.push(draft.project.contents.add(archive, target));
     return true;

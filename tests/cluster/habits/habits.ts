@@ -1,5 +1,6 @@
+import assert from "node:assert/strict";
 import { cpSync, existsSync, rmSync } from "node:fs";
-import { resolve } from "node:path";
+import { dirname, resolve } from "node:path";
 import { type Site, write } from "./site.ts";
 import type { MountKind } from "./mount_kinds.ts";
 
@@ -12,7 +13,9 @@ export interface Habit {
 
 const hasSource = ({ source }: MountKind) => source !== undefined;
 const isPath = ({ source }: MountKind) => source?.includes("/");
-const hasStalePath = (kind: MountKind) => isPath(kind) && kind.isConverted;
+const hasStalePath = (kind: MountKind) => isPath(kind) && kind.isConverted && !kind.isInPlace;
+const isInPlace = (kind: MountKind) => kind.isInPlace;
+const isStaleFolder = (kind: MountKind) => hasStalePath(kind) && !kind.isFile;
 /** With `--yes`, as in every script. It is no agreement to other data. */
 const up = (site: Site) => site.run("up", "--yes");
 
@@ -63,6 +66,38 @@ export const HABITS: Record<string, Habit> = {
       await site.ok("up", "--yes");
       site.editOriginal("moving day");
       await up(site);
+    },
+  },
+  "an edit in place, and a deploy from an older checkout": {
+    needs: isInPlace,
+    async act(site) {
+      const live = site.original!;
+      site.checkOut();
+      write(live, site.marker = "edited in place");
+      await up(site);
+    },
+  },
+  "--no-in-place": {
+    needs: isInPlace,
+    async act(site) {
+      site.livePath = undefined;
+      await site.ok("up", "--yes", "--no-in-place");
+      assert(!existsSync(dirname(site.original!)), "a decoy is left");
+      await up(site);
+    },
+  },
+  "--in-place later": {
+    needs: isStaleFolder,
+    act(site) {
+      site.livePath = site.original;
+      return site.ok("up", "--yes", "--in-place");
+    },
+  },
+  "--in-place with an unsent edit": {
+    needs: (kind) => isStaleFolder(kind) && kind.flags === undefined,
+    async act(site) {
+      site.editOriginal("edited");
+      assert.match((await site.run("up", "--yes", "--in-place")).err, /would hide your edits/);
     },
   },
   "a renamed path": {
@@ -147,7 +182,7 @@ export const KILLED_COMMANDS: Record<string, KilledCommand> = {
     },
   },
   "a killed --overwrite": {
-    needs: ({ source }) => source === "./data",
+    needs: ({ source, isInPlace }) => source === "./data" && !isInPlace,
     async prepare(site) {
       await site.moveIn();
       site.editOriginal("edited");
@@ -159,8 +194,8 @@ export const KILLED_COMMANDS: Record<string, KilledCommand> = {
 
 function rename(site: Site): void {
   const path = resolve(site.cwd, site.source!);
-  // A real container's mount would follow its renamed folder.
-  if (isPath(site.kind) && !site.kind.isConverted) cpSync(path, `${path}-renamed`, { recursive: true });
+  // A real container's mount would follow its renamed folder, and a folder in place cannot be renamed.
+  if (isPath(site.kind) && !hasStalePath(site.kind)) cpSync(path, `${path}-renamed`, { recursive: true });
   else if (existsSync(path)) Deno.renameSync(path, `${path}-renamed`);
   site.source += "-renamed";
   site.define();

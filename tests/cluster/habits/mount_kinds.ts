@@ -14,6 +14,8 @@ export interface MountKind {
   flags?: string[];
   /** Whether the data has left its source for a volume. Other mounts follow their source, as in Docker. */
   isConverted?: boolean;
+  /** Whether the source shows the live files. */
+  isInPlace?: boolean;
 }
 
 export const MOUNT_KINDS: Record<string, MountKind> = {
@@ -38,7 +40,23 @@ export const MOUNT_KINDS: Record<string, MountKind> = {
     isConverted: true,
   },
   "a folder of a node": { source: "$SRV/data" },
-  "a mirrored folder of a node": { source: "$SRV/data", flags: ["--copies", "2"], isConverted: true },
+  "a mirrored folder of a node": {
+    source: "$SRV/data",
+    flags: ["--copies", "2", "--no-in-place"],
+    isConverted: true,
+  },
+  "a folder of the project in place": {
+    source: "./data",
+    flags: ["--in-place"],
+    isConverted: true,
+    isInPlace: true,
+  },
+  "a mirrored folder of a node in place": {
+    source: "$SRV/data",
+    flags: ["--copies", "2"],
+    isConverted: true,
+    isInPlace: true,
+  },
   "a mirrored file of a node": {
     source: "$SRV/data",
     isFile: true,

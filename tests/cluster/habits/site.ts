@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { cpSync, existsSync, statSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
+import { RootAccess } from "../../../agent/node/root_access.ts";
 import { dockerVolume } from "../../../cli/commands/apps/docker/testing.ts";
 import { type CliResult, type CliWorld, runCli } from "../../../cli/testing/run_cli.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -23,6 +24,8 @@ export class Site implements AsyncDisposable {
   marker = "moving day";
   /** Whether the user has agreed to other data, or Docker would give it too. */
   mayDiffer = false;
+  /** Path of the data file in place, which must have what the service has written. */
+  livePath: string | undefined;
   /** The commands so far. */
   readonly history: (CliResult & { args: string[] })[] = [];
   /** Paths of the containers' data files, by container id. */
@@ -56,6 +59,7 @@ export class Site implements AsyncDisposable {
 
   editOriginal(text: string): void {
     if (this.original) write(this.original, text.padEnd(this.kind.sizeBytes ?? 0));
+    if (this.livePath && this.livePath === this.original) this.marker = text;
   }
 
   /** Writes the Compose file, with more keys of the service. */
@@ -84,6 +88,7 @@ export class Site implements AsyncDisposable {
   async moveIn(): Promise<void> {
     this.mayDiffer = !this.hasOrigin;
     await this.ok("up", "--yes", ...this.kind.flags ?? []);
+    if (this.kind.isInPlace) this.livePath = this.original;
     await this.serviceWrites();
   }
 
@@ -153,12 +158,14 @@ export class Site implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const { name } of await this.#applications()) await runCli(["down", name], this.#world());
+    await new RootAccess(this.cluster.nodes[0].dataDir, this.name).putOriginalsBack();
     for (const name of this.#volumes()) await runCli(["volume", "remove", name], this.#world());
   }
 
   async #check(): Promise<void> {
     await untilRecordsAgree(this.cluster.nodes);
     const current = (await this.running()).map((id) => read(this.#files.get(id)));
+    if (this.livePath) current.push(read(this.livePath));
     for (const text of [...this.#seen.splice(0), ...current]) {
       assert(
         this.mayDiffer || text === this.marker,

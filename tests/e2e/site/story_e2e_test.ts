@@ -3,8 +3,9 @@
  *
  * @module
  */
+import assert from "node:assert/strict";
 import { COMPOSE, siteImages } from "./guestbook.ts";
-import { ADDRESS, SiteMachines } from "./machines.ts";
+import { ADDRESS, SiteMachines, UPLOADS } from "./machines.ts";
 import { Visitor } from "./visitor.ts";
 
 Deno.test("a site moves from Docker to three nodes, and survives each of them", async (t) => {
@@ -28,6 +29,12 @@ Deno.test("a site moves from Docker to three nodes, and survives each of them", 
     await site.moveIn();
     await isIntact();
     console.log(visitor.takeReport());
+  });
+  await site.step(t, "the uploads are where they were", async () => {
+    const { out, err } = await site.run(
+      `hypercore exec web touch /uploads/.new && rm ${UPLOADS}/.new && hypercore exec web test ! -e /uploads/.new && echo live`,
+    );
+    assert.equal(out, "live\n", err);
   });
   for (const index of site.nodes.keys()) {
     await site.step(t, `n${index + 1} loses its power and returns`, async () => {

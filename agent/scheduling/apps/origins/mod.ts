@@ -212,6 +212,8 @@ export class DataGuard {
     }
     const paths = added.filter(({ kind }) => kind === "project").flatMap(({ locations }) =>
       locations.slice(0, 1)
+    ).filter(({ path }) =>
+      !sources.localMounts.some((each) => each.isInPlace && each.location!.path === path)
     );
     if (paths.length > 0) {
       warnings.add(

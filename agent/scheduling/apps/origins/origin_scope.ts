@@ -20,7 +20,7 @@ export const ORIGIN_FIELDS: FieldRules = [
     locations: "nested",
     ...all("refused", "dockerVolume isIncomplete"),
   }),
-  rules(origin.LocalMountSchema, { ...all("free", "service target"), location: "nested" }),
+  rules(origin.LocalMountSchema, { ...all("free", "service target isInPlace"), location: "nested" }),
   rules(origin.LocationSchema, {
     ...all("free", "path host projectPath fileId"),
     ...all("refused", "node isScoped"),

@@ -119,7 +119,10 @@ export class DockerMove {
       const sent = template!.files.filter(({ target }) =>
         now?.mounts.some((each) => each.type === "bind" && each.target === target)
       );
-      const files = [...now?.files ?? [], ...sent];
+      // A read-only folder that goes in place has got a volume instead.
+      const files = [...now?.files ?? [], ...sent].filter(({ target }) =>
+        !template!.mounts.some((each) => each.target === target && each.noCopy)
+      );
       if (files.map(({ target }) => target).join() !== template!.files.map(({ target }) => target).join()) {
         throw new CommandError(`the files that ${name} mounts have changed meanwhile; try again`);
       }

@@ -213,7 +213,8 @@ export function lossText({ replaced, removed }: Pick<EditPlan, "replaced" | "rem
   }).join(" and ") || "deletes no file";
 }
 
-function pathsText(paths: readonly string[]): string {
+/** Lists the first few paths, and counts the others. */
+export function pathsText(paths: readonly string[]): string {
   const more = paths.length > SHOWN_PATHS ? ` and ${paths.length - SHOWN_PATHS} more` : "";
   return paths.slice(0, SHOWN_PATHS).map((path) => `"${path}"`).join(", ") + more;
 }

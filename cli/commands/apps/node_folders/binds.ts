@@ -32,6 +32,14 @@ export function dataBinds(binds: readonly Bind[], excluded: readonly string[]): 
   return binds.filter(({ path }) => !belongsToNode(path) && nearest(path, left) === undefined);
 }
 
+/** Reports whether a mount's service is among those that a deployment names. One that names none deploys all. */
+export function isDeployed(
+  { service }: Pick<Bind, "service">,
+  { services }: { services: readonly string[] },
+): boolean {
+  return services.length === 0 || services.includes(service.name);
+}
+
 /** Returns the number of copies that a service's volumes get; 1 for plain ones. */
 export function copiesOf(service: Service, wanted: Wanted): number {
   return (service.declaredCopies ?? service.template!.volumeCopies) || wanted.copies || 1;

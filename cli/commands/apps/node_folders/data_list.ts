@@ -40,6 +40,8 @@ export interface FolderPlan {
   conversions: readonly Conversion[];
   /** Those of earlier deployments. */
   converted: readonly FolderVolume[];
+  /** Paths of the folders that go in place. */
+  inPlace: readonly string[];
   sent: readonly Sent[];
   /** The mounts that stay. */
   staying: readonly (Bind & { reason: "excluded" | "system" | "read-only" | "unprotected" })[];
@@ -105,14 +107,19 @@ export function dataLine({ kind, path, volume, sizeBytes, copies, backedUp, serv
 }
 
 /** Returns the lines of the question about a folder that becomes a volume. */
-export function conversionLines(conversion: Conversion, application: string): string[] {
+export function conversionLines(
+  conversion: Conversion,
+  { application, isInPlace }: { application: string; isInPlace: boolean },
+): string[] {
   const { path, volume, facts, source: { node }, binds, excluded } = conversion;
   const users = namesOf(binds).join(", ");
   if (!hasSource(conversion)) {
     return [
       `! keeps ${
         withTarget(path, facts.realPath)
-      } (${users}; not on ${node}, so it begins empty) in the volume ${volume}, and writes nothing to the node's folder`,
+      } (${users}; not on ${node}, so it begins empty) in the volume ${volume}${
+        isInPlace ? "" : ", and writes nothing to the node's folder"
+      }`,
     ];
   }
   const what = facts.kind === "file" ? "file" : "folder";
@@ -125,7 +132,9 @@ export function conversionLines(conversion: Conversion, application: string): st
     `! copies ${withTarget(path, facts.realPath)} of ${node} (${users}; ${
       formatBytes(facts.sizeBytes)
     }) to the volume ${volume}`,
-    `    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`,
+    ...isInPlace
+      ? []
+      : [`    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`],
     ...own.length > 0 ? [`    stops ${[...new Set(own)].join(", ")} to complete the copy`] : [],
     ...mounts.map(([point, type]) =>
       `    it has files of the network mount ${point} (${type}); --exclude-folder leaves a path out`

@@ -16,7 +16,7 @@ export interface Exclusions {
 
 /** Applies the flags to the paths that were left out `before`. Throws {@linkcode UsageError} for a path to which they cannot apply. */
 export function exclusionsOf(
-  { project, options, io }: Deployment,
+  { project, known, options, io }: Deployment,
   { binds, before, volumes }: {
     binds: readonly Bind[];
     before: readonly string[];
@@ -47,7 +47,9 @@ export function exclusionsOf(
     throw refuse(
       added.includes(path) ? "--exclude-folder" : "x-hypercore.excluded_folders",
       path,
-      `is in the volume ${volume}, which has newer data; to go back, run "hypercore down", unpack "hypercore volume export ${volume}" into the folder, ` +
+      `is in the volume ${volume}, which has newer data; to go back, run ${
+        known.home ? '"hypercore up --no-in-place" and ' : ""
+      }"hypercore down", unpack "hypercore volume export ${volume}" into the folder, ` +
         `and only then delete the volume and its data with "hypercore volume remove ${volume}"`,
     );
   }

@@ -7,6 +7,7 @@ import { nodeMountNote } from "../../../compose/service/volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import type { Deployment } from "../deployment.ts";
+import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
 import { describeSources } from "../mount_sources.ts";
 import { useKnownLayout } from "../volume_layout.ts";
 import { bindsOf } from "./binds.ts";
@@ -27,6 +28,7 @@ export function useKnownFolders(
   { known, known: { folders }, options, io }: Pick<Deployment, "known" | "options" | "io">,
 ): void {
   keepSharedMounts(project, known);
+  keepReadOnlyFolders(project, known);
   useKnownLayout(project, folders);
   useVolumes(project, folders?.volumes ?? []);
   describeSources(project, { folders, options, io });

@@ -21,6 +21,9 @@ import { formatLines } from "../../../output/mod.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
+import { type Choice, chooseFolders } from "../in_place/choice.ts";
+import { planInPlace } from "../in_place/mod.ts";
+import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
 import { locationOf } from "../mount_sources.ts";
 import { protectionOf } from "../protection.ts";
 import { shareVolumes } from "../volume_layout.ts";
@@ -30,6 +33,7 @@ import {
   bindsOf,
   dataBinds,
   hasOnlyBackups,
+  isDeployed,
   isProtected,
   treesToProtect,
   type Wanted,
@@ -55,18 +59,17 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     volumes: before.volumes,
   });
   const sharing = useSharedFolders(project, known);
-  if (mounted.length + sharing.length === 0 && !given.isDryRun) {
-    await shareVolumes([], { ...given, root: undefined });
-    return [];
-  }
+  const hasPaths = mounted.length + sharing.length + project.localMounts.length > 0 ||
+    given.options.inPlace !== undefined;
+  if (!hasPaths && !given.isDryRun) return [];
   const wanted = await protectionOf(application, given);
   const deployment = {
     ...given,
-    root: mounted.length > 0 ? rootAccess(given) : undefined,
+    root: hasPaths ? rootAccess(given) : undefined,
     wanted,
     excluded: [...excluded, ...sharing.map(({ path }) => path)],
   };
-  const conversions = await shareVolumes(await convert(deployment), deployment);
+  const { conversions, choice } = await planVolumes(mounted, deployment);
   const added = placesOf(conversions, before.volumes);
   useVolumes(project, [
     ...before.volumes.filter(({ path }) => !added.some((each) => each.path === path)),
@@ -101,8 +104,10 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
       converted,
       sent,
       staying: staying.filter(({ path }) => !isShared(path)),
+      inPlace: choice.chosen.map(({ path }) => path),
     }),
     ...planSharing(sharing),
+    ...await planInPlace(choice, deployment),
     ...await planAllowances(staying.filter((bind) => isDeployed(bind, given)), {
       ...deployment,
       homes: known.homes,
@@ -153,15 +158,34 @@ function placesOf(
   ).filter(({ path, volume }) => volume !== "" || !before.some((each) => each.path === path));
 }
 
-/** Returns the folders that become volumes now, with their sizes. Throws {@linkcode CommandError} if one cannot. */
-async function convert(
+/** Returns the folders of nodes that become volumes now, and the folders that go in place. `binds` are those of the Compose file. */
+async function planVolumes(
+  binds: readonly Bind[],
   deployment: Surveyor & { wanted: Wanted; excluded: string[] },
-): Promise<Conversion[]> {
-  const { project: { application: { name, services } }, known, wanted, excluded, api, action } = deployment;
+): Promise<{ conversions: Conversion[]; choice: Choice }> {
+  const { project, project: { application: { services } }, known, options, wanted, excluded } = deployment;
   // Copies and backups apply to all services that run, whichever are named.
   const used = known.homes.flatMap(({ paths }) => paths);
   const trees = treesToProtect(dataBinds(bindsOf(services), excluded), { services, wanted })
     .filter((tree) => tree.some((bind) => isDeployed(bind, deployment) || used.includes(bind.path)));
+  const written = await convert(trees, { ...deployment, isLocal: options.fromDocker === true });
+  const choice = await chooseFolders({ ...deployment, binds, conversions: written });
+  // In place, the folders that services only read need volumes too.
+  const added = choice.chosen.map(({ path }) => path).filter((path) =>
+    !written.some((each) => each.path === path)
+  );
+  if (added.length > 0) keepReadOnlyFolders(project, { home: known.home, added });
+  const readTrees = added.map((path) => bindsOf(services).filter((each) => isWithin(each.path, path)));
+  const read = await convert(readTrees.filter(({ length }) => length > 0), { ...deployment, isLocal: true });
+  return { conversions: await shareVolumes([...written, ...read], deployment), choice };
+}
+
+/** Returns the conversions of these trees, with their sizes. Throws {@linkcode CommandError} if one is impossible. */
+async function convert(
+  trees: readonly Bind[][],
+  deployment: Surveyor & { excluded: string[]; isLocal: boolean },
+): Promise<Conversion[]> {
+  const { project: { application: { name } }, known, excluded, isLocal, api, action } = deployment;
   if (trees.length === 0) return [];
   const { nodes, missing } = await survey(
     [...new Set(trees.flat().map(({ path }) => path))],
@@ -175,7 +199,7 @@ async function convert(
     nodes,
     missing,
     homes: known.homes,
-    isLocal: deployment.options.fromDocker === true,
+    isLocal,
     elsewhere: [...excluded, ...converted.map(({ path }) => path)],
     taken: new Set(volumes.map(({ name }) => name).filter((name) => !isIncomplete(name, deployment))),
   });
@@ -193,7 +217,9 @@ function reportOf({ project, isDryRun }: Deployment, plan: FolderPlan): DeployTa
   );
   const lines = [
     ...Array.from(Map.groupBy(left, ({ path }) => path).values(), leftLine),
-    ...conversions.flatMap((each) => conversionLines(each, name)),
+    ...conversions.flatMap((each) =>
+      conversionLines(each, { application: name, isInPlace: plan.inPlace.includes(each.path) })
+    ),
     ...sent.map(sentLine),
     ...data.length > 0 ? ["data:", ...data.map(dataLine)] : [],
   ];
@@ -214,8 +240,4 @@ function reasonOf(
 ): FolderPlan["staying"][number]["reason"] {
   if (nearest(path, excluded.map((path) => ({ path }))) !== undefined) return "excluded";
   return belongsToNode(path) ? "system" : mount.readOnly ? "read-only" : "unprotected";
-}
-
-function isDeployed({ service }: Pick<Bind, "service">, { services }: Deployment): boolean {
-  return services.length === 0 || services.includes(service.name);
 }

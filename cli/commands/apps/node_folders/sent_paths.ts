@@ -31,14 +31,7 @@ type Known = Pick<GetFoldersResponse, "folders" | "files">;
 export async function sendSmallPaths(
   deployment: Surveyor & { known: Known; wanted: Wanted; excluded: readonly string[] },
 ): Promise<Sent[]> {
-  const { project, known, wanted, excluded } = deployment, before = known.folders?.sent ?? [];
-  const all = bindsOf(project.application.services);
-  const written = all.filter(({ mount }) => !mount.readOnly).map(({ path }) => path);
-  const candidates = dataBinds(all, excluded).filter(({ path, service }) =>
-    commonFolder([path], written) === undefined && !service.isGlobal && !service.template!.onePerNode &&
-    namedNode(service.template!) === undefined &&
-    (isProtected(service, wanted) || before.some((each) => each.path === path))
-  );
+  const { project, known } = deployment, candidates = sendableBinds(deployment);
   const { sent, stay } = await readOwnPaths(Map.groupBy(candidates, ({ path }) => path), deployment);
   const rest = candidates.filter(({ path }) =>
     !stay.includes(path) && !sent.some((each) => each.path === path)
@@ -50,6 +43,20 @@ export async function sendSmallPaths(
     );
   }
   return sent;
+}
+
+/** Returns the mounts whose paths are sent if they are small. */
+export function sendableBinds(
+  deployment: Surveyor & { wanted: Wanted; excluded: readonly string[] },
+): Bind[] {
+  const { project, known, wanted, excluded } = deployment, before = known.folders?.sent ?? [];
+  const all = bindsOf(project.application.services);
+  const written = all.filter(({ mount }) => !mount.readOnly).map(({ path }) => path);
+  return dataBinds(all, excluded).filter(({ path, service }) =>
+    commonFolder([path], written) === undefined && !service.isGlobal && !service.template!.onePerNode &&
+    namedNode(service.template!) === undefined &&
+    (isProtected(service, wanted) || before.some((each) => each.path === path))
+  );
 }
 
 /** Replaces those of these mounts that an earlier deployment has sent by what it has sent. */

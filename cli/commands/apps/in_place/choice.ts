@@ -1,0 +1,141 @@
+/** Decides which folders a deployment puts in place. */
+
+import { resolve } from "node:path";
+import type { RootAccess } from "../../../../agent/node/root_access.ts";
+import { overlaps } from "../../../../agent/spec/folders.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { enteredFolder } from "../../../compose/in_place.ts";
+import { CommandError, UsageError } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import { printable } from "../../../output/mod.ts";
+import { isIncomplete } from "../copy_record.ts";
+import { type Bind, isDeployed, type Wanted } from "../node_folders/binds.ts";
+import type { Conversion } from "../node_folders/conversions.ts";
+import { sendableBinds } from "../node_folders/sent_paths.ts";
+import { survey, type Surveyor } from "../node_folders/survey.ts";
+import { type Candidate, candidatesOf, obstacleOf, presentPart } from "./candidates.ts";
+
+/** Matches the folders whose files the machine's own programs use. An application that only reads one must not come to own it. */
+const MACHINE_FOLDER = /^\/(etc|usr|var\/(?!www\b)[^/]+)(\/|$)|\/\./;
+
+/** The folders that go in place, and those that cannot. */
+export interface Choice {
+  /** `isNew` is false if its volume has data already. */
+  chosen: (Candidate & { isNew: boolean })[];
+  declined: { path: string; obstacle: string }[];
+}
+
+/** A deployment with its plan so far. `binds` are the mounts of nodes' paths in the Compose file. */
+type Planning = Surveyor & {
+  binds: readonly Bind[];
+  conversions: readonly Conversion[];
+  wanted: Wanted;
+  excluded: readonly string[];
+};
+
+/**
+ * Chooses all possible folders for `--in-place`, for `--from-docker`, and when root converts a folder of this node. Other deployments at
+ * home choose the new ones. Throws {@linkcode UsageError} if `--in-place` lacks root, and {@linkcode CommandError} if edits would be lost.
+ */
+export async function chooseFolders(planning: Planning): Promise<Choice> {
+  const { project, known, options, root, binds, conversions, excluded, action } = planning;
+  const choice: Choice = { chosen: [], declined: [] };
+  if (options.inPlace && root === undefined) {
+    throw new UsageError(
+      `${action}: --in-place mounts folders of a node; run it as root on that node, without --api, --context and --token`,
+    );
+  }
+  await requireLiveVolumes(planning);
+  if (root === undefined || options.inPlace === false) return choice;
+  const own = conversions.filter(({ source, facts }) => source.isCalled && facts.kind !== "file");
+  const takesAll = options.inPlace || options.fromDocker || own.length > 0;
+  if (!takesAll && (await root.places()).length === 0) return choice;
+  const converting = [...options.inPlace ? conversions : own].map(({ path }) => path);
+  if (takesAll) converting.push(...await smallFolders(planning));
+  const all = await withAge(candidatesOf(project, { binds, converting }), planning);
+  const candidates = all.filter(({ isNew, mounts }) =>
+    (takesAll || isNew) && mounts.some((each) => isDeployed(each, planning))
+  );
+  if (candidates.length === 0) return choice;
+  const { node, nodeId } = (await survey([], planning)).nodes.find(({ isCalled }) => isCalled)!;
+  if (!options.inPlace && (known.home?.nodeId ?? nodeId) !== nodeId) return choice;
+  const apart = [...excluded, ...(known.folders?.volumes ?? []).map(({ path }) => path)];
+  for (const each of candidates) {
+    const obstacle = obstacleOf(each, { project, apart, node: [node, nodeId] }) ??
+      await machineObstacle(each, { ...planning, root });
+    if (obstacle === undefined) choice.chosen.push(each);
+    else if (takesAll || presentPart(each) !== undefined) choice.declined.push({ path: each.path, obstacle });
+  }
+  return choice;
+}
+
+/** Throws if the project's folders are in place for another cluster. They are not sent, so this one would start without them. */
+async function requireLiveVolumes({ project, known, root, action }: Planning): Promise<void> {
+  const live = project.localMounts.find(({ path }) => enteredFolder(path, project.inPlace));
+  if (live === undefined || known.home !== undefined || (await root?.places())?.length) return;
+  throw new CommandError(
+    `${action}: ${
+      printable(live.path)
+    } has the live files of another cluster; deploy from a copy of the project`,
+  );
+}
+
+async function withAge(candidates: readonly Candidate[], planning: Planning): Promise<Choice["chosen"]> {
+  if (candidates.length === 0) return [];
+  const { api, action } = planning;
+  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
+  const filled = volumes.filter(({ name, node }) => node !== "" && !isIncomplete(name, planning));
+  return candidates.map((each) => ({
+    ...each,
+    isNew: !filled.some(({ name }) => name === presentPart(each)?.volume),
+  }));
+}
+
+/** Returns the folders of this node that would otherwise be sent with the application, and that no other workload mounts. */
+async function smallFolders(planning: Planning): Promise<string[]> {
+  const { project } = planning;
+  const paths = [...new Set(sendableBinds(planning).map(({ path }) => path))]
+    .filter((path) => !enteredFolder(path, project.inPlace));
+  if (paths.length === 0) return [];
+  const { facts, users } = (await survey(paths, planning)).nodes.find(({ isCalled }) => isCalled)!;
+  const { isSmallFolder } = await import("../../../compose/service/folder_archive.ts");
+  return paths.filter((path) =>
+    facts.get(path)!.kind === "folder" && !MACHINE_FOLDER.test(facts.get(path)!.realPath) &&
+    users.every((user) => user.application === project.application.name || !overlaps(user.path, path)) &&
+    isSmallFolder(path)
+  );
+}
+
+/** Returns why this machine, or the files that it has there, rule out a folder. */
+async function machineObstacle(
+  candidate: Choice["chosen"][number],
+  planning: Planning & { root: RootAccess },
+): Promise<string | undefined> {
+  const { path, realPath, mounts, isNew } = candidate, { project, root } = planning;
+  if (await root.realPath(path) !== realPath) return "a workload can change where that path leads";
+  const isOutside = !overlaps(realPath, project.folder);
+  if (isOutside && MACHINE_FOLDER.test(realPath) && mounts.every(({ isReadOnly }) => isReadOnly)) {
+    return "it belongs to the node";
+  }
+  const obstacle = await root.placeObstacle(realPath);
+  if (obstacle === undefined && !isNew) await requireSendableEdits(path, planning);
+  return obstacle;
+}
+
+/** Throws if a folder has edits that this deployment would not send. No later one could, once the volume covers them. */
+async function requireSendableEdits(path: string, { project, options, api, action, io }: Planning) {
+  const seed = project.seeds.find(({ folder, file }) => folder === path && file === undefined);
+  if (seed === undefined || options.overwrite?.some((each) => resolve(io.cwd(), each) === path)) return;
+  const { compareFolder, lossText, pathsText } = await import("../folders/send_edits.ts");
+  using interrupt = untilInterrupted(io);
+  const { conflicts } = (await compareFolder(seed, { api, interrupt, overwritten: [] })).plan;
+  if (conflicts.length === 0) return;
+  const { plan } = await compareFolder(seed, { api, interrupt, overwritten: [path] });
+  throw new CommandError(printable(
+    `${action}: the live files would hide your edits of ${path}, because they have their own version of ${
+      pathsText(conflicts)
+    }; move that folder elsewhere first, or add --overwrite ${path}, which ${lossText(plan)} there, ` +
+      "and removes what services wrote to them",
+    Infinity,
+  ));
+}

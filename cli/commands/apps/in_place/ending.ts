@@ -1,0 +1,61 @@
+import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
+import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { enteredFolder } from "../../../compose/in_place.ts";
+import { UsageError } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { DeployTask } from "../deployment.ts";
+import type { Surveyor } from "../node_folders/survey.ts";
+
+/**
+ * Returns the task of `--no-in-place`; none if this node has no folder of the application. A folder of the project that services only read
+ * becomes a plain one, which later deployments send. Any other disappears, because a copy would soon be stale. Throws
+ * {@linkcode UsageError} if the folders are on another machine.
+ */
+export async function planEnding({ project, known, root, api, action, io }: Surveyor): Promise<DeployTask[]> {
+  const places = await root?.places() ?? [], application = project.application.name;
+  if (root === undefined || places.length === 0) {
+    if (known.home === undefined || known.home.isLost) return [];
+    throw new UsageError(
+      `${action}: its folders are in place on ${printable(known.home.node)}; run --no-in-place as root there`,
+    );
+  }
+  const { nodeName } = await api.client(NodeService).info({}).catch(api.failure(action));
+  const ends = places.filter(({ isPlaced }) => isPlaced).map((stored) => {
+    const place = { ...stored, path: stored.movedTo ?? stored.path };
+    const mounts = project.localMounts.filter(({ path }) => enteredFolder(path, [place]));
+    const isSource = mounts.length > 0 && mounts.every(({ isReadOnly }) => isReadOnly);
+    return { ...place, keepsFiles: isSource && known.home?.node === nodeName };
+  });
+  const lines = ends.map(({ path, volume, keepsFiles, isMountPoint }) =>
+    keepsFiles
+      ? `! makes ${path} a plain folder with its current files, whose edits later deployments send`
+      : `! ${
+        isMountPoint ? "uncovers the stale files of the file system at" : "removes the path"
+      } ${path}; ` +
+        `the live files stay in the volume ${volume}, so change the backup jobs that read them here`
+  );
+  let discardCopies: (() => Promise<void>) | undefined;
+  return [{
+    paragraph: { text: formatLines(lines), needsConsent: lines.length > 0, isOnce: true },
+    undo: async () => await discardCopies?.(),
+    async accept() {
+      using interrupt = untilInterrupted(io);
+      const kept = ends.filter(({ keepsFiles }) => keepsFiles).map(({ path }) => path);
+      discardCopies = await root.prepareEndOfPlaces(kept, interrupt.signal).catch(
+        api.failure(action, interrupt),
+      );
+      for (const { path, isPlaced } of places) {
+        if (!isPlaced) await root.endPlace(path, { keepsFiles: false });
+      }
+    },
+    async finish() {
+      using interrupt = untilInterrupted(io);
+      const fail = api.failure(`Cannot end the folders in place of "${application}"`, interrupt);
+      for (const { path, keepsFiles } of ends) {
+        await root.endPlace(path, { keepsFiles, signal: interrupt.signal }).catch(fail);
+      }
+      await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(fail);
+    },
+  }];
+}

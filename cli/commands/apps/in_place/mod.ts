@@ -1,0 +1,149 @@
+/**
+ * Leaves the live files of converted folders at their old paths. choice.ts decides which. The command only stores root's consent on the
+ * node and reports the result: the agent makes the mounts. ending.ts is `--no-in-place`. See docs/explanations/compose.md.
+ */
+
+import type { RootAccess } from "../../../../agent/node/root_access.ts";
+import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { sleep } from "../../../../runtime/lib/async.ts";
+import { statOf } from "../../../compose/local_files.ts";
+import type { FolderInPlace } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Deployment, DeployTask } from "../deployment.ts";
+import { DockerEngine } from "../docker/engine.ts";
+import type { Surveyor } from "../node_folders/survey.ts";
+import type { Paragraph } from "../question.ts";
+import { presentPart } from "./candidates.ts";
+import type { Choice } from "./choice.ts";
+import { planEnding } from "./ending.ts";
+
+/** Time for which the command waits until volumes come from other nodes, milliseconds. They also come afterwards. */
+const ARRIVAL_MS = 60_000;
+const POLL_MS = 500;
+
+/** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. */
+export async function planInPlace(choice: Choice, { root, ...deployment }: Surveyor): Promise<DeployTask[]> {
+  const { project, options } = deployment, { chosen, declined } = choice;
+  if (options.inPlace === false) return await planEnding({ ...deployment, root });
+  if (root === undefined || (chosen.length + declined.length === 0 && !options.inPlace)) return [];
+  for (const local of project.application.sources!.localMounts) {
+    local.isInPlace = chosen.some(({ realPath }) => realPath === local.location!.path);
+  }
+  return [new Placing(choice, { ...deployment, root })];
+}
+
+/** Asks for root's consent, stores it, and waits until the paths have the live files. */
+class Placing implements DeployTask {
+  readonly paragraph: Paragraph;
+  readonly inPlace: FolderInPlace[];
+  readonly json: { inPlace: string[] };
+  readonly #chosen: Choice["chosen"];
+  readonly #deployment: Deployment & { root: RootAccess };
+  #withdraw: (() => Promise<void>) | undefined;
+
+  constructor(choice: Choice, deployment: Deployment & { root: RootAccess }) {
+    const application = deployment.project.application.name;
+    this.#chosen = choice.chosen;
+    this.#deployment = deployment;
+    this.paragraph = paragraphOf(choice, deployment);
+    this.inPlace = choice.chosen.map(({ realPath: path }) => ({ path, application }));
+    this.json = { inPlace: this.inPlace.map(({ path }) => path) };
+  }
+
+  /** Stores the consent for new volumes, so that the agent covers their folders even if this command dies. */
+  async accept(): Promise<void> {
+    const fresh = this.#chosen.filter(({ isNew }) => isNew);
+    if (fresh.length > 0) this.#withdraw = await this.#deployment.root.allowInPlace(fresh.map(folderOf));
+  }
+
+  /** Stores it for the volumes that served before. The agent covers those at once, which had to wait until their edits were sent. */
+  async rolledOut(): Promise<void> {
+    const { root, options, io } = this.#deployment;
+    this.#withdraw = undefined;
+    await root.allowInPlace(this.#chosen.map(folderOf), { isAsked: options.inPlace });
+    const places = await this.#settle();
+    await io.err(formatLines(places.flatMap((each) => this.#report(each))));
+    if (places.length === 0 && options.inPlace) {
+      await io.err("note: --in-place has found no folder to put in place\n");
+    }
+    const failed = places.find(({ problem }) => problem !== "");
+    if (failed === undefined) return this.#readOriginals(places);
+    throw new CommandError(printable(
+      `Cannot show the live files at ${failed.path}: ${failed.problem}; the agent keeps trying until "hypercore up --no-in-place"`,
+      Infinity,
+    ));
+  }
+
+  async undo(): Promise<void> {
+    await this.#withdraw?.();
+  }
+
+  /** Returns the places that this command has asked for, once none is on its way here. */
+  async #settle(): Promise<PlaceStatus[]> {
+    const { project: { application: { name: application } }, options, api, io } = this.#deployment;
+    using interrupt = untilInterrupted(io);
+    const fail = api.failure(`Cannot wait for the folders of "${application}"`, interrupt);
+    for (let waitedMs = 0;; waitedMs += POLL_MS) {
+      const all = await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(fail);
+      const places = all.places.filter(({ path }) => options.inPlace || this.json.inPlace.includes(path));
+      const isComing = places.some(({ state, problem }) => state === "away" && problem === "");
+      if (!isComing || waitedMs >= ARRIVAL_MS) return places;
+      if (waitedMs === 0) await io.err("waiting for the data to come to this node\n");
+      await sleep(POLL_MS, interrupt.signal).catch(fail);
+    }
+  }
+
+  #report({ path, state, problem, original, warning }: PlaceStatus): string[] {
+    if (problem !== "") return [];
+    if (state === "pending") return [`note: ${path} gets the live files once a service has mounted it`];
+    const status = state === "live"
+      ? `${path} has the live files`
+      : `warning: every access to ${path} fails until its data has come to this node`;
+    if (!this.json.inPlace.includes(path)) return [status];
+    return [
+      status + (original && `; the original is now ${original}`),
+      ...warning ? [`warning: ${warning}`] : [],
+    ];
+  }
+
+  /** Lets the steps that summarize what was copied read that, and not what the services have made of it since. */
+  #readOriginals(places: readonly PlaceStatus[]): void {
+    for (const seed of this.#deployment.project.seeds) {
+      const real = this.#chosen.find(({ path }) => path === seed.folder)?.realPath;
+      seed.folder = places.find(({ path }) => path === real)?.original || seed.folder;
+    }
+  }
+}
+
+function folderOf(candidate: Choice["chosen"][number]) {
+  return { path: candidate.realPath, ...presentPart(candidate)! };
+}
+
+function paragraphOf({ chosen, declined }: Choice, { project, io }: Deployment): Paragraph {
+  const left = declined.map(({ path, obstacle }) => `= does not keep the live files at ${path}: ${obstacle}`);
+  if (chosen.length === 0) return { text: formatLines(left), needsConsent: false };
+  const unsent = chosen.filter(({ path, isNew, isOfProject }) => !isNew && !isOfProject && statOf(path));
+  const lines = [
+    ...chosen.map(({ path, realPath }) =>
+      `! keeps the live files at ${path}${
+        realPath === path ? "" : ` -> ${realPath}`
+      }, and sets the original aside`
+    ),
+    ...unsent.map(({ path }) =>
+      `    what was changed in ${path} since it was copied stays in the original only`
+    ),
+    `    ${project.application.name} and its tokens can write there, and "rm -r" there deletes live data`,
+    `    it is a mount, which "rsync -x" and "--one-file-system" skip; while another node has the data, every access fails`,
+    ...chosen.some(({ isNew }) => !isNew) ? ["    its services restart once"] : [],
+    ...DockerEngine.find(io) === undefined ? [] : [
+      `    where the kernel allows, Docker cannot mount it, lest a second database start on it; "hypercore node allow docker-mounts" lifts that`,
+    ],
+  ];
+  return {
+    text: formatLines([...lines, ...left]),
+    needsConsent: true,
+    alternative: "--no-in-place mounts nothing on this machine",
+  };
+}
