@@ -184,8 +184,16 @@ export async function sweepContainerd(
   for (const pid of shimsOf(options.socket)) kill(pid);
   for (const namespace of options.namespaces) await removeCgroups(namespace);
   for (const socket of shimSockets(options.dir)) removeIfThere(socket);
-  await unmountBelow(options.dir);
-  await Deno.remove(options.dir, { recursive: true });
+  await removeWithMounts(options.dir);
+}
+
+/** Removes a directory with the mounts in it, and with the immutable folders that lie below folders in place. */
+export async function removeWithMounts(dir: string): Promise<void> {
+  await unmountBelow(dir);
+  await Deno.remove(dir, { recursive: true }).catch(async () => {
+    await new Deno.Command("chattr", { args: ["-R", "-f", "-i", dir] }).output();
+    await Deno.remove(dir, { recursive: true });
+  });
 }
 
 function shimsOf(socket: string, id?: string): number[] {

@@ -6,6 +6,7 @@ import type { MountCalls } from "../../../runtime/userns/mount_calls.ts";
 import { ContainerMounts } from "../../../runtime/volumes/container_mounts.ts";
 import { FolderMounts } from "../../../runtime/volumes/folder_mounts.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { removeWithMounts } from "../../support/containerd.ts";
 import { fake } from "../../support/fake.ts";
 import { startNodes, type TestNode } from "../nodes.ts";
 
@@ -22,7 +23,7 @@ export async function startMountingNodes(names: string[]): Promise<MountingNodes
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(
     await Deno.realPath(await Deno.makeTempDir()),
-    (dir) => Deno.remove(dir, { recursive: true }),
+    removeWithMounts,
   );
   const stores = new Set<MemoryBlockStore>(), onCreate: MountingNodes["onCreate"] = new Map();
   stack.defer(async () => {

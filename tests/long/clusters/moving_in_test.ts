@@ -231,8 +231,8 @@ Deno.test("a project moves from Docker into a cluster", async (t) => {
   const [agent] = cluster.agents;
   await using docker = await TestDocker.start(agent.host);
   await docker.load(busyboxImage({ config: { Volumes: { "/queue": {} } } }), "test/box:1");
-  const folder = await Deno.makeTempDir({ prefix: "hc-uploads-" });
-  await using _folder = { [Symbol.asyncDispose]: () => Deno.remove(folder, { recursive: true }) };
+  const folder = `${agent.dir}/uploads`;
+  await Deno.mkdir(folder);
   const compose = `
 services:
   db: { ${BOX}, volumes: ["data:/data", "${folder}:/uploads"] }
@@ -272,10 +272,14 @@ volumes: { data: }`;
       "new\nnew\nnew\n",
     );
     assert.equal(await agent.ok("exec", "shop/queue", "cat", "/queue/a"), "queued\n");
+    await agent.ok("exec", "shop/db", "sh", "-c", "echo live >/uploads/a");
+    assert.equal((await agent.host.run("cat", `${folder}/a`)).stdout, "live\n");
     assert.equal(volumes.find(({ name }) => name === "shop_data")!.node, "n1");
   });
 
   await t.step("without copies, a service stays with the folder that it wrote", async () => {
+    const ended = await shop.hypercore(["up", "--no-in-place", "--yes"], { env: JOB });
+    assert.equal(ended.code, 0, ended.err);
     await agent.ok("down", "shop");
     const text = `services: { web: { ${BOX}, volumes: ["${folder}:/uploads"] } }`;
     const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": text } });
