@@ -25,6 +25,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     apps: { names: new Set() },
     homes: { all: () => [], former: () => [] },
     appHomes: { of: () => undefined },
+    staleFiles: () => Promise.resolve([]),
     appStates: { list: () => [] },
     core: { list: () => [] },
     policies: { judges: () => () => Promise.resolve(judge) },
