@@ -1,5 +1,6 @@
 /** Part of `deno task clusters`: how `up` begins, uses and ends folders in place, on three real agents. */
 import assert from "node:assert/strict";
+import { stripVTControlCharacters } from "node:util";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
@@ -29,7 +30,7 @@ const UNCHANGED = /^= web +keep/m;
 async function run(agent: LiveAgent, script: string): Promise<string> {
   const { code, out } = await agent.terminal(`set -e; cd /srv/shop; { ${script}\n} </dev/null`);
   assert.equal(code, 0, out);
-  return out.replaceAll("\r", "");
+  return stripVTControlCharacters(out).replaceAll("\r", "");
 }
 
 Deno.test("the folders of an application stay where they were", async (t) => {
@@ -51,14 +52,13 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     await run(
       n1,
       `sed 's|init: true|command: /missing|; /srv/d' compose.yaml >bad.yaml; mkdir ../bad; cp -r . ../bad
-      cd ../bad; if hypercore up -f bad.yaml --in-place --yes; then exit 1; fi; rm -r ../bad; hypercore down bad`,
+      cd ../bad; if hypercore up -f bad.yaml --in-place --yes; then exit 1; fi; hypercore down bad; rm -r ../bad`,
     );
     assert.equal(await run(n1, `find ${n1.dataDir}/places -name '*.json'`), "");
   });
 
   await step(t, "a conversion by root puts all folders in place, and names a shell in one", async () => {
     const out = await run(n1, "(cd data; exec sleep 1d) & hypercore up --copies 2 --yes; kill $!");
-    console.log(out);
     assert.equal(out.match(/ has the live files/g)?.length, 5, out);
     assert.match(out, /does not keep the live files at \S+settings: deployments read/);
     assert.match(out, /data is still used by sleep/);
