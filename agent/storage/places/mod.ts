@@ -167,9 +167,9 @@ export class Places implements Feature, PlacedVolumes {
       folder.original !== "" && place.warning,
       folder.original !== "" && await originalWarning(folder),
       cover?.isUnbindable && !isUnbindable &&
-      `this kernel cannot keep Docker from mounting ${folder.path}, so start no container of Docker with it`,
+      "this kernel cannot keep Docker from mounting folders in place, so start no container of Docker with them",
     ];
-    return { ...folder, state, isUnbindable, warning: warnings.filter(Boolean).join("; ") };
+    return { ...folder, state, isUnbindable, warning: warnings.filter(Boolean).join("\n") };
   }
 
   /** Never throws. */

@@ -6,6 +6,7 @@ import { pathAlias } from "../../../agent/spec/volume_alias.ts";
 import type { VolumePart } from "../../../agent/spec/volume_parts.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { connectApi } from "../../client/mod.ts";
+import { foldersInPlace } from "../../compose/in_place.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -72,5 +73,7 @@ async function aliasInProject(
 ): Promise<string | undefined> {
   const project = await outlineOfFiles({ options, io: { ...io, cwd: () => folder } });
   if (project?.folder === undefined) return undefined;
-  return `${project.name}:${locationText(locationOf(path, { folder: project.folder }))}`;
+  return `${project.name}:${
+    locationText(locationOf(path, { folder: project.folder, inPlace: foldersInPlace() }))
+  }`;
 }

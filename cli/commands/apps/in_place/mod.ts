@@ -64,7 +64,7 @@ class Placing implements DeployTask {
     this.#withdraw = undefined;
     await root.allowInPlace(this.#chosen.map(folderOf), { isAsked: options.inPlace });
     const places = await this.#settle();
-    await io.err(formatLines(places.flatMap((each) => this.#report(each))));
+    await io.err(formatLines(reportOf(places)));
     if (places.length === 0 && options.inPlace) {
       await io.err("note: --in-place has found no folder to put in place\n");
     }
@@ -95,19 +95,6 @@ class Placing implements DeployTask {
     }
   }
 
-  #report({ path, state, problem, original, warning }: PlaceStatus): string[] {
-    if (problem !== "") return [];
-    if (state === "pending") return [`note: ${path} gets the live files once a service has mounted it`];
-    const status = state === "live"
-      ? `${path} has the live files`
-      : `warning: every access to ${path} fails until its data has come to this node`;
-    if (!this.json.inPlace.includes(path)) return [status];
-    return [
-      status + (original && `; the original is now ${original}`),
-      ...warning ? [`warning: ${warning}`] : [],
-    ];
-  }
-
   /** Lets the steps that summarize what was copied read that, and not what the services have made of it since. */
   #readOriginals(places: readonly PlaceStatus[]): void {
     for (const seed of this.#deployment.project.seeds) {
@@ -115,6 +102,18 @@ class Placing implements DeployTask {
       seed.folder = places.find(({ path }) => path === real)?.original || seed.folder;
     }
   }
+}
+
+function reportOf(places: readonly PlaceStatus[]): string[] {
+  const states = places.filter(({ problem }) => problem === "").map(({ path, state, original }) => {
+    if (state === "pending") return `note: ${path} gets the live files once a service has mounted it`;
+    const status = state === "live"
+      ? `${path} has the live files`
+      : `warning: every access to ${path} fails until its data has come to this node`;
+    return status + (original && `; the original is at ${original}`);
+  });
+  const warnings = new Set(places.flatMap(({ warning }) => warning.split("\n").filter(Boolean)));
+  return [...states, ...Array.from(warnings, (text) => `warning: ${text}`)];
 }
 
 function folderOf(candidate: Choice["chosen"][number]) {
