@@ -88,7 +88,7 @@ class Placing implements DeployTask {
     for (let waitedMs = 0;; waitedMs += POLL_MS) {
       const all = await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(fail);
       const places = all.places.filter(({ path }) => options.inPlace || this.json.inPlace.includes(path));
-      const isComing = places.some(({ state, problem }) => state === "away" && problem === "");
+      const isComing = places.some(({ state }) => state === "away");
       if (!isComing || waitedMs >= ARRIVAL_MS) return places;
       if (waitedMs === 0) await io.err("waiting for the data to come to this node\n");
       await sleep(POLL_MS, interrupt.signal).catch(fail);
