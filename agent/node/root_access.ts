@@ -12,14 +12,15 @@ import { PlaceConsent } from "../../runtime/places/consent.ts";
 import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
 import { blockPlaces } from "../../runtime/places/mod.ts";
 import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
+import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
-export { allowCommand, blockPlaces, entryFor, PlaceStore, subjectOf };
-export type { Place, PlacedFolder, SourceFacts };
-export { type IdMaps, shiftedView } from "../../runtime/userns/shifted_view.ts";
+export { allowCommand, blockPlaces, entryFor, PlaceStore, PlainCopy, subjectOf };
+export type { Destination, Place, PlacedFolder, SourceFacts };
+export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";
 
 /**
@@ -94,42 +95,27 @@ export class RootAccess {
     return new PlaceConsent(this.#places, this.application).give(folders, options);
   }
 
-  /** Does the slow part of {@linkcode endPlace} while the files are in use; see {@linkcode PlaceEnding.prepare}. Returns a function that undoes it. */
-  async prepareEndOfPlaces(paths: readonly string[], signal: AbortSignal): Promise<() => Promise<void>> {
-    const places = (await this.#placesAt(paths)).filter(({ isPlaced }) => isPlaced);
-    const discard = async () => {
-      using ending = new PlaceEnding(this.#places);
-      for (const place of places) await ending.discard(place);
-    };
-    try {
-      using ending = new PlaceEnding(this.#places);
-      for (const place of places) await ending.prepare(place, signal);
-      return discard;
-    } catch (error) {
-      await discard();
-      throw error;
-    }
+  /** Opens the copy that makes a plain folder or file of a volume's part. */
+  plainCopy(destination: Destination): Promise<PlainCopy> {
+    return PlainCopy.open(destination, this.#places);
   }
 
-  /** Ends a folder in place. With `keepsFiles` it becomes a plain folder with the current files; otherwise it is gone. See {@linkcode PlaceEnding.end}. */
-  endPlace(
-    path: string,
-    { keepsFiles, signal }: { keepsFiles: boolean; signal?: AbortSignal },
-  ): Promise<void> {
-    return this.#end([path], { remains: keepsFiles ? "files" : "nothing", signal });
+  /** Ends a folder in place, so that its path is gone. See {@linkcode PlaceEnding.end}. */
+  endPlace(path: string): Promise<void> {
+    return this.#end([path], "nothing");
   }
 
   /** Ends these folders in place, by default all, and gives their paths back to the originals. Can be repeated. */
   putOriginalsBack(paths?: readonly string[]): Promise<void> {
-    return this.#end(paths, { remains: "original" });
+    return this.#end(paths, "original");
   }
 
   async #end(
     paths: readonly string[] | undefined,
-    { remains, signal = new AbortController().signal }: { remains: Remains; signal?: AbortSignal },
+    remains: Remains,
   ): Promise<void> {
     using ending = new PlaceEnding(this.#places);
-    for (const { id } of await this.#placesAt(paths)) await ending.end(id, { remains, signal });
+    for (const { id } of await this.#placesAt(paths)) await ending.end(id, remains);
   }
 
   async #placesAt(paths: readonly string[] | undefined): Promise<Place[]> {

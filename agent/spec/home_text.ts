@@ -2,10 +2,22 @@ import type { AppHome, HomeFolderState } from "../../proto/gen/hypercore/v1/home
 
 /** Returns what `apps` and `check` say about a folder in place: where its files are, and its original. */
 export function homeFolderText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
-  const { path, original } = folder!;
+  const { path, original, lateChanges } = folder!;
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;
-  const rest = original === "" || isLost
+  const rest = lateChanges.length > 0 && !isLost
+    ? `; ${lateChangesText(folder!)}`
+    : original === "" || isLost
     ? ""
     : `; the original from before the move is ${original}, which you can delete once you have checked the data`;
   return `${path} on ${node} ${state}${rest}`;
+}
+
+/** Names the files that programs of the machine wrote between a folder's copy and its cover. */
+export function lateChangesText(
+  { path, original, lateChanges }: { path: string; original: string; lateChanges: readonly string[] },
+): string {
+  return `files such as ${
+    lateChanges.map((each) => JSON.stringify(each)).join(", ")
+  } changed after ${path} was copied, and may be only in ` +
+    `${original || "the file system below that mount"}; copy them over if you need them`;
 }

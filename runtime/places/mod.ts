@@ -1,7 +1,7 @@
 /**
  * Folders in place: a part of a volume is mounted at the path from which it came. Such a path has three layers: a bare, immutable folder,
  * a mount on which every access fails, and, while this node has the volume, the cover with the live files. {@linkcode PlaceMounts} changes
- * them, place_store.ts has root's consent, and ending.ts makes a plain folder again. agent/storage/places decides when to cover.
+ * them, place_store.ts has root's consent, and plain_copy.ts makes a plain folder again. agent/storage/places decides when to cover.
  */
 
 import { basename, dirname } from "node:path";
@@ -15,11 +15,11 @@ import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mo
 import { nameWithTime } from "../volumes/names.ts";
 import { coversIn, mountsOfPlace, openMount } from "./covers.ts";
 import { type Entry, PlaceCalls } from "./place_calls.ts";
-import { locationOf, type Place, PlaceStore } from "./place_store.ts";
+import { locationOf, type Place, type PlacedFolder, PlaceStore } from "./place_store.ts";
 import { programsIn, remainingWriters } from "./programs.ts";
 
 /** Name of the folders that keep originals. */
-const ORIGINALS = ".hypercore-originals";
+export const ORIGINALS = ".hypercore-originals";
 /** How long the programs of the machine may take to close their files. */
 const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
@@ -70,7 +70,7 @@ export class PlaceMounts implements Disposable {
   }
 
   /** Opens the files of a place in its volume. Throws if they are missing, or their image is not mounted. */
-  async openFiles(place: Place): Promise<ForeignFile> {
+  async openFiles(place: PlacedFolder): Promise<ForeignFile> {
     const { volume, subpath } = place, isImage = (await this.volumes.get(volume))?.isMirrored;
     using opened = new DisposableStack();
     const outer = opened.use(this.trees.openRoot(this.volumes.path(volume)));
@@ -130,9 +130,9 @@ export class PlaceMounts implements Disposable {
    * Git, builds and backups of the project do not find it.
    */
   async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
-    const path = await Deno.realPath(parent.path), { dev } = await Deno.stat(parent.path);
+    const path = await Deno.readLink(parent.path), { dev } = await Deno.stat(parent.path);
     for (const candidate of [await Deno.realPath(this.#dataDir), mountsAt(path)[0].path, path]) {
-      using outer = this.trees.openWithoutLinks(candidate);
+      using outer = candidate === path ? parent.open(".") : this.trees.openWithoutLinks(candidate);
       if (mountId(outer.fd) !== mountId(parent.fd) || (await Deno.stat(outer.path)).dev !== dev) continue;
       using originals = this.calls.openOrCreate({ parent: outer, name: ORIGINALS });
       const { uid, mode } = await Deno.stat(originals.path);
@@ -199,7 +199,7 @@ export async function blockPlaces(dataDir: string): Promise<string[]> {
   return problems;
 }
 
-function refusal({ path }: Place, reason: string): RuntimeError {
+function refusal({ path }: PlacedFolder, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot show the live files at "${path}": ${reason}`);
 }
 

@@ -17,7 +17,7 @@ const SYMBOLS = {
 } as const;
 
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
-const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, EBUSY, EEXIST] = [0o2000000, 0x200, 2, 16, 17];
+const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, ENOENT, EBUSY, EEXIST] = [0o2000000, 0x200, 2, 2, 16, 17];
 const [AT_EMPTY_PATH, OPEN_TREE_CLONE, MOVE_BETWEEN_DESCRIPTORS] = [0x1000n, 1n, 0x44n];
 /** mount(2) and mount_setattr(2) have the same values for these. */
 const [READ_ONLY, NOSUID_NODEV] = [1n, 6n];
@@ -96,11 +96,12 @@ export class PlaceCalls implements Disposable {
   }
 
   /** Renames an entry. That replaces an empty directory. */
-  rename(from: Entry, to: Entry): void {
+  rename(from: Entry, to: Entry, { mayBeMissing = false } = {}): void {
     const { renameat } = this.#library.symbols;
     this.#check(
       `rename "${from.name}"`,
       renameat(from.parent.fd, cString(from.name), to.parent.fd, cString(to.name)),
+      mayBeMissing ? ENOENT : undefined,
     );
   }
 

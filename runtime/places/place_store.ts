@@ -37,8 +37,8 @@ export interface Place extends PlacedFolder {
   movedTo?: string;
   /** Whether the setuid bits and devices from before the consent were removed. */
   isDisarmed?: boolean;
-  /** What the user should know about the original. */
-  warning?: string;
+  /** Some of the files that changed in the original after its copy; absent until it was searched. */
+  lateChanges?: string[];
 }
 
 /** The places of a node: one file for each in its data directory. Only root's own command adds one; see docs/trust.md. */

@@ -12,6 +12,7 @@ import { barsContainers, mountsOfPlace } from "./covers.ts";
 import { PlaceEnding, type Remains } from "./ending.ts";
 import { blockPlaces, PlaceMounts } from "./mod.ts";
 import { PlaceStore } from "./place_store.ts";
+import { PlainCopy } from "./plain_copy.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
 
 /** A machine on a tmpfs, whose folder `site 1/data` is in place. `prepare` is a script that runs in that folder's parent before. */
@@ -35,9 +36,12 @@ async function placedFolder(prepare = "") {
     using files = await mounts.openFiles(place);
     mounts.cover(place, files);
   };
-  const end = async (remains: Remains) => {
+  const end = async (remains: Remains | "files") => {
     using ending = new PlaceEnding(store);
-    await ending.end(place.id, { remains, signal: new AbortController().signal });
+    if (remains !== "files") return await ending.end(place.id, remains);
+    using copy = await PlainCopy.open(place, store);
+    for (const step of ["begin", "finish"] as const) await copy[step](new AbortController().signal);
+    await copy.install();
   };
   const photo = () => shell('cat "$1/photo"', path);
   return Object.assign(stack.move(), { dir, path, store, mounts, volume, consent, place, cover, end, photo });
@@ -104,7 +108,7 @@ Deno.test("a path in place is sealed only once no program can write there", asyn
 });
 
 Deno.test("a path in place ends with the live files, the original or nothing", async () => {
-  const cases: [Remains, RegExp, prepare?: string][] = [
+  const cases: [Remains | "files", RegExp, prepare?: string][] = [
     ["files", /^live$/],
     ["original", /^old$/],
     ["nothing", /No such file/],
@@ -113,7 +117,10 @@ Deno.test("a path in place ends with the live files, the original or nothing", a
   ];
   for (const [remains, expected, prepare] of cases) {
     await using site = await placedFolder(prepare);
-    await assert.rejects(site.end("files"), /not on this node now/);
+    await Deno.rename(`${site.volume}/part`, `${site.volume}/away`);
+    await assert.rejects(site.end("files"), /has no folder/);
+    assert.match(await site.photo(), FAILS);
+    await Deno.rename(`${site.volume}/away`, `${site.volume}/part`);
     await site.cover();
     await shell('cd "$1"; chmod u+s photo; mknod null c 1 3', site.path);
     await site.end(remains);

@@ -178,7 +178,10 @@ export class MountCalls implements Disposable {
    * Creates a mount point, and there a bind mount of a file or of a directory with the mounts below it. Unlike with {@linkcode bind},
    * `isReadOnly` applies to all of them.
    */
-  mountCopy(source: ForeignFile, mount: Pick<SecondMount, "target" | "isReadOnly" | "propagation">): void {
+  mountCopy(
+    source: Pick<ForeignFile, "path">,
+    mount: Pick<SecondMount, "target" | "isReadOnly" | "propagation">,
+  ): void {
     this.#mountTree({ ...mount, source: source.path, isRecursive: true });
   }
 

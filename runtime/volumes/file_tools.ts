@@ -69,13 +69,22 @@ export async function* packFiles(
   await process.end();
 }
 
-/** Extracts a tar archive, or several in a row, to a directory. Throws if the archive is damaged or incomplete. */
+/** Extracts a tar archive, or several in a row, to a directory, with further `options` of tar. Throws if the archive is damaged or incomplete. */
 export async function unpackFiles(
   path: string,
   data: AsyncIterable<Uint8Array>,
   signal: AbortSignal,
+  options: readonly string[] = [],
 ): Promise<void> {
-  const args = ["--extract", "--preserve-permissions", "--same-owner", ...COMPLETE, "--directory", path];
+  const args = [
+    "--extract",
+    ...options,
+    "--preserve-permissions",
+    "--same-owner",
+    ...COMPLETE,
+    "--directory",
+    path,
+  ];
   await using process = new FileHelper("tar", [...args, "--ignore-zeros"], { writable: [path], signal });
   const fed = process.feed(data);
   await process.end();

@@ -1,6 +1,5 @@
 /** Reads the folders and files of the node that become volumes. It reads only what a container could mount read-only. */
 
-import { Buffer } from "node:buffer";
 import { posix } from "node:path";
 import type { AllowedPath } from "../allowlist.ts";
 import { ForeignTrees } from "../files/foreign_trees.ts";
@@ -18,8 +17,6 @@ import { openedPath } from "./sandbox.ts";
 import type { OnProgress } from "../lib/progress.ts";
 
 const NETWORK_FILE_SYSTEM = /^(nfs4?|cifs|smb3|9p|ceph|lustre|fuse\..+)$/;
-/** Size of the two empty blocks with which a tar archive ends. */
-const END_BYTES = 1_024;
 
 /** See the message `NodeSource`. */
 export interface NodeSource {
@@ -92,7 +89,7 @@ export class NodeSources implements Disposable {
   }
 
   /**
-   * Yields a tar archive with folders and files at their subpaths. It has owners, modes, attributes and links, and the
+   * Yields one tar archive after the other, each with a part at its subpath. It has owners, modes, attributes and links, and the
    * file systems that are mounted in the folder. Throws `precondition` if there is neither or the path has a symbolic link, which may have
    * changed since the user agreed, and `failed` if files change meanwhile.
    */
@@ -102,7 +99,7 @@ export class NodeSources implements Disposable {
       const place = part.subpath === "" ? "." : `./${part.subpath.replace(/[\\&,]/g, "\\$&")}`;
       const format = [
         ...COMPLETE,
-        "--blocking-factor=1",
+
         `--transform=s,${tree.name === "." ? "^\\." : ".*"},${place},S`,
       ];
       const selection = [
@@ -115,10 +112,9 @@ export class NodeSources implements Disposable {
       ];
       const args = ["--create", "--warning=no-file-ignored", ...format, ...selection];
       await using tar = new FileHelper("tar", args, { ...tree.access, signal });
-      yield* withoutEnd(tar.output);
+      yield* tar.output;
       await tar.end();
     }
-    yield new Uint8Array(END_BYTES);
   }
 
   /** Returns the copy of a part to the volume whose data will be at `root`. Throws `precondition` like {@linkcode pack}. */
@@ -196,15 +192,5 @@ export class NodeSources implements Disposable {
       exclusions: excluded.map((each) => `--exclude=./${contentsPattern(each)}`),
       [Symbol.dispose]: () => opened[Symbol.dispose](),
     };
-  }
-}
-
-/** Yields an unpadded tar archive without its end, so that another can follow. */
-async function* withoutEnd(archive: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-  let held = Buffer.alloc(0);
-  for await (const chunk of archive) {
-    const data = Buffer.concat([held, chunk]);
-    if (data.length > END_BYTES) yield data.subarray(0, -END_BYTES);
-    held = data.subarray(-END_BYTES);
   }
 }

@@ -79,7 +79,11 @@ export class AppFolders {
    */
   ofNodes(application: string): Folders {
     const { store, volumeRecords } = this.#options;
-    const stored = store.folders(application);
+    const record = store.folders(application);
+    const outdated = Object.entries(record.outdated).filter(([name, id]) =>
+      volumeRecords.holders(name).some((each) => each.id === id)
+    );
+    const stored = { ...record, outdated: Object.fromEntries(outdated) };
     if (stored.volumes.length === 0) return stored;
     const templates = store.releases(application).map(({ service }) => service!.template!);
     const used = new Set(templates.flatMap(requestedVolumes));

@@ -110,6 +110,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       await options.originCopies.cancel(request, optionsOf(context));
       return {};
     },
+    async markOutdated(request, context) {
+      await options.originCopies.markOutdated(request, optionsOf(context));
+      return {};
+    },
     awaitCopies: async ({ application }, { signal }) => ({
       problems: await awaitFirstCopies(application, { ...options.copies, signal }),
     }),

@@ -326,6 +326,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       getProject: changes("admin", "application"),
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
+      markOutdated: { role: "admin", recorded: { fields: ["application"] } },
       awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,

@@ -3,7 +3,7 @@
  * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/places has the mounts.
  */
 
-import { PlaceService } from "../../../proto/gen/hypercore/v1/place_pb.ts";
+import { PlaceService, type SettlePlacesRequest } from "../../../proto/gen/hypercore/v1/place_pb.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
@@ -38,14 +38,14 @@ export interface PlacesOptions extends Omit<ReconcilerOptions, "store" | "mounts
 /** The folders in place of this node. Their mounts outlast the agent. */
 export class Places implements Feature, PlacedVolumes {
   readonly clientApis = [clientApi(PlaceService, {
-    methods: { settle: ({ application }, { signal }) => untilAborted(this.#settle(application), signal) },
+    methods: { settle: (request, { signal }) => untilAborted(this.#settle(request), signal) },
     access: { settle: { role: "operate" } },
   })];
   readonly #options: PlacesOptions;
   readonly #store: PlaceStore;
   readonly #mounts: PlaceMounts;
   readonly #reconciler: Reconciler;
-  /** By volume, so that one that stalls delays no other. */
+  /** By volume, so that one that stalls delays no other. Inspections go by the id of their place. */
   readonly #turns = new KeyedLock();
   readonly #publishing = new SharedRuns(() => this.#publish());
   readonly #closing = new AbortController();
@@ -138,6 +138,9 @@ export class Places implements Feature, PlacedVolumes {
       try {
         const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
         for (const place of due) void this.#reconcile(place);
+        for (const place of due) {
+          if (!place.lateChanges && !this.#turns.isBusy(place.id)) void this.#inspect(place);
+        }
         await this.#publishing.run();
       } catch (error) {
         this.#options.log.warn("cannot publish the folders in place", { reason: reasonOf(error) });
@@ -149,11 +152,12 @@ export class Places implements Feature, PlacedVolumes {
     }
   }
 
-  async #settle(application: string) {
+  async #settle({ application, awaitsInspection }: SettlePlacesRequest) {
     const own = async () => (await this.#read()).filter((each) => each.application === application);
     // A node that takes over from another home covers only after it has published that.
     for (let pass = 0; pass < 2; pass++) {
       await allDone((await own()).map((place) => this.#reconcile(place)));
+      if (awaitsInspection) await allDone((await own()).map((place) => this.#inspect(place)));
       await this.#publishing.run();
     }
     return { places: await Promise.all((await own()).map((place) => this.#status(place))) };
@@ -164,7 +168,6 @@ export class Places implements Feature, PlacedVolumes {
     const folder = await this.#describe(place),
       isUnbindable = cover?.isUnbindable && await barsContainers(place);
     const warnings = [
-      folder.original !== "" && place.warning,
       folder.original !== "" && await originalWarning(folder),
       cover?.isUnbindable && !isUnbindable &&
       "this kernel cannot keep Docker from mounting folders in place, so start no container of Docker with them",
@@ -181,6 +184,16 @@ export class Places implements Feature, PlacedVolumes {
     } catch (error) {
       if (!signal.aborted) this.#report(place, error);
     }
+  }
+
+  /** Never throws. */
+  async #inspect({ id, path }: Place): Promise<void> {
+    const { signal } = this.#closing;
+    await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
+      if (!signal.aborted) {
+        this.#options.log.warn("cannot inspect a folder in place", { path, reason: reasonOf(error) });
+      }
+    });
   }
 
   async #publish(): Promise<void> {
@@ -209,6 +222,7 @@ export class Places implements Feature, PlacedVolumes {
       volume,
       subpath,
       original: hasOriginal ? original : "",
+      lateChanges: hasOriginal || place.isMountPoint ? place.lateChanges ?? [] : [],
       problem: this.#problems.get(id) ?? "",
     };
   }

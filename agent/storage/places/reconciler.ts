@@ -1,11 +1,14 @@
+import { existsSync } from "node:fs";
 import { join, relative } from "node:path";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
+import type { ForeignFile } from "../../../runtime/files/foreign_trees.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
 import { mountsOfPlace } from "../../../runtime/places/covers.ts";
 import type { PlaceMounts } from "../../../runtime/places/mod.ts";
 import { locationOf, type Place, type PlaceStore } from "../../../runtime/places/place_store.ts";
+import { lastPassMs, lateChanges } from "../../../runtime/volumes/late_changes.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
 import { disarm } from "../../../runtime/volumes/setuid_files.ts";
@@ -34,6 +37,8 @@ export class Reconciler {
   /** Volumes of the places that are covered, or are about to be, by their ids. The watchdog uncovers them when their lease ends. */
   readonly leased = new Map<string, string>();
   readonly #options: ReconcilerOptions;
+  /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their places. */
+  readonly #originals = new Map<string, ForeignFile | undefined>();
   readonly #bans = new Set<{ names: readonly string[] }>();
   /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
   #banCount = 0;
@@ -59,7 +64,13 @@ export class Reconciler {
     if (!place.isPlaced) {
       if (!apps.servesWith(place.application, place.volume)) return;
       await this.#checkUsers(place.volume);
+      using opened = new DisposableStack();
+      const original = opened.use(this.#openIfPresent(place.path));
       place = await store.put(await mounts.take(place));
+      if (place.isMountPoint) {
+        this.#originals.set(id, original);
+        opened.move();
+      }
     }
     const volume = await this.#heldVolume(place);
     const source = volume &&
@@ -75,14 +86,37 @@ export class Reconciler {
     if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(place, volume);
   }
 
+  /** Does what visits all files of a new place. That follows its cover, for which other applications may wait. */
+  async inspect(id: string): Promise<void> {
+    const { store, volumes, signal } = this.#options, place = await store.get(id);
+    if (place === undefined || place.lateChanges !== undefined || mountsOfPlace(place).cover === undefined) {
+      return;
+    }
+    if (!place.isDisarmed) await disarm(volumes.store.dataPath(place.volume), signal);
+    using original = this.#originals.get(id) ?? this.#openIfPresent(place.original);
+    this.#originals.delete(id);
+    const sinceMs = await lastPassMs(volumes.store, place.volume) ?? place.askedAtMs;
+    const found = original === undefined ? [] : await lateChanges(original, { sinceMs, signal });
+    using _lock = await store.lock(id);
+    const present = await store.get(id);
+    if (present?.isPlaced) await store.put({ ...present, isDisarmed: true, lateChanges: found });
+  }
+
+  #openIfPresent(path: string | undefined): ForeignFile | undefined {
+    return path !== undefined && existsSync(path)
+      ? this.#options.mounts.trees.openWithoutLinks(path)
+      : undefined;
+  }
+
   async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {
     const { store, mounts, volumes, signal } = this.#options, banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
     if (problem !== undefined) {
       throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
     }
-    if (!place.isDisarmed) {
-      await this.#restartUnfiltered(name);
+    if (!place.isDisarmed) await this.#restartUnfiltered(name);
+    // A copy that was made after the consent has nothing that the path did not have, so it can wait for `inspect`.
+    if (!place.isDisarmed && (await lastPassMs(volumes.store, name) ?? 0) < place.askedAtMs) {
       await disarm(volumes.store.dataPath(name), signal);
       await store.put({ ...place, isDisarmed: true });
     }

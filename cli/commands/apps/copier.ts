@@ -1,4 +1,4 @@
-import { type IdMaps, packFiles, shiftedView, subjectOf } from "../../../agent/node/root_access.ts";
+import { type IdMaps, packFiles, privateView, subjectOf } from "../../../agent/node/root_access.ts";
 import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../agent/spec/service_groups.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -211,7 +211,7 @@ class Copier implements DeployTask {
   async #shiftOwners(): Promise<void> {
     for (const part of this.#parts) {
       if (part.idMaps === undefined) continue;
-      const view = await shiftedView(part.path, { idMaps: part.idMaps, to: "inside" }).catch((error) => {
+      const view = await privateView(part, { idMaps: part.idMaps, isReadOnly: true }).catch((error) => {
         throw new CommandError(
           `${this.#deployment.action}: ${
             reasonOf(error)

@@ -1,12 +1,13 @@
 import { resolve } from "node:path";
 import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
+import { outdatedProblem } from "../../../agent/scheduling/apps/origins/mount_rules.ts";
 import { mountsPart, type VolumePart } from "../../../agent/spec/volume_parts.ts";
 import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
-import { exitCode, UsageError } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
@@ -95,6 +96,8 @@ async function deploymentOf(
   if (options.fromDocker) (await import("./docker/mod.ts")).checkMove({ ...command, project });
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownFolders(project, { api, action });
+  const outdated = outdatedProblem(known.folders);
+  if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
   return { ...command, project, known, isDryRun, action, notes };
 }
 

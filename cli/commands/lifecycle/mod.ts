@@ -29,17 +29,31 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
   targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
     .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))
     .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
-  const removals = {
-    down: "remove the project's application; its volumes stay",
-    remove: "remove applications, replicas of services, or workloads",
-  };
-  for (const verb of ["down", "remove"] as const) {
-    targetCommand(program, verb).description(removals[verb])
-      .addOption(graceOption())
-      .option("-v, --volumes", "also delete its volumes and their data, except the project's folders")
-      .addOption(impliedOption(verb === "down" ? "--remove-orphans" : "-f, --force"))
-      .action(async (ids, options) => finish(await (await import("./stop.ts"))[verb](ids, options, io)));
-  }
+  removalCommand(program, "down").description("remove the project's application; its volumes stay")
+    .addOption(
+      onlyFlag(
+        new Option("--to-docker", "write its data to plain folders and Docker's volumes").conflicts([
+          "volumes",
+          "json",
+        ]),
+      ),
+    )
+    .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask")))
+    .addOption(impliedOption("--remove-orphans"))
+    .action(async (ids, options) => {
+      const run = options.toDocker
+        ? (await import("../apps/way_back/mod.ts")).toDocker
+        : (await import("./stop.ts")).down;
+      finish(await run(ids, options, io));
+    });
+  removalCommand(program, "remove").description("remove applications, replicas of services, or workloads")
+    .addOption(impliedOption("-f, --force"))
+    .action(async (ids, options) => finish(await (await import("./stop.ts")).remove(ids, options, io)));
+}
+
+function removalCommand(parent: Command, name: string) {
+  return targetCommand(parent, name).addOption(graceOption())
+    .option("-v, --volumes", "also delete its volumes and their data, except the project's folders");
 }
 
 function targetCommand(parent: Command, name: string) {

@@ -1,7 +1,6 @@
 /** `up --from-docker` with a real Docker engine beside one agent. tests/long/clusters/moving_in_test.ts has the cases that take longer. */
 import assert from "node:assert/strict";
 import { TestDocker } from "../../support/docker.ts";
-import { commandsOf } from "../../support/documents.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { DockerProject } from "../../e2e/support/docker_project.ts";
@@ -15,7 +14,7 @@ services:
     image: test/db:1
     restart: always
     stop_signal: SIGUSR1
-    healthcheck: { test: "true", interval: 300ms }
+    healthcheck: { test: "test -e /data/ready", interval: 300ms, retries: 1000 }
     command: [sh, -c, "trap 'echo stopped | tee -a /data/log /state >>/uploads/log; exit' USR1; touch /queue/$$(hostname); sleep 1d & wait"]
     volumes: ["data:/data", "./uploads:/uploads", "./state:/state"]
   web:
@@ -33,7 +32,8 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
   const agent = await sharedAgent();
   await using docker = await TestDocker.start(agent.host);
   const version = (text: string) => busyboxImage({ text, config: { Volumes: { "/queue": {} } } });
-  await docker.load(version("16"), "test/db:1");
+  const first = version("16");
+  await docker.load(first, "test/db:1");
   await docker.load(busyboxImage({ text: "built" }), "test/base:1");
   const files = {
     "compose.yaml": COMPOSE,
@@ -62,8 +62,16 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
   });
 
   await t.step("the move brings volumes, folders, images and host names", async () => {
-    const { code, out, err } = await shop.hypercore(["up", "--from-docker", "--yes"]);
+    const moving = shop.hypercore(["up", "--from-docker", "--yes"]);
+    await Promise.race([moving, until("the rollout begins", async () => (await agent.list()).length > 0)]);
+    await agent.host.run("touch", `${shop.dir}/uploads/late`);
+    await until(
+      "db gets ready",
+      async () => (await agent.cli(["exec", "shop/db", "touch", "/data/ready"])).code === 0,
+    );
+    const { code, out, err } = await moving;
     assert.equal(code, 0, err);
+    assert.match(err, /^warning: files such as "late" changed after \S+uploads was copied/m);
     assert.match(out, /^! copies Docker's volume shop_data \(.*iB\)$/m);
     assert.deepEqual(await shop.containers(), ["db exited unless-stopped", "web exited no"]);
     await until("the port leads to the built image", async () => await page() === "built");
@@ -84,22 +92,48 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     assert.equal(await inDb("hostname; cat /www/index.html"), `${hostname}\n16`);
   });
 
-  await t.step("the commands of docs/guides/moving-in.md bring new data back to Docker", async () => {
-    await inDb("echo new | tee /data/new /queue/new >/uploads/new");
-    const commands = commandsOf("docs/guides/moving-in.md").filter((command) =>
-      !command.includes("--from-docker")
+  const BACK = ["down", "--to-docker"], READ = "cat /data/new /queue/new /uploads/new; tail -n 1 /state";
+  const succeeds = async (...args: string[]) => {
+    const { code, err } = await shop.hypercore(args);
+    assert.equal(code, 0, err);
+    return err;
+  };
+  const inDocker = (script: string) => docker.ok("exec", "shop-db-1", "sh", "-c", script);
+
+  await t.step("one command brings the new data back to Docker", async () => {
+    await docker.load(first, "test/db:1");
+    await inDb("echo new | tee /data/new /queue/new /state >/uploads/new");
+    const [, kept] = /shop_data\/_data is kept at (.*)/.exec(await succeeds(...BACK))!;
+    assert.equal(await Deno.readTextFile(`${kept}/log`), "stopped\n");
+    await shop.compose("up", "--detach");
+    assert.equal(
+      await inDocker("cat /data/new /queue/new /uploads/new /state"),
+      "new\nnew\nnew\nnew\nstopped\n",
     );
-    const { code, out } = await shop.terminal(["set -e", ...commands].join("\n"));
-    assert.equal(code, 0, out);
-    const read = "cat /data/new /queue/new /uploads/new; hostname";
-    assert.equal(await docker.ok("exec", "shop-db-1", "sh", "-c", read), `new\nnew\nnew\n${hostname}\n`);
+    assert.equal(await inDocker("hostname"), `${hostname}\n`);
     assert.equal(await describeFiles(`${data}/odd`), odd);
+    assert.deepEqual(await shop.containers(), ["db running always", "web running on-failure"]);
     await until("Docker serves the port", async () => await page() === "built");
-    const stale = await shop.hypercore(["up", "--yes"]);
-    assert.match(
-      stale.err,
-      /may be newer than the volumes here.*"hypercore volume remove" for .*shop_data.*--from-docker/,
-    );
-    assert.equal(stale.code, 2);
+  });
+
+  await t.step("neither a repetition nor a deployment returns to the outdated volumes", async () => {
+    await inDocker("echo newer | tee /data/new /queue/new >/uploads/new");
+    assert.match((await shop.hypercore(BACK)).err, /run "docker stop .*shop-db-1/);
+    await shop.compose("stop");
+    await succeeds(...BACK);
+    const { err } = await shop.hypercore(["up", "--yes", "--no-from-docker"]);
+    assert.match(err, /its volumes here are outdated/);
+    for (const [, name] of err.matchAll(/volume remove ([^;"]+)/g)) await agent.ok("volume", "remove", name);
+    await succeeds("up", "--from-docker", "--yes", "--no-in-place");
+    assert.equal(await inDb(READ), "newer\nnewer\nnewer\nstopped\n");
+  });
+
+  await t.step("the data also reaches a Docker that has never had it", async () => {
+    await shop.compose("down", "--volumes");
+    await Deno.remove(`${shop.dir}/uploads`, { recursive: true });
+    await succeeds(...BACK);
+    await shop.compose("up", "--detach");
+    assert.equal(await inDocker(READ), "newer\nnewer\nnewer\nstopped\n");
+    assert.equal(await docker.ok("exec", "shop-web-1", "cat", "/cache/page"), "cached\n");
   });
 });

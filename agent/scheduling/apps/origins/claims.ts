@@ -17,7 +17,7 @@ export interface Claim extends Place, VolumePart {
 }
 
 /** Returns the places that an application's complete volumes have replaced. */
-export function claimsOf(application: string, { origins, volumes }: AppFolders): Claim[] {
+export function claimsOf(application: string, { origins, volumes, outdated }: AppFolders): Claim[] {
   const excludedFrom = (outer: string, part: VolumePart) =>
     volumes.filter((each) => !isSamePart(partAround(each), part) && isWithin(each.path, outer))
       .map(({ path }) => posix.relative(outer, path));
@@ -35,7 +35,7 @@ export function claimsOf(application: string, { origins, volumes }: AppFolders):
       : locations;
     return places.map((place) => ({ ...place, application, volume, subpath, excluded }));
   });
-  return [...mounted, ...real];
+  return [...mounted, ...real].filter(({ volume }) => !Object.hasOwn(outdated, volume));
 }
 
 /**

@@ -27,6 +27,7 @@ import {
   flagsFor,
   isSwitched,
   locationText,
+  outdatedProblem,
   placedMounts,
   type Proposal,
   requireCompleteCopies,
@@ -68,6 +69,8 @@ export class DataGuard {
   /** Changes nothing. Throws `precondition` with the flags that choose, if a workload would get other data than the current one. */
   async check(given: Proposal, signal?: AbortSignal): Promise<Guarded> {
     const { store, volumeRecords, paths, nodeName } = this.#options, { application, action } = given;
+    const outdated = outdatedProblem(given.folders);
+    if (outdated !== undefined) throw refusal(action, "precondition", outdated);
     const sources = acceptedSources(given.sources, { ...given, nodeName });
     const present = store.releases(application).map(({ service }) => service!);
     const guarded = await withoutUnwrittenFiles(given, { ...this.#options, present, signal });

@@ -85,6 +85,16 @@ export function withChosenSources(proposal: Proposal): Service[] {
   });
 }
 
+/** Returns why an application whose data has left the cluster cannot be deployed; undefined for any other. */
+export function outdatedProblem(folders: AppFolders | undefined): string | undefined {
+  const names = Object.keys(folders?.outdated ?? {}).sort();
+  if (names.length === 0) return undefined;
+  return `its data has left with "down --to-docker", so its volumes here are outdated; once that command has succeeded, delete them with ` +
+    `"${
+      names.map((name) => `hypercore volume remove ${name}`).join("; ")
+    }", and deploy again, with --from-docker if Docker runs it`;
+}
+
 /** Throws `precondition` if a service would start on a copy that an interrupted or concurrent deployment has begun. */
 export function requireCompleteCopies({ services, folders, sources, isDryRun, action }: Proposal): void {
   const refuse = (reason: string) => refusal(action, "precondition", reason);

@@ -3,6 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import type { AppFolders as Folders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type CopyRequest,
+  type MarkOutdatedRequest,
   type MountSources,
   MountSourcesSchema,
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
@@ -82,6 +83,20 @@ export class OriginCopies {
     await this.#update(request.application, { ...call, action }, async (before) => {
       if (sources.copyId === "" || before.copyId !== sources.copyId) return undefined;
       return { ...before, origins: await this.#discard(before, { ...call, sources, action }), copyId: "" };
+    });
+  }
+
+  /** See `AppService.MarkOutdated`. Throws `precondition` if the application exists. */
+  async markOutdated({ application, volumes }: MarkOutdatedRequest, call: Call): Promise<void> {
+    const { store, volumeRecords } = this.#options,
+      action = `give up the volumes of "${application.slice(0, 64)}"`;
+    checkAppName(application, action);
+    await this.#update(application, { ...call, action }, (before) => {
+      if (store.releases(application).length > 0) throw refusal(action, "precondition", "it is deployed");
+      const ids = volumeRecords.holders().filter(({ name }) => volumes.includes(name)).map((
+        { name, id },
+      ) => [name, id]);
+      return Promise.resolve({ ...before, outdated: { ...before.outdated, ...Object.fromEntries(ids) } });
     });
   }
 

@@ -197,7 +197,7 @@ export function containersOf(
 }
 
 /** Returns the volumes of a container by their paths in it. */
-function volumesOf({ Mounts }: DockerContainer, { volumes }: DockerState): Map<string, DockerVolume> {
+export function volumesOf({ Mounts }: DockerContainer, { volumes }: DockerState): Map<string, DockerVolume> {
   return new Map(Mounts.flatMap(({ Name, Destination }) => {
     const volume = volumes.find((each) => each.Name === Name);
     return volume === undefined ? [] : [[posix.resolve("/", Destination), volume] as const];

@@ -126,6 +126,19 @@ export class DockerEngine {
     await this.#run(args, { isChange: true });
   }
 
+  /** Runs `docker compose` without a deadline, since it may pull and build. Returns its output. */
+  async compose(args: readonly string[], signal: AbortSignal): Promise<string> {
+    const limits = { timeoutMs: Infinity, maxOutputBytes: MAX_ANSWER_BYTES, signal };
+    const { code, stdout, stderr } = await runCommand({
+      program: "docker",
+      args: ["compose", ...args],
+      env: this.env,
+      ...limits,
+    });
+    if (code === 0) return stdout;
+    throw new CommandError(`docker compose: ${printable(stderr.trim().split("\n").at(-1)!, 500)}`);
+  }
+
   async #list(args: readonly string[]): Promise<string[]> {
     return (await this.#run([...args, "--quiet"])).split("\n").filter((line) => line !== "");
   }

@@ -37,8 +37,16 @@ export interface JointMove extends FoundDocker {
 }
 
 /** Finds the project that a deployment replaces. Throws {@linkcode CommandError} with a reason. */
-export async function findDocker(deployment: Deployment): Promise<FoundDocker> {
-  const engine = DockerEngine.find(deployment.io);
+export async function findDocker(
+  deployment: Pick<Deployment, "project" | "options" | "io">,
+): Promise<FoundDocker> {
+  const found = await localEngine(deployment.io);
+  return { ...found, project: chooseProject(projectsOf(found.docker), deployment) };
+}
+
+/** Asks the engine of this machine. Throws {@linkcode CommandError} with a reason. */
+export async function localEngine(io: Deployment["io"]): Promise<Omit<FoundDocker, "project">> {
+  const engine = DockerEngine.find(io);
   if (engine === undefined) throw new CommandError("there is no program docker in the PATH");
   const address = await engine.address();
   if (!address.startsWith("unix://")) {
@@ -48,7 +56,7 @@ export async function findDocker(deployment: Deployment): Promise<FoundDocker> {
     const advice = /permission denied/i.test(error.message) ? "run this command as root" : "start Docker";
     throw new CommandError(`${error.message.replace(/[.?]$/, "")}; ${advice}`);
   });
-  return { engine, info, docker, project: chooseProject(projectsOf(docker), deployment) };
+  return { engine, info, docker };
 }
 
 /** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
@@ -64,12 +72,7 @@ export async function survey(
   const all = volumeCopies(move), copies = all.filter(({ volume }) => !kept.includes(volume));
   const problem = moveProblem(move, copies) ?? folderProblem(move.project, deployment);
   if (problem !== undefined) throw new CommandError(problem);
-  const has = (option: string) => info.SecurityOptions?.some((each) => each.startsWith(`name=${option}`));
-  if (has("rootless") && copies.length > 0) {
-    throw new CommandError(
-      'the owners of files are shifted in rootless Docker; pack each volume with tar in a container, and give it to "hypercore volume import"',
-    );
-  }
+  const idMaps = copies.length > 0 || has("userns", info) ? idMapsOfEngine(info, deployment.io) : undefined;
   return {
     ...move,
     copies: await Promise.all(
@@ -77,11 +80,14 @@ export async function survey(
     ),
     kept: all.filter(({ volume }) => kept.includes(volume)),
     images: await findImages(move, engine),
-    idMaps: has("userns") ? readIdMaps(info.DockerRootDir, deployment) : undefined,
+    idMaps,
   };
 }
 
-function chooseProject(projects: readonly DockerProject[], deployment: Deployment): DockerProject {
+function chooseProject(
+  projects: readonly DockerProject[],
+  deployment: Pick<Deployment, "project" | "options" | "io">,
+): DockerProject {
   const { name } = deployment.project.application, folders = projectFolders(deployment);
   const named = projectsNamed(name, { projects, folders });
   if (named.length === 1) return named[0];
@@ -116,7 +122,19 @@ function folderProblem(
   }
 }
 
-function readIdMaps(rootDir: string, { io }: Deployment): IdMaps {
+function has(option: string, { SecurityOptions }: DockerInfo): boolean {
+  return SecurityOptions?.some((each) => each.startsWith(`name=${option}`)) ?? false;
+}
+
+/** Returns how an engine shifts the owners of files; undefined if it does not. Throws {@linkcode CommandError} if that is unknown. */
+export function idMapsOfEngine(info: DockerInfo, io: Deployment["io"]): IdMaps | undefined {
+  if (has("rootless", info)) {
+    throw new CommandError(
+      'the owners of files are shifted in rootless Docker; copy each volume with tar in a container, and "hypercore volume import" or "export"',
+    );
+  }
+  if (!has("userns", info)) return undefined;
+  const rootDir = info.DockerRootDir;
   const maps = idMapsOf(rootDir, {
     subuid: io.readTextFile("/etc/subuid"),
     subgid: io.readTextFile("/etc/subgid"),

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { shiftedView } from "../../../../runtime/userns/shifted_view.ts";
+import { privateView } from "../../../../runtime/userns/private_view.ts";
 import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
 import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";
 import { idMapsOf } from "./volume_files.ts";
@@ -12,7 +12,7 @@ Deno.test("files of a Docker with userns-remap get the ids that its containers s
     await Deno.mkdir(`${dir}/copy`);
     const ranges = "anna:100000:65536\ndockremap:231072:65536\n";
     const idMaps = idMapsOf("/var/lib/docker/231072.231072", { subuid: ranges, subgid: ranges });
-    using view = await shiftedView(`${dir}/shifted`, { idMaps: idMaps!, to: "inside" });
+    using view = await privateView({ path: `${dir}/shifted` }, { idMaps, isReadOnly: true });
     const allowlist = { paths: () => [{ path: view.path, access: "ro" as const }] };
     using sources = new NodeSources({ allowlist, dataDir: dir });
     using copy = await sources.copy({ path: view.path, excluded: [], subpath: "" }, { root: `${dir}/copy` });

@@ -1,3 +1,4 @@
+import { PlainCopy } from "../../../../agent/node/root_access.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { enteredFolder } from "../../../compose/in_place.ts";
@@ -35,26 +36,34 @@ export async function planEnding({ project, known, root, api, action, io }: Surv
       } ${path}; ` +
         `the live files stay in the volume ${volume}, so change the backup jobs that read them here`
   );
-  let discardCopies: (() => Promise<void>) | undefined;
+  const copies: PlainCopy[] = [], held = new DisposableStack();
   return [{
     paragraph: { text: formatLines(lines), needsConsent: lines.length > 0, isOnce: true },
-    undo: async () => await discardCopies?.(),
+    async undo() {
+      using _held = held;
+      for (const copy of copies) await copy.discard();
+    },
     async accept() {
       using interrupt = untilInterrupted(io);
-      const kept = ends.filter(({ keepsFiles }) => keepsFiles).map(({ path }) => path);
-      discardCopies = await root.prepareEndOfPlaces(kept, interrupt.signal).catch(
-        api.failure(action, interrupt),
-      );
+      const fail = api.failure(action, interrupt);
+      for (const each of ends) {
+        if (each.keepsFiles) copies.push(held.use(await root.plainCopy(each).catch(fail)));
+      }
+      await PlainCopy.requireRoom(copies, interrupt.signal).catch(fail);
       for (const { path, isPlaced } of places) {
-        if (!isPlaced) await root.endPlace(path, { keepsFiles: false });
+        if (!isPlaced) await root.endPlace(path);
       }
     },
     async finish() {
       using interrupt = untilInterrupted(io);
       const fail = api.failure(`Cannot end the folders in place of "${application}"`, interrupt);
-      for (const { path, keepsFiles } of ends) {
-        await root.endPlace(path, { keepsFiles, signal: interrupt.signal }).catch(fail);
+      using _held = held;
+      for (const copy of copies) {
+        for (const step of ["begin", "finish", "install"] as const) {
+          await copy[step](interrupt.signal).catch(fail);
+        }
       }
+      for (const { path } of ends) await root.endPlace(path).catch(fail);
       await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(fail);
     },
   }];

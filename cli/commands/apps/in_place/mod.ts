@@ -4,6 +4,7 @@
  */
 
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
+import { lateChangesText } from "../../../../agent/spec/home_text.ts";
 import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { statOf } from "../../../compose/local_files.ts";
@@ -74,6 +75,21 @@ class Placing implements DeployTask {
       `Cannot show the live files at ${failed.path}: ${failed.problem}; the agent keeps trying until "hypercore up --no-in-place"`,
       Infinity,
     ));
+  }
+
+  /** Tells what was written to the originals after their copy. */
+  async finish(): Promise<void> {
+    const { project: { application: { name: application } }, api, io } = this.#deployment;
+    using interrupt = untilInterrupted(io);
+    const { places } = await api.client(PlaceService).settle(
+      { application, awaitsInspection: true },
+      interrupt.callOptions,
+    )
+      .catch(api.failure(`Cannot inspect the folders of "${application}"`, interrupt));
+    const changed = places.filter(({ path, lateChanges }) =>
+      lateChanges.length > 0 && this.json.inPlace.includes(path)
+    );
+    await io.err(formatLines(changed.map((each) => `warning: ${lateChangesText(each)}`)));
   }
 
   async undo(): Promise<void> {

@@ -45,7 +45,9 @@ export class CommandJournal implements Journal, AsyncDisposable {
   }
 
   /** Stores the journal, and starts its guard. Throws {@linkcode CommandError} if it cannot. */
-  async begin(deployments: readonly Deployment[]): Promise<void> {
+  async begin(
+    deployments: readonly Pick<Deployment, "project" | "options" | "action" | "io">[],
+  ): Promise<void> {
     const [{ options, action, io }] = deployments;
     for (const signal of ["SIGHUP", "SIGTSTP"] as const) this.#held.defer(io.onSignal(signal, () => {}));
     if (io.startDetached === undefined) return;

@@ -93,10 +93,11 @@ async function readOwnPaths(
       (earlier?.node ?? called.node) !== called.node ||
       !["file", "folder"].includes(called.facts.get(path)!.kind)
     ) continue;
-    const { realPath } = called.facts.get(path)!;
+    const { realPath, kind } = called.facts.get(path)!;
+    const part = { path: realPath, excluded: [], subpath: kind === "file" ? "file" : "" };
     const isKnown = earlier !== undefined && ["", realPath].includes(earlier.realPath);
     const content = isSettled(path, { nodes, application: project.application.name })
-      ? await smallContent(local.pack({ path: realPath, excluded: [] }, interrupt.signal)).catch(
+      ? await smallContent(local.pack([part], interrupt.signal)).catch(
         api.failure(action, interrupt),
       )
       : undefined;

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/place.proto.
  */
 export const file_hypercore_v1_place: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvcGxhY2UucHJvdG8SDGh5cGVyY29yZS52MSIqChNTZXR0bGVQbGFjZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkEKFFNldHRsZVBsYWNlc1Jlc3BvbnNlEikKBnBsYWNlcxgBIAMoCzIZLmh5cGVyY29yZS52MS5QbGFjZVN0YXR1cyKWAQoLUGxhY2VTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDwoHc3VicGF0aBgDIAEoCRINCgVzdGF0ZRgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhAKCG9yaWdpbmFsGAYgASgJEhUKDWlzX3VuYmluZGFibGUYByABKAgSDwoHd2FybmluZxgIIAEoCTJfCgxQbGFjZVNlcnZpY2USTwoGU2V0dGxlEiEuaHlwZXJjb3JlLnYxLlNldHRsZVBsYWNlc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuU2V0dGxlUGxhY2VzUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvcGxhY2UucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVQbGFjZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZVBsYWNlc1Jlc3BvbnNlEikKBnBsYWNlcxgBIAMoCzIZLmh5cGVyY29yZS52MS5QbGFjZVN0YXR1cyKsAQoLUGxhY2VTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDwoHc3VicGF0aBgDIAEoCRINCgVzdGF0ZRgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhAKCG9yaWdpbmFsGAYgASgJEhUKDWlzX3VuYmluZGFibGUYByABKAgSDwoHd2FybmluZxgIIAEoCRIUCgxsYXRlX2NoYW5nZXMYCSADKAkyXwoMUGxhY2VTZXJ2aWNlEk8KBlNldHRsZRIhLmh5cGVyY29yZS52MS5TZXR0bGVQbGFjZXNSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlNldHRsZVBsYWNlc1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.SettlePlacesRequest
@@ -20,6 +20,13 @@ export type SettlePlacesRequest = Message<"hypercore.v1.SettlePlacesRequest"> & 
    * @generated from field: string application = 1;
    */
   application: string;
+
+  /**
+   * Also waits for the search for late_changes, which visits all files.
+   *
+   * @generated from field: bool awaits_inspection = 2;
+   */
+  awaitsInspection: boolean;
 };
 
 /**
@@ -99,6 +106,13 @@ export type PlaceStatus = Message<"hypercore.v1.PlaceStatus"> & {
    * @generated from field: string warning = 8;
    */
   warning: string;
+
+  /**
+   * See HomeFolder.
+   *
+   * @generated from field: repeated string late_changes = 9;
+   */
+  lateChanges: string[];
 };
 
 /**

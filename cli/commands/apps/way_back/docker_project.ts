@@ -1,0 +1,127 @@
+/** Prepares Docker's containers and volumes for the data. The functions throw an Error with a reason. */
+
+import type { Destination } from "../../../../agent/node/root_access.ts";
+import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
+import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
+import { composeInput } from "../../project.ts";
+import { containersOf, volumesOf } from "../docker/choices.ts";
+import { DockerEngine, type DockerState } from "../docker/engine.ts";
+import { projectFolders } from "../docker/notice.ts";
+import {
+  type DockerProject,
+  labelOf,
+  nameOf,
+  projectsNamed,
+  projectsOf,
+  writtenPaths,
+} from "../docker/project.ts";
+import { findDocker, idMapsOfEngine, localEngine } from "../docker/survey.ts";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { isSystemPath } from "../../../../agent/spec/mounts.ts";
+import type { Leaving } from "./leaving.ts";
+
+/**
+ * Returns the folders of Docker's volumes; none if the project has only folders. Compose creates the containers that are missing, because
+ * only a container can have an anonymous volume.
+ */
+export async function volumeDestinations(leaving: Leaving, signal: AbortSignal): Promise<Destination[]> {
+  const { project: { application: { name: application, services } }, io } = leaving;
+  const names = leaving.volumes.map(({ name }) => name).filter((name) => !isFolderVolume(name, application));
+  if (names.length === 0) return [];
+  const { engine, info } = await localEngine(io), idMaps = idMapsOfEngine(info, io);
+  await io.err("creating Docker's containers and volumes\n");
+  for (
+    const name of names.filter((name) =>
+      services.some(({ externalVolumes }) => externalVolumes.includes(name))
+    )
+  ) {
+    await engine.change(["volume", "create", name]);
+  }
+  await engine.compose([...composeFlags(leaving), "create"], signal);
+  const { docker, project } = await findDocker(leaving), found = new Map<string, Destination>();
+  for (const service of services) {
+    for (const [at, container] of containersOf(service, project).entries()) {
+      for (const [target, { Name, Mountpoint, Driver, Options }] of volumesOf(container, docker)) {
+        const volume = service.template!.mounts.find((each) => each.target === target)?.source ??
+          slotVolumeName(slotId({ application, service: service.name, slot: at + 1 }), target);
+        if (!names.includes(volume) || Options?.type === "tmpfs") continue;
+        if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
+          throw new Error(`Docker's volume ${Name} is no plain folder; remove it from Docker`);
+        }
+        const path = await Deno.realPath(Mountpoint), isShifted = container.HostConfig.UsernsMode !== "host";
+        found.set(path, {
+          path,
+          volume,
+          subpath: "",
+          isPrivate: true,
+          idMaps: isShifted ? idMaps : undefined,
+        });
+      }
+    }
+  }
+  return [...found.values()];
+}
+
+/** Throws if Docker runs a container of the project, or one that can write to these destinations. */
+export async function requireStopped(destinations: readonly Destination[], leaving: Leaving): Promise<void> {
+  const docker = await stateOf(leaving), own = projectOf(docker, leaving)?.containers ?? [];
+  const paths = destinations.map(({ path }) => path);
+  const running = docker.containers.filter((each) =>
+    each.State.Running && (own.includes(each) || each.Mounts.some(({ Source }) => paths.includes(Source)) ||
+      commonFolder(writtenPaths([each]).filter((path) => !isSystemPath(path)), paths) !== undefined)
+  ).map(nameOf);
+  if (running.length > 0) {
+    throw new Error(`Docker uses the files that it would replace; run "docker stop ${running.join(" ")}"`);
+  }
+}
+
+/** Gives Docker's containers the restart policies of the Compose files again, which the move has changed. */
+export async function restorePolicies(leaving: Leaving, signal: AbortSignal): Promise<void> {
+  const project = projectOf(await stateOf(leaving), leaving);
+  if (project === undefined) return;
+  const engine = DockerEngine.find(leaving.io)!;
+  const { services } = JSON.parse(
+    await engine.compose([...composeFlags(leaving), "config", "--format=json"], signal),
+  );
+  for (const container of project.containers) {
+    const service = services[labelOf(container, "service")!];
+    if (service !== undefined) {
+      await engine.change(["update", `--restart=${policyOf(service)}`, container.Id]);
+    }
+  }
+}
+
+/** Returns the policy that Compose gives the containers of a service, as `docker update` takes it. */
+function policyOf(
+  { restart = "no", deploy }: {
+    restart?: string;
+    deploy?: { restart_policy?: { condition?: string; max_attempts?: number } };
+  },
+): string {
+  if (deploy?.restart_policy === undefined) return restart;
+  const { condition = "none", max_attempts: attempts } = deploy.restart_policy;
+  return { none: "no", any: "always" }[condition] ?? (attempts ? `${condition}:${attempts}` : condition);
+}
+
+async function stateOf({ io }: Leaving): Promise<DockerState> {
+  // Folders need no engine.
+  return await DockerEngine.find(io)?.state().catch(() => undefined) ?? { containers: [], volumes: [] };
+}
+
+function projectOf(docker: DockerState, leaving: Leaving): DockerProject | undefined {
+  return projectsNamed(leaving.project.application.name, {
+    projects: projectsOf(docker),
+    folders: projectFolders(leaving),
+  }).at(0);
+}
+
+function composeFlags({ options, io }: Leaving): string[] {
+  const { files, projectName, profiles, envFiles } = composeInput(options, io);
+  const flags = {
+    file: files,
+    "project-name": projectName ? [projectName] : [],
+    profile: profiles,
+    "env-file": envFiles,
+  };
+  return Object.entries(flags).flatMap(([flag, values]) => values.map((value) => `--${flag}=${value}`));
+}

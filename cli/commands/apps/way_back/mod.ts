@@ -1,0 +1,306 @@
+/**
+ * `down --to-docker`: writes an application's data to the folders and files that its Compose files name (folders.ts), and to Docker's volumes
+ * (docker_project.ts). No path changes until all copies are complete, and the cluster has noted that its volumes are outdated. From then
+ * on, a repetition only installs the copies that are left. See docs/guides/moving-in.md.
+ */
+
+import { ConnectError } from "@connectrpc/connect";
+import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
+import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
+import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { isSamePart, partName } from "../../../../agent/spec/volume_parts.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
+import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { allDone } from "../../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { apiError, connectApi } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import { CommandError, exitCode, UsageError } from "../../../exit.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import type { Io } from "../../../io.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { TargetOptions } from "../../lifecycle/targets.ts";
+import { readProject } from "../deploy.ts";
+import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
+import { CommandJournal } from "../journal/mod.ts";
+import { undoChanges } from "../journal/undo.ts";
+import { bindsOf } from "../node_folders/binds.ts";
+import { knownFolders, useKnownFolders } from "../node_folders/known_folders.ts";
+import { rootAccess } from "../node_folders/survey.ts";
+import { ask } from "../question.ts";
+import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
+import { folderDestinations } from "./folders.ts";
+import type { Leaving } from "./leaving.ts";
+
+type Writing = Leaving & { journal: CommandJournal; graceMs?: number; signal: AbortSignal };
+
+/** Runs `hypercore down --to-docker`. */
+export async function toDocker(
+  given: readonly string[],
+  options: TargetOptions & { yes?: true },
+  terminal: Io,
+): Promise<number> {
+  const project = await readProject({ ...options, services: [] }, terminal), { name } = project.application;
+  if (given.some((each) => each !== name) || options.id !== undefined) {
+    throw new UsageError(
+      `--to-docker: it returns the whole project of this folder, "${name}"; name nothing else`,
+    );
+  }
+  const action = `Cannot return "${name}" to Docker`, root = rootAccess({ project, options, io: terminal });
+  if (root === undefined) {
+    throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
+  }
+  await using journal = new CommandJournal({ project, options, io: terminal });
+  const { io } = journal.output, api = connectApi(options, io);
+  const fail = (error: Error): never => {
+    if (error instanceof ConnectError) throw apiError(action, api, error);
+    throw error.message.startsWith(action)
+      ? error
+      : new CommandError(`${action}: ${printable(error.message, Infinity)}`);
+  };
+  await journal.awaitEarlier(name);
+  const { leaving, folders } = await plan({ project, options, action, root, api, io }).catch(fail);
+  using interrupt = untilInterrupted(io);
+  await carryOut(folders, { ...leaving, journal, graceMs: options.grace, signal: interrupt.signal }).catch(
+    (error) => {
+      throw interrupt.error(action, () => fail(error));
+    },
+  );
+  return exitCode.ok;
+}
+
+/** Finds the volumes and folders, and asks if need be. Changes nothing. */
+async function plan(
+  command: Omit<Leaving, "known" | "node" | "volumes">,
+): Promise<{ leaving: Leaving; folders: Destination[] }> {
+  const { project, project: { application }, root, api } = command, binds = bindsOf(application.services);
+  const known = await knownFolders(project, command),
+    { nodeName: node } = await api.client(NodeService).info({});
+  if (known.home !== undefined && !known.home.isLost && known.home.node !== node) {
+    throw new Error(`its folders are in place on ${known.home.node}; run this command there`);
+  }
+  useKnownFolders(project, { ...command, known });
+  const { names, slots } = mountedVolumes(application),
+    placed = (await root.places()).map(({ volume }) => volume);
+  const leaving = {
+    ...command,
+    known,
+    node,
+    volumes: await selectedVolumes({ names: [...names, ...placed], slots }, api),
+  };
+  await requireWholeProject(leaving);
+  await requireOwnVolumes(leaving);
+  const folders = await folderDestinations(binds, leaving);
+  await requireStopped(folders, leaving);
+  await confirm(folders, leaving);
+  return { leaving, folders };
+}
+
+async function requireWholeProject(
+  { project: { application }, known, volumes, api }: Leaving,
+): Promise<void> {
+  const state = await findApplication(api, application.name);
+  if (state === undefined && volumes.length === 0) {
+    throw new Error("the cluster has neither that application nor its volumes");
+  }
+  if (state?.status === "rolling out" || known.folders?.origins.some(({ isIncomplete }) => isIncomplete)) {
+    throw new Error("a deployment of it has not finished; wait for that, or repeat it");
+  }
+  for (const { name, volumes: used } of state?.services ?? []) {
+    const left = Object.keys(used).find((each) =>
+      !each.includes("/") && !volumes.some(({ name }) => name === each)
+    );
+    if (left === undefined || application.services.some((each) => each.name === name && each.isGlobal)) {
+      continue;
+    }
+    throw new Error(
+      `its service ${name} has data in ${left}, which these Compose files do not mount; give the -f and --profile of its deployment`,
+    );
+  }
+}
+
+/** Throws if a volume cannot be read, is no longer where it was, or is used by anything but the application's services. */
+async function requireOwnVolumes({ project: { application }, volumes, api }: Leaving): Promise<void> {
+  const names = volumes.map(({ name }) => name);
+  for (const { name, node, problem } of await selectedVolumes({ names, slots: [] }, api)) {
+    if (problem !== "") throw new Error(`the volume ${name} cannot be read now: ${problem}`);
+    if (volumes.some((each) => each.name === name && each.node !== node)) {
+      throw new Error(`the volume ${name} has moved; try again`);
+    }
+  }
+  const { states } = await api.client(ClusterService).list({});
+  for (const { id, sourceRequest: request } of states.flatMap(({ workloads }) => workloads)) {
+    const shared = request && requestedVolumes(request).find((name) => names.includes(name));
+    if (shared === undefined || request!.replica?.application === application.name) continue;
+    throw new Error(`the workload ${request!.name || id} uses the volume ${shared} too; remove it first`);
+  }
+}
+
+/** Asks before it replaces the project's own folder or a path outside, unless that is in place. */
+async function confirm(folders: readonly Destination[], leaving: Leaving): Promise<void> {
+  const { project: { folder, inPlace }, volumes, node, options, io } = leaving;
+  const isExpected = (path: string) =>
+    inPlace.some((each) => each.path === path) || (isWithin(path, folder) && path !== folder);
+  const text = formatLines([
+    ...folders.map(({ path }) =>
+      `${isExpected(path) ? "=" : "!"} writes the current files to ${path}, and keeps what it replaces`
+    ),
+    ...volumes.filter((each) => each.node !== node).map((each) =>
+      `! copies ${each.name} from ${each.node} while the application is down; first moving its service here with "hypercore move" avoids that`
+    ),
+  ]);
+  if (/^!/m.test(text) && !options.yes) await ask([{ text, needsConsent: true, isOnce: true }], leaving);
+  else await io.err(text);
+}
+
+async function carryOut(folders: readonly Destination[], writing: Writing): Promise<void> {
+  const { project: { application: { name: application } }, journal, root, api, io, signal } = writing;
+  const destinations = [...folders, ...await volumeDestinations(writing, signal)];
+  await requireStopped(destinations, writing);
+  using held = new DisposableStack();
+  const copies = await openCopies(destinations, { ...writing, held });
+  await journal.begin([writing]);
+  try {
+    await fillCopies(copies, writing);
+  } catch (error) {
+    await undo(copies, writing);
+    throw error;
+  }
+  await journal.end("succeeded");
+  try {
+    await api.client(AppService).markOutdated({
+      application,
+      volumes: destinations.map(({ volume }) => volume),
+    });
+    for (const copy of copies) {
+      const kept = await copy.install();
+      if (kept !== undefined) {
+        await io.err(formatLines([`the former ${copy.destination.path} is kept at ${kept}`]));
+      }
+    }
+    held.dispose();
+    await root.putOriginalsBack(); // only the consents that no deployment has used are left
+    await api.client(PlaceService).settle({ application });
+    await restorePolicies(writing, signal);
+  } catch (cause) {
+    throw new Error(`${reasonOf(cause)}; repeat this command before you start Docker`, { cause });
+  }
+  await report(destinations, writing);
+}
+
+/** Returns the copies that are still to be installed. Docker may have written to the others since. */
+async function openCopies(
+  destinations: readonly Destination[],
+  writing: Writing & { held: DisposableStack },
+): Promise<PlainCopy[]> {
+  const { volumes, node, root, api, held, signal } = writing, copies: PlainCopy[] = [];
+  for (const destination of destinations) {
+    const { volume: name } = destination,
+      isHere = volumes.some((each) => each.name === name && each.node === node);
+    const remote = isHere
+      ? undefined
+      : await api.client(VolumeService).list({ name, sizes: true }, { signal, timeoutMs: 0 });
+    const copy = held.use(
+      await root.plainCopy({
+        ...destination,
+        remoteBytes: remote && Number(remote.volumes.at(0)?.sizeBytes ?? 0),
+      }),
+    );
+    if (!isOutdated(copy, writing) || await copy.isPending()) copies.push(copy);
+    else {
+      await copy.discard();
+      await writing.io.err(
+        formatLines([
+          `note: ${destination.path} stays as it is, since an earlier run has returned that data; empty it to get that again`,
+        ]),
+      );
+    }
+  }
+  return copies;
+}
+
+/** Copies while the application runs, stops it for the last changes, and removes it. */
+async function fillCopies(copies: readonly PlainCopy[], writing: Writing): Promise<void> {
+  const { project: { application: { name: application } }, journal, api, io, signal } = writing;
+  const local = copies.filter(({ destination }) => destination.remoteBytes === undefined);
+  const announce = ({ destination }: PlainCopy) =>
+    io.err(formatLines([`copying the files for ${destination.path}`]));
+  await PlainCopy.requireRoom(copies, signal);
+  for (const copy of local) await announce(copy).then(() => copy.begin(signal));
+  for (const copy of local) await copy.catchUp(signal);
+  await requireStopped(copies.map(({ destination }) => destination), writing);
+  const state = await findApplication(api, application, signal);
+  if (state !== undefined) {
+    const services = state.services.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) =>
+      name
+    );
+    await journal.add("stoppedServices", { application, services });
+    await io.err(`stopping ${application}\n`);
+    await change("stop", writing);
+  }
+  await allDone(local.map((copy) => copy.finish(signal)));
+  await requireOwnVolumes(writing);
+  if (state !== undefined) await change("remove", writing);
+  // A plain volume is exported only once no workload has it.
+  for (const copy of copies.filter((each) => !local.includes(each))) {
+    await announce(copy).then(() => copy.receive(archiveOf(copy.destination, writing), signal));
+  }
+}
+
+async function undo(copies: readonly PlainCopy[], writing: Writing): Promise<void> {
+  const { project: { application: { name } }, journal, api, io } = writing;
+  await undoChanges(journal, writing);
+  await journal.end("failed");
+  for (const copy of copies) if (!isOutdated(copy, writing)) await copy.discard();
+  if (journal.changes.stoppedServices.length === 0 || await findApplication(api, name) !== undefined) return;
+  await io.err(
+    `warning: "${name}" is down, and only the cluster has its data; repeat this command, or run "hypercore up"\n`,
+  );
+}
+
+async function change(verb: "stop" | "remove", { project, graceMs, api }: Writing): Promise<void> {
+  const request = { application: project.application.name, graceMs };
+  for await (const { event } of api.client(AppService)[verb](request, { timeoutMs: 0 })) {
+    if (event.case === "outcome" && event.value.problem !== "") throw new Error(event.value.problem);
+  }
+}
+
+async function* archiveOf(
+  { volume: name, subpath }: Destination,
+  { api, signal }: Writing,
+): AsyncGenerator<Uint8Array> {
+  for await (
+    const { data } of api.client(VolumeService).export({ name, subpath }, { signal, timeoutMs: 0 })
+  ) yield data;
+}
+
+function isOutdated({ destination }: PlainCopy, { known }: Leaving): boolean {
+  return Object.hasOwn(known.folders?.outdated ?? {}, destination.volume);
+}
+
+async function report(
+  destinations: readonly Destination[],
+  { project, known, volumes, io }: Leaving,
+): Promise<void> {
+  const { name } = project.application, written = new Set(destinations.map(({ volume }) => volume));
+  const left = [
+    ...(known.folders?.origins ?? []).filter((origin) =>
+      !destinations.some((each) => isSamePart(each, origin))
+    ).map(partName),
+    ...volumes.map(({ name }) => name).filter((each) => !written.has(each) && !isFolderVolume(each, name)),
+  ];
+  await io.err(formatLines([
+    ...Array.from(
+      new Set(left),
+      (part) =>
+        `warning: Docker's project has no place for the data in ${part}; "hypercore volume export" fetches it`,
+    ),
+    ...written.size > 0
+      ? [`the cluster keeps its outdated volumes until "hypercore volume remove": ${[...written].join(" ")}`]
+      : [],
+  ]));
+  await io.out(`${name} has left the cluster; start it with "docker compose up -d"\n`);
+}

@@ -1,0 +1,269 @@
+import { readdir, statfs } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
+import { formatSize } from "../disk_level.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { exists, isEmptyDirectory, removeAll, syncFileSystem } from "../lib/files.ts";
+import { type IdMaps, privateView } from "../userns/private_view.ts";
+import { unpackFiles, volumeSize } from "../volumes/file_tools.ts";
+import { LiveCopy } from "../volumes/live_copy.ts";
+import { mountsAt } from "../volumes/mount_table.ts";
+import { isWithin, nameWithTime } from "../volumes/names.ts";
+import { disarm } from "../volumes/setuid_files.ts";
+import { ORIGINALS, PlaceMounts } from "./mod.ts";
+import type { Entry } from "./place_calls.ts";
+import { locationOf, type Place, type PlacedFolder, type PlaceStore } from "./place_store.ts";
+
+/** Name of the copy within a draft, which only root can enter. */
+const FILES = "files";
+/** Space that the copies leave to whatever still runs on their disk, as a share of their size. */
+const MARGIN = 0.1;
+
+/** A path of this machine that gets the files of a volume's part. */
+export interface Destination extends PlacedFolder {
+  /** Relative path of the file or folder in that part; empty or absent for all of it. */
+  inner?: string;
+  /** Relative paths in the folder that stay as they are. */
+  spared?: readonly string[];
+  /** Whether no user of the machine can reach it, so that setuid files and devices may stay. */
+  isPrivate?: boolean;
+  /** Set if its files need the ids of a user namespace. */
+  idMaps?: IdMaps;
+  /** The most that it takes, if the volume is on another node. */
+  remoteBytes?: number;
+}
+
+/**
+ * Writes the files of a volume to a plain folder or file. They gather in a draft on its file system, by the steps of `LiveCopy` or by
+ * {@linkcode receive}, until {@linkcode install}. A later instance continues the draft of one that was killed. No method follows a link.
+ */
+export class PlainCopy implements Disposable {
+  readonly #held = new DisposableStack();
+  readonly #store: PlaceStore;
+  readonly #mounts: PlaceMounts;
+  #place: Place | undefined;
+  #target!: Entry;
+  /** The folder at the path if its entries are replaced, because it cannot be renamed. */
+  #fixed: ForeignFile | undefined;
+  /** The folder with the draft, and with what that replaces. */
+  #originals!: ForeignFile;
+  #draft!: ForeignFile;
+  #live: { files: ForeignFile; copy: LiveCopy } | undefined;
+
+  private constructor(readonly destination: Destination, store: PlaceStore) {
+    this.#store = store;
+    this.#mounts = this.#held.use(new PlaceMounts(store.dataDir));
+  }
+
+  /** Creates the folders around the path. Throws `precondition` if it cannot be replaced. */
+  static async open(destination: Destination, store: PlaceStore): Promise<PlainCopy> {
+    using opening = new DisposableStack();
+    const copy = opening.use(new PlainCopy(destination, store));
+    await copy.#openTarget();
+    await copy.#openDraft();
+    opening.move();
+    return copy;
+  }
+
+  /** Throws `exhausted` unless the disks have room for all these copies. */
+  static async requireRoom(copies: readonly PlainCopy[], signal: AbortSignal): Promise<void> {
+    const needs = new Map<number, number>();
+    for (const copy of copies) {
+      const { path } = copy.#draft,
+        [{ dev }, { bavail, bsize }] = await Promise.all([Deno.stat(path), statfs(path)]);
+      const neededBytes = (needs.get(dev) ?? 0) + await copy.#missingBytes(signal) * (1 + MARGIN);
+      needs.set(dev, neededBytes);
+      if (neededBytes <= bavail * bsize) continue;
+      const reason = `${formatSize(neededBytes)} are needed on its disk, and ${
+        formatSize(bavail * bsize)
+      } are free`;
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot write "${copy.destination.path}": ${reason}; free some space`,
+      );
+    }
+  }
+
+  /** Reports whether an earlier instance has left files that it has not installed, or the path is still in place, missing or empty. */
+  async isPending(): Promise<boolean> {
+    if (this.#place !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
+    return !await exists(this.destination.path) || await isEmptyDirectory(this.destination.path);
+  }
+
+  async begin(signal: AbortSignal): Promise<void> {
+    const files = this.#held.use(await this.#mounts.openFiles(this.destination));
+    const options = { target: await this.#mountDraft(), isDisarmed: !this.destination.isPrivate };
+    this.#live = { files, copy: this.#held.use(new LiveCopy(files, options)) };
+    await this.#live.copy.begin(signal);
+    await this.#checked();
+  }
+
+  catchUp(signal: AbortSignal): Promise<void> {
+    return this.#live!.copy.catchUp(signal);
+  }
+
+  /** Completes the draft once the workloads have stopped. A path in place fails from now on; throws like `PlaceMounts.seal`. */
+  async finish(signal: AbortSignal): Promise<void> {
+    await this.#seal();
+    await this.#live!.copy.finish(signal);
+    using present = await this.#mounts.openFiles(this.destination);
+    const [was, is] = await Promise.all([this.#live!.files, present].map(({ path }) => Deno.stat(path)));
+    if (was.dev !== is.dev || was.ino !== is.ino) {
+      throw this.#refusal("its volume was replaced meanwhile; try again");
+    }
+    await this.#checked();
+  }
+
+  /** Fills the draft with a tar archive of the part, instead of the three steps above. */
+  async receive(archive: AsyncIterable<Uint8Array>, signal: AbortSignal): Promise<void> {
+    await this.#seal();
+    const files = await this.#mountDraft();
+    for (const name of await readdir(files)) await removeAll(`${files}/${name}`);
+    const { isPrivate } = this.destination;
+    await unpackFiles(files, archive, signal, isPrivate ? [] : ["--xattrs-exclude=security.capability"]);
+    if (!isPrivate) await disarm(files, signal);
+    await syncFileSystem(files, signal);
+    await this.#checked();
+  }
+
+  /** Puts the draft at the path, and ends a place there. Returns where the replaced files are; undefined if there were none. */
+  async install(): Promise<string | undefined> {
+    const from = await this.#checked(), place = this.#place;
+    const name = nameWithTime(`${crypto.randomUUID().slice(0, 6)}-${this.#target.name}`, Date.now());
+    const aside = { parent: this.#originals, name };
+    if (this.#fixed !== undefined) {
+      await this.#swapEntries(from, {
+        folder: this.#fixed,
+        aside,
+        spared: [...this.destination.spared ?? [], ORIGINALS],
+      });
+    }
+    if (place !== undefined) this.#mounts.unblock(place);
+    if (this.#fixed === undefined) {
+      using bare = place && this.#mounts.calls.openOrCreate(this.#target);
+      if (bare !== undefined) this.#mounts.calls.setImmutable(bare, false);
+      this.#swap(from, { to: this.#target, aside });
+    }
+    await syncFileSystem(this.#originals.path);
+    if (place !== undefined) await this.#store.remove(place.id);
+    await this.discard();
+    const kept = await this.#originals.stat(name),
+      path = `${await Deno.realPath(this.#originals.path)}/${name}`;
+    if (!kept?.isDirectory || !await isEmptyDirectory(path)) return kept && path;
+    this.#mounts.calls.removeEmpty(aside);
+  }
+
+  /** Deletes the draft. */
+  discard(): Promise<void> {
+    return removeAll(`${this.#originals.path}/${this.#draftName}`);
+  }
+
+  [Symbol.dispose](): void {
+    this.#held.dispose();
+  }
+
+  get #draftName(): string {
+    return `draft-${this.#store.idOf(this.destination.path)}`;
+  }
+
+  async #openTarget(): Promise<void> {
+    const { path, spared = [] } = this.destination, mounts = this.#mounts;
+    const place = this.#place = (await this.#store.list()).find((each) =>
+      each.isPlaced && locationOf(each) === path
+    );
+    const [outer, ...inner] = mountsAt(path);
+    const other = inner.find((mount) => !spared.some((each) => isWithin(mount.path, join(path, each))));
+    if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
+    using root = mounts.trees.openRoot("/");
+    const parent = this.#held.use(root.openOrCreate(dirname(path))), name = basename(path);
+    this.#target = { parent, name };
+    if (place?.isMountPoint) {
+      using _lock = await this.#store.lock(place.id);
+      mounts.unblock(place);
+      this.#fixed = this.#held.use(parent.open(name));
+      mounts.block(place);
+    } else if (place === undefined && (outer.path === path || spared.length > 0)) {
+      this.#fixed = this.#held.use(parent.openOrCreate(name));
+    }
+  }
+
+  async #openDraft(): Promise<void> {
+    const mounts = this.#mounts, { idMaps } = this.destination;
+    this.#originals = this.#held.use(await mounts.openOriginals(this.#fixed ?? this.#target.parent));
+    this.#draft = this.#held.use(
+      mounts.calls.openOrCreate({ parent: this.#originals, name: this.#draftName }),
+    );
+    if (!await this.#held.use(await Deno.open(this.#draft.path)).tryLock(true)) {
+      throw this.#refusal("another command is writing it; wait for its end");
+    }
+    if (idMaps !== undefined) {
+      await Deno.chown(this.#draft.path, idMaps.uid[0].outside, idMaps.gid[0].outside);
+    }
+  }
+
+  /** Returns the path at which programs write the files. */
+  async #mountDraft(): Promise<string> {
+    const view = this.#held.use(
+      await privateView(this.#draft, { idMaps: this.destination.idMaps, isReadOnly: false }),
+    );
+    await Deno.mkdir(`${view.path}/${FILES}`, { recursive: true });
+    return `${view.path}/${FILES}`;
+  }
+
+  async #missingBytes(signal: AbortSignal): Promise<number> {
+    const { remoteBytes } = this.destination,
+      sizeOf = ({ path }: ForeignFile) => volumeSize(`${path}/.`, signal);
+    using files = remoteBytes === undefined ? await this.#mounts.openFiles(this.destination) : undefined;
+    return Math.max(0, (remoteBytes ?? await sizeOf(files!)) - await sizeOf(this.#draft));
+  }
+
+  async #seal(): Promise<void> {
+    if (this.#place === undefined) return;
+    this.#held.use(await this.#store.lock(this.#place.id));
+    await this.#mounts.seal(this.#place);
+  }
+
+  /** Returns the entry of the draft that will take the path. Throws unless it is a file or a folder, as the path is. */
+  async #checked(): Promise<Entry> {
+    const path = join(FILES, this.destination.inner ?? ""), name = basename(path), target = this.#target;
+    const parent = this.#held.use(this.#draft.open(dirname(path))), info = await parent.stat(name);
+    const isFolder = this.#place !== undefined ||
+      (await target.parent.stat(target.name) ?? info)?.isDirectory;
+    if (isFolder ? info?.isDirectory : info?.isFile) return { parent, name };
+    throw this.#refusal(`the volume ${this.destination.volume} has no such ${isFolder ? "folder" : "file"}`);
+  }
+
+  /** Replaces an entry. It is missing for an instant, but never empty. */
+  #swap(from: Entry, { to, aside }: { to: Entry; aside: Entry }): void {
+    this.#mounts.calls.rename(to, aside, { mayBeMissing: true });
+    this.#mounts.calls.rename(from, to, { mayBeMissing: true });
+  }
+
+  /** Gives a folder the entries, owner and mode of `from`, except for the `spared` paths, and removes that. */
+  async #swapEntries(
+    from: Entry,
+    { folder, aside, spared }: { folder: ForeignFile; aside: Entry; spared: readonly string[] },
+  ): Promise<void> {
+    const { calls } = this.#mounts;
+    using fresh = calls.openOrCreate(from), old = calls.openOrCreate(aside);
+    for (const name of new Set([...await readdir(fresh.path), ...await readdir(folder.path)])) {
+      const [from, to, aside] = [fresh, folder, old].map((parent) => ({ parent, name }));
+      const below = spared.flatMap((path) => path.startsWith(`${name}/`) ? path.slice(name.length + 1) : []);
+      if (!spared.includes(name) && below.length === 0) this.#swap(from, { to, aside });
+      else if (spared.includes(name) || !(await fresh.stat(name))?.isDirectory) {
+        await removeAll(`${fresh.path}/${name}`);
+      } else {
+        using inner = calls.openOrCreate(to);
+        await this.#swapEntries(from, { folder: inner, aside, spared: below });
+      }
+    }
+    const { uid, gid, mode } = await Deno.stat(fresh.path);
+    await Deno.chown(folder.path, uid, gid);
+    await Deno.chmod(folder.path, mode! & 0o7777);
+    calls.removeEmpty(from);
+  }
+
+  #refusal(reason: string): RuntimeError {
+    return new RuntimeError("precondition", `Cannot write "${this.destination.path}": ${reason}`);
+  }
+}
