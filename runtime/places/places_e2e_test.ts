@@ -6,6 +6,8 @@ import { run } from "../mirror/context.ts";
 import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
+import { receiveFiles } from "../volumes/file_edits.ts";
+import { packFiles } from "../volumes/file_tools.ts";
 import { disarm } from "../volumes/setuid_files.ts";
 import { PlaceConsent } from "./consent.ts";
 import { barsContainers, mountsOfPlace } from "./covers.ts";
@@ -180,4 +182,17 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
       async () => /Input\/output error/.test(await user.run("echo late >&4")),
     );
   });
+});
+
+Deno.test("edits that are sent to a path in place bring no setuid file or device", async () => {
+  await using site = await placedFolder();
+  const { signal } = new AbortController(),
+    part = { root: site.volume, subpath: "part" },
+    sent = `${site.dir}/sent`;
+  await site.mounts.volumes.mark(site.place.volume, "in-place", true);
+  await shell('mkdir "$1"; cd "$1"; : >tool; chmod 6777 tool; mknod null c 1 3', sent);
+  await assert.rejects(receiveFiles(part, { archive: packFiles(sent, signal), signal }), /not permitted/);
+  await Deno.remove(`${sent}/null`);
+  await receiveFiles(part, { archive: packFiles(sent, signal), signal });
+  assert.equal(await shell('find "$1" -name tool -printf %m', site.volume), "777");
 });
