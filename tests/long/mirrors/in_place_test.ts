@@ -5,6 +5,7 @@ import { FAILS, OpenShell, shell } from "../../../runtime/places/testing.ts";
 import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { BASE_IMAGE, loadBaseImage } from "../../faults/confirmed_writes.ts";
+import { vmFlags } from "../../support/guest_kernel.ts";
 
 const VOLUME = "site.files";
 const COMPOSE = `name: site
@@ -14,11 +15,11 @@ services:
     command: [sh, -c, "trap exit TERM; while :; do sleep 0.2; done"]
     restart: always
     volumes: [{ type: volume, source: files, target: /data, volume: { subpath: part } }]
-volumes: { files: {} }
+volumes: { files: { name: ${VOLUME} } }
 `;
 
 Deno.test("a folder in place is live or fails, and loses no write of its machine", async (t) => {
-  await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
+  await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan", ...await vmFlags()] });
   const { agents, lan } = cluster,
     [home] = agents,
     path = `${home.dir}/srv/data`,
@@ -75,7 +76,7 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
     await user.run(`chmod u+s ${path}/tool; mknod ${path}/null c 1 3`);
     await home.ok("backup", "site");
     await user.run(`echo mistake >>${path}/notes`);
-    await home.ok("restore", "site", "--yes");
+    await home.ok("restore", "site");
     await untilNotes("1 2");
     assert.equal(await armed(), "");
   };
@@ -102,7 +103,7 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
   await step(t, "the path outlasts the application and the agent", async () => {
     await untilInSync(cluster, { name: VOLUME, count: 2 });
     await user.run(`exec 3>>${path}/notes`);
-    await home.ok("down", "--volumes", "--yes", "--file", file);
+    await home.ok("remove", "site", "--volumes");
     await home.end("SIGKILL");
     await home.run();
     assert.equal(await user.run(`echo 4 >&3; sync ${path}/notes`), "");
@@ -122,5 +123,24 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
   await step(t, "the path follows a conversion to a plain volume", async () => {
     await home.ok("volume", "set", VOLUME, "--copies", "1");
     await untilNotes("1 2 3 4");
+  });
+
+  await step(t, "other workloads with the volume get the filter, or are refused", async () => {
+    const run = async (...flags: string[]) => {
+      const command = ["busybox", "chmod", "u+s", "/data/part/notes"];
+      return (await home.cli([
+        "run",
+        "--rm",
+        "--volume",
+        `${VOLUME}:/data`,
+        ...flags,
+        BASE_IMAGE,
+        ...command,
+      ])).err;
+    };
+    assert.match(await run(), /not permitted/);
+    assert.match(await run("--runtime", "vm", "--mem", "32"), /not permitted/);
+    assert.match(await run("--security-opt", "seccomp=unconfined"), /could leave setuid files/);
+    assert.equal(await armed(), "");
   });
 });
