@@ -19,7 +19,15 @@ import { awaitCopies } from "./await_copies.ts";
 import { Consent, statePath } from "./consent.ts";
 import { withCopies } from "./copier.ts";
 import { planCopyRecord } from "./copy_record.ts";
-import type { DeployFields, Deployment, DeployOptions, DeployTask, Planned } from "./deployment.ts";
+import type {
+  DeployFields,
+  Deployment,
+  DeployOptions,
+  DeployTask,
+  Planned,
+  ProjectSource,
+} from "./deployment.ts";
+import { raiseBarriers } from "./docker/barrier.ts";
 import { DockerEngine } from "./docker/engine.ts";
 import type { JointMove } from "./docker/survey.ts";
 import { CommandJournal } from "./journal/mod.ts";
@@ -62,15 +70,10 @@ export async function deployProject(
   const { output } = journal, command = { services, recreated, journal, api: connectApi(options, output.io) };
   try {
     const own = await deploymentOf(project, { ...command, options, io: output.io });
+    const read = async ({ options, io }: ProjectSource) =>
+      await deploymentOf(await readProject({ ...options, services }, io), { ...command, options, io });
     const plans = options.fromDocker
-      ? await (await import("./docker/joint_move.ts")).planJointMove(own, async ({ options, io }, joint) => {
-        const deployment = await deploymentOf(await readProject({ ...options, services }, io), {
-          ...command,
-          options,
-          io,
-        });
-        return { ...deployment, tasks: await plan(deployment, joint) };
-      })
+      ? await (await import("./docker/joint_move.ts")).planJointMove(own, { read, plan })
       : [{ ...own, tasks: await plan(own) }];
     await confirm(plans, own);
     const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans, journal));
@@ -130,6 +133,7 @@ async function carryOut(plans: readonly Planned[], journal: CommandJournal): Pro
     if (code !== exitCode.ok) await undo(tasks, { ...plans[0], journal });
   }
   if (code === exitCode.ok) {
+    await raiseBarriers(journal.changes, io);
     await journal.end("succeeded");
     for (const task of tasks) await task.finish?.();
     for (const deployment of plans) await awaitCopies(deployment);
@@ -156,7 +160,11 @@ async function undo(
       ]),
     )
   );
-  if (outcome === "serving") return await journal.end("succeeded");
+  if (outcome === "serving") {
+    await journal.end("succeeded");
+    for (const task of tasks) await task.finish?.();
+    return;
+  }
   // Without an answer of the agent, the move may have succeeded.
   if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
   for (const task of tasks.toReversed()) await task.undo?.();

@@ -155,6 +155,13 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     );
   });
 
+  await t.step("no habit of Compose starts a second writer on the live files", async () => {
+    for (const habit of ["up --detach", "up --detach --force-recreate", "start", "down", "up --detach"]) {
+      const { stderr } = await docker.cli(["compose", "--project-directory", blog.dir, ...habit.split(" ")]);
+      assert.equal(await docker.ok("ps", "--quiet"), "", `${habit}: ${stderr}`);
+    }
+  });
+
   await t.step("a service runs again after a conversion of its folder is killed", async () => {
     const { dir } = await create("pages", { "index.html": "page" });
     const wiki = await create("wiki", {

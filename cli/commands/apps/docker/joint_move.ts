@@ -4,6 +4,7 @@ import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
 import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
@@ -13,38 +14,56 @@ import { stopProject } from "./containers.ts";
 import type { DockerEngine, DockerState } from "./engine.ts";
 import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
+import {
+  checkSharedFolders,
+  copiedPaths,
+  placesOf,
+  type PlannedMove,
+  plannedSharedFolders,
+  planPlaceRecord,
+} from "./places.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf, serviceOf } from "./project.ts";
 import { findDocker, type FoundDocker, type JointMove } from "./survey.ts";
 
+/** How `deploy` reads and plans one project. */
+interface Planner {
+  read(source: ProjectSource): Promise<Deployment>;
+  plan(deployment: Deployment, joint: JointMove): Promise<DeployTask[]>;
+}
+
 /**
- * Returns the plans of the command's own project and of those that move with it, in the order of their rollouts. `plan` reads and plans one.
+ * Returns the plans of the command's own project and of those that move with it, in the order of their rollouts.
  * Throws {@linkcode CommandError} if the move cannot work.
  */
 export async function planJointMove(
   own: Deployment,
-  plan: (source: ProjectSource, joint: JointMove) => Promise<Planned>,
+  { read, plan }: Planner,
 ): Promise<Planned[]> {
   const command = { ...own, action: actionOf(own) };
   await refuseIfPresent(command);
   const found = await findDocker(own).catch(failureOf(own));
   const all = await chooseProjects(found, command);
-  const replaced = all.filter((each) => each !== found.project && isOnlyTraefik(each));
-  const moving = inStartOrder(all.filter((each) => !replaced.includes(each))), last = moving.at(-1)!;
+  const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
+  const moving = inStartOrder(all.filter((each) => !proxies.includes(each))), last = moving.at(-1)!;
   checkVolumes(moving, { ...command, docker: found.docker });
-  const plans: Planned[] = [];
+  const plans: PlannedMove[] = [];
   for (const project of moving) {
-    plans.push(
-      await plan(project === found.project ? own : sourceOf(project, command), {
-        ...found,
-        project,
-        others: all.filter((each) => each !== project),
-        opensWith: project === last ? "" : normalizedName(last.name),
-      }),
-    );
+    const { options, io } = project === found.project ? own : sourceOf(project, command);
+    const deployment = await read({ options: { ...options, plannedInPlace: plans.flatMap(placesOf) }, io });
+    deployment.known.shared.push(...await plannedSharedFolders(deployment));
+    const tasks = await plan(deployment, {
+      ...found,
+      project,
+      others: all.filter((each) => each !== project),
+      opensWith: project === last ? "" : normalizedName(last.name),
+    });
+    plans.push({ ...deployment, tasks, replaced: project });
   }
+  checkSharedFolders(plans, command.action);
+  for (const each of plans) each.tasks.push(planPlaceRecord(each, plans));
   plans.at(-1)!.tasks.push(
-    ...replaced.map((project) => planStop(project, { ...command, engine: found.engine })),
+    ...proxies.map((project) => planStop(project, { ...command, engine: found.engine })),
     planCuts(plans, { ...command, all, docker: found.docker }),
   );
   return plans;
@@ -165,7 +184,8 @@ function planCuts(
   const { all, docker, isDryRun, action } = command,
     moving = { containers: all.flatMap(({ containers }) => containers) };
   const copied = plans.flatMap(copiedPaths);
-  const breaks = ({ kind, name }: Tie) => kind !== "folder" || commonFolder([name], copied) !== undefined;
+  const breaks = ({ kind, name }: Tie) =>
+    kind !== "folder" || commonFolder([realPath(name)], copied) !== undefined;
   const cuts = neighborsOf(all, docker).map((neighbor) => ({
     ...neighbor,
     ties: tiesOf(moving, neighbor).filter(breaks),
@@ -203,15 +223,4 @@ function cutText({ kind, name, containers, ties }: Neighbor & { ties: Tie[] }): 
   );
   const members = kind === "project" ? ` (${containers.map(nameOf).join(", ")})` : "";
   return `Docker's ${kind} ${name}${members} would ${losses.join(", and ")}`;
-}
-
-function copiesOf({ project }: Planned) {
-  return project.application.sources!.copies;
-}
-
-/** Returns the folders and files of this machine that become volumes. */
-function copiedPaths(plan: Planned): string[] {
-  return [...copiesOf(plan).flatMap(({ locations }) => locations), ...plan.project.keptFiles].map((
-    { path },
-  ) => path);
 }

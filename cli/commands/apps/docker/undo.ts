@@ -1,11 +1,14 @@
 import { Code, ConnectError } from "@connectrpc/connect";
+import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import type { Changes, Journal } from "../journal/changes.ts";
+import { raiseBarriers } from "./barrier.ts";
 import { restoreProject } from "./containers.ts";
 import { DockerEngine } from "./engine.ts";
 import { selectedVolumes } from "./present.ts";
@@ -14,7 +17,7 @@ import { selectedVolumes } from "./present.ts";
 export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
- * Removes the applications of a move, starts Docker's containers again, and then deletes the copies. Returns false, and changes nothing, if
+ * Removes the applications of a move, starts Docker's containers again on their original folders, and then deletes the copies. Returns false if
  * clients can have reached them. Throws {@linkcode CommandError} if the agent cannot tell that, or Docker does not answer.
  */
 export async function returnToDocker(
@@ -28,7 +31,11 @@ export async function returnToDocker(
     await undoing.io.err(
       `warning: "${takeOver.application}" serves already and may have new data, so nothing returns to Docker\n`,
     );
+    await raiseBarriers(changes, undoing.io);
     return false;
+  }
+  for (const { application, paths } of changes.places) {
+    if (paths.length > 0) await new RootAccess(undoing.options.dataDir, application).putOriginalsBack(paths);
   }
   await startProjects(changes, undoing);
   await deleteCopies(changes, undoing);
@@ -79,8 +86,13 @@ async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Pro
 }
 
 /** Reports what it cannot delete. The copies for an application that was never stored are incomplete, and the agent deletes those. */
-async function deleteCopies({ takeOvers, images }: Changes, { api, io }: Undoing): Promise<void> {
+async function deleteCopies({ places, takeOvers, images }: Changes, { api, io }: Undoing): Promise<void> {
   const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
+  for (const { application } of places.filter(({ paths }) => paths.length > 0)) {
+    await api.client(PlaceService).settle({ application }).catch(
+      api.failure(`Cannot release the folders of "${application}"`),
+    ).catch(warn);
+  }
   for (const { volumes } of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
     const present = await selectedVolumes(volumes, api).catch(api.failure("Cannot list the volumes")).catch(
       warn,

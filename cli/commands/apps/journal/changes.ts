@@ -15,6 +15,8 @@ export interface Changes {
   copies: JsonValue[];
   /** Names of the images that it has brought from Docker. */
   images: string[];
+  /** The folders that a move from Docker puts in place, and the containers of that project that write to such folders. */
+  places: { application: string; paths: string[]; writers: { id: string; name: string }[] }[];
   stoppedServices: { application: string; services: string[] }[];
   /** In the order in which they stop. */
   stoppedProjects: StoppedProject[];

@@ -20,6 +20,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
   readonly changes: Changes = {
     copies: [],
     images: [],
+    places: [],
     stoppedServices: [],
     stoppedProjects: [],
     takeOvers: [],

@@ -1,0 +1,70 @@
+/**
+ * Keeps a habitual `docker compose up` from starting a second database on a folder in place, also where Docker can bind an unbindable mount.
+ * The stopped containers stay, for the way back. They join a network that does not exist, so they cannot start, and placeholders take the
+ * names that Compose needs to replace them.
+ */
+
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import type { Io } from "../../../io.ts";
+import { formatLines } from "../../../output/mod.ts";
+import type { Changes } from "../journal/changes.ts";
+import { DockerEngine } from "./engine.ts";
+import { labelOf, nameOf } from "./project.ts";
+
+/** Docker's error shows this name. */
+const NETWORK = "moved-to-hypercore";
+const SUFFIX = "-moved";
+/** Label of a placeholder, with the name of the application. */
+const LABEL = "hypercore.moved";
+
+/** Blocks the containers that write to folders in place, once the move has succeeded. Can be repeated, and reports what it cannot do. */
+export async function raiseBarriers({ places }: Changes, io: Io): Promise<void> {
+  for (const { application, writers } of places) {
+    for (const { id, name } of writers) {
+      await block(id, { name, application, engine: DockerEngine.find(io)! }).catch((error) =>
+        io.err(
+          formatLines([`warning: Docker may be able to start ${name} on the live files: ${error.message}`]),
+        )
+      );
+    }
+  }
+}
+
+async function block(
+  id: string,
+  { name, application, engine }: { name: string; application: string; engine: DockerEngine },
+): Promise<void> {
+  const [container] = await engine.inspect("container", [id]);
+  if (container === undefined) return;
+  if (nameOf(container) === name) await engine.change(["rename", id, name + SUFFIX]);
+  // An image that Compose has built would make a placeholder a part of the project.
+  const flags = [
+    `--label=${LABEL}=${application}`,
+    "--label=com.docker.compose.project=",
+    `--entrypoint=/${NETWORK}`,
+  ];
+  // Compose creates the successor of a container under the second name.
+  for (const taken of [name, `${id.slice(0, 12)}_${name}`]) {
+    if ((await engine.inspect("container", [taken])).length > 0) continue;
+    await engine.change(["create", `--name=${taken}`, ...flags, container.Image]);
+  }
+  await engine.change(["network", "connect", NETWORK, id]);
+}
+
+/** Lets Docker run the project of an application again. Can be repeated. Throws `CommandError`. */
+export async function liftBarrier(application: string, engine: DockerEngine): Promise<void> {
+  const { containers } = await engine.state();
+  const placeholders = containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
+  if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
+  for (
+    const container of containers.filter((each) =>
+      normalizedName(labelOf(each, "project") ?? "") === application
+    )
+  ) {
+    const { Id, NetworkSettings } = container, name = nameOf(container);
+    if (name.endsWith(SUFFIX)) await engine.change(["rename", Id, name.slice(0, -SUFFIX.length)]);
+    if (NetworkSettings?.Networks?.[NETWORK]) {
+      await engine.change(["network", "disconnect", "--force", NETWORK, Id]);
+    }
+  }
+}
