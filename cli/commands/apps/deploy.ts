@@ -5,7 +5,6 @@ import { mountsPart, type VolumePart } from "../../../agent/spec/volume_parts.ts
 import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
-import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
@@ -13,7 +12,6 @@ import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import type { Note } from "../../output/notes.ts";
 import { serviceNameOf } from "../../parse/values.ts";
-import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
 import { awaitCopies } from "./await_copies.ts";
 import { Consent, statePath } from "./consent.ts";
@@ -37,6 +35,7 @@ import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
 import { NotePrinter } from "./notes.ts";
 import { ask } from "./question.ts";
+import { readProject } from "./read_project.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
 import { sourceOf } from "./folders/local_folder.ts";
@@ -337,18 +336,6 @@ function overwrittenFolders({ project, services, options, io }: Deployment): str
       printable(unknown)
     }" is not a folder or file of the project that is kept in a volume; use the path from the warning`,
   );
-}
-
-/** Reads the Compose files that the options select. */
-export function readProject(
-  options: DeployOptions & { services: readonly string[] },
-  io: Io,
-): Promise<ComposeApplication> {
-  return readApplication({
-    ...composeInput(options, io),
-    services: options.activeServices ?? options.services,
-    plannedInPlace: options.plannedInPlace,
-  });
 }
 
 /** Returns the services with these names; all without names. Throws {@linkcode UsageError} for an unknown one. */

@@ -5,7 +5,8 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
-import { readProject, selectServices } from "./deploy.ts";
+import { selectServices } from "./deploy.ts";
+import { readProject } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { useDeployedFolders } from "./node_folders/known_folders.ts";
 

@@ -51,8 +51,23 @@ async function block(
   await engine.change(["network", "connect", NETWORK, id]);
 }
 
-/** Lets Docker run the project of an application again. Can be repeated. Throws `CommandError`. */
-export async function liftBarrier(application: string, engine: DockerEngine): Promise<void> {
+/** Lets Compose create the containers of an application's project, and blocks them again. */
+export async function withoutBarrier(
+  create: () => Promise<unknown>,
+  { application, engine }: { application: string; engine: DockerEngine },
+): Promise<void> {
+  const names = await liftBarrier(application, engine);
+  try {
+    await create();
+  } finally {
+    for (const each of await engine.inspect("container", names)) {
+      await block(each.Id, { name: nameOf(each), application, engine });
+    }
+  }
+}
+
+/** Lets Docker run the project of an application again, and returns the names that were taken. Can be repeated. Throws `CommandError`. */
+export async function liftBarrier(application: string, engine: DockerEngine): Promise<string[]> {
   const { containers } = await engine.state();
   const placeholders = containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
   if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
@@ -67,4 +82,5 @@ export async function liftBarrier(application: string, engine: DockerEngine): Pr
       await engine.change(["network", "disconnect", "--force", NETWORK, Id]);
     }
   }
+  return placeholders.map(nameOf);
 }

@@ -2,7 +2,7 @@ import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { printable } from "../../../output/mod.ts";
-import { readProject } from "../deploy.ts";
+import { readProject } from "../read_project.ts";
 import type { Deployment } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { hasOnlyBackups } from "../node_folders/binds.ts";

@@ -4,6 +4,7 @@ import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
 import { composeInput } from "../../project.ts";
+import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../docker/choices.ts";
 import { DockerEngine, type DockerState } from "../docker/engine.ts";
 import { projectFolders } from "../docker/notice.ts";
@@ -37,7 +38,10 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
   ) {
     await engine.change(["volume", "create", name]);
   }
-  await engine.compose([...composeFlags(leaving), "create"], signal);
+  await withoutBarrier(() => engine.compose([...composeFlags(leaving), "create"], signal), {
+    application,
+    engine,
+  });
   const { docker, project } = await findDocker(leaving), found = new Map<string, Destination>();
   for (const service of services) {
     for (const [at, container] of containersOf(service, project).entries()) {
@@ -75,11 +79,13 @@ export async function requireStopped(destinations: readonly Destination[], leavi
   }
 }
 
-/** Gives Docker's containers the restart policies of the Compose files again, which the move has changed. */
+/** Lets Docker's containers start again, with the restart policies of the Compose files, which the move has changed. */
 export async function restorePolicies(leaving: Leaving, signal: AbortSignal): Promise<void> {
-  const project = projectOf(await stateOf(leaving), leaving);
+  const docker = await stateOf(leaving),
+    project = projectOf(docker, leaving),
+    engine = DockerEngine.find(leaving.io)!;
+  if (docker.containers.length > 0) await liftBarrier(leaving.project.application.name, engine);
   if (project === undefined) return;
-  const engine = DockerEngine.find(leaving.io)!;
   const { services } = JSON.parse(
     await engine.compose([...composeFlags(leaving), "config", "--format=json"], signal),
   );

@@ -23,7 +23,7 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { TargetOptions } from "../../lifecycle/targets.ts";
-import { readProject } from "../deploy.ts";
+import { readProject } from "../read_project.ts";
 import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
 import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";

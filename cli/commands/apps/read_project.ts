@@ -1,0 +1,17 @@
+import { readApplication } from "../../compose/mod.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
+import type { Io } from "../../io.ts";
+import { composeInput } from "../project.ts";
+import type { DeployOptions } from "./deployment.ts";
+
+/** Reads the Compose files that the options select. */
+export function readProject(
+  options: DeployOptions & { services: readonly string[] },
+  io: Io,
+): Promise<ComposeApplication> {
+  return readApplication({
+    ...composeInput(options, io),
+    services: options.activeServices ?? options.services,
+    plannedInPlace: options.plannedInPlace,
+  });
+}
