@@ -173,7 +173,6 @@ async function undo(
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
 async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTask[]> {
   const { project, options, notes, io } = deployment, { application } = project;
-  const overwritten = overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }): Note => ({
     kind: "warning",
@@ -184,6 +183,7 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
     },
   }));
   const folders = await planNodeFolders(deployment);
+  const overwritten = overwrittenFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];

@@ -106,4 +106,13 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     await run(n2, "hypercore up --no-in-place --yes; test ! -e data; echo plain >conf/site; hypercore up");
     assert.equal(await inWeb("cat /conf/site /conf/extra /inner/rows"), "plain\nedited\nedited\n");
   });
+
+  await step(t, "a second --in-place sends the edits first, and hides none", async () => {
+    assert.match(
+      await run(n2, "echo mine >conf/extra; ! hypercore up --in-place --yes"),
+      /would hide your edits/,
+    );
+    await run(n2, "hypercore up --in-place --yes --overwrite conf");
+    assert.equal(await run(n2, "cat conf/site conf/extra data/inner/rows"), "plain\nmine\nedited\n");
+  });
 });

@@ -1,27 +1,22 @@
 /** Decides which folders a deployment puts in place. */
 
-import { resolve } from "node:path";
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { overlaps } from "../../../../agent/spec/folders.ts";
-import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { enteredFolder } from "../../../compose/in_place.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
-import { untilInterrupted } from "../../../interrupt.ts";
 import { printable } from "../../../output/mod.ts";
-import { isIncomplete } from "../copy_record.ts";
 import { type Bind, isDeployed, type Wanted } from "../node_folders/binds.ts";
 import type { Conversion } from "../node_folders/conversions.ts";
 import { sendableBinds } from "../node_folders/sent_paths.ts";
 import { survey, type Surveyor } from "../node_folders/survey.ts";
-import { type Candidate, candidatesOf, obstacleOf, presentPart } from "./candidates.ts";
+import { type Candidate, candidatesOf, obstacleOf } from "./candidates.ts";
 
 /** Matches the folders whose files the machine's own programs use. An application that only reads one must not come to own it. */
 const MACHINE_FOLDER = /^\/(etc|usr|var\/(?!www\b)[^/]+)(\/|$)|\/\./;
 
 /** The folders that go in place, and those that cannot. */
 export interface Choice {
-  /** `isNew` is false if its volume has data already. */
-  chosen: (Candidate & { isNew: boolean })[];
+  chosen: Candidate[];
   declined: { path: string; obstacle: string }[];
 }
 
@@ -35,7 +30,7 @@ type Planning = Surveyor & {
 
 /**
  * Chooses all possible folders for `--in-place`, for `--from-docker`, and when root converts a folder of this node. Other deployments at
- * home choose the new ones. Throws {@linkcode UsageError} if `--in-place` lacks root, and {@linkcode CommandError} if edits would be lost.
+ * home choose those that the project has gained. Throws {@linkcode UsageError} if `--in-place` lacks root.
  */
 export async function chooseFolders(planning: Planning): Promise<Choice> {
   const { project, known, options, root, binds, conversions, excluded, action } = planning;
@@ -52,9 +47,8 @@ export async function chooseFolders(planning: Planning): Promise<Choice> {
   if (!takesAll && (await root.places()).length === 0) return choice;
   const converting = [...options.inPlace ? conversions : own].map(({ path }) => path);
   if (takesAll) converting.push(...await smallFolders(planning));
-  const all = await withAge(candidatesOf(project, { binds, converting }), planning);
-  const candidates = all.filter(({ isNew, mounts }) =>
-    (takesAll || isNew) && mounts.some((each) => isDeployed(each, planning))
+  const candidates = candidatesOf(project, { binds, converting }).filter(({ isOfProject, mounts }) =>
+    (takesAll || isOfProject) && mounts.some((each) => isDeployed(each, planning))
   );
   if (candidates.length === 0) return choice;
   const { node, nodeId } = (await survey([], planning)).nodes.find(({ isCalled }) => isCalled)!;
@@ -64,7 +58,7 @@ export async function chooseFolders(planning: Planning): Promise<Choice> {
     const obstacle = obstacleOf(each, { project, apart, node: [node, nodeId] }) ??
       await machineObstacle(each, { ...planning, root });
     if (obstacle === undefined) choice.chosen.push(each);
-    else if (takesAll || presentPart(each) !== undefined) choice.declined.push({ path: each.path, obstacle });
+    else if (takesAll) choice.declined.push({ path: each.path, obstacle });
   }
   return choice;
 }
@@ -78,17 +72,6 @@ async function requireLiveVolumes({ project, known, root, action }: Planning): P
       printable(live.path)
     } has the live files of another cluster; deploy from a copy of the project`,
   );
-}
-
-async function withAge(candidates: readonly Candidate[], planning: Planning): Promise<Choice["chosen"]> {
-  if (candidates.length === 0) return [];
-  const { api, action } = planning;
-  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
-  const filled = volumes.filter(({ name, node }) => node !== "" && !isIncomplete(name, planning));
-  return candidates.map((each) => ({
-    ...each,
-    isNew: !filled.some(({ name }) => name === presentPart(each)?.volume),
-  }));
 }
 
 /** Returns the folders of this node that would otherwise be sent with the application, and that no other workload mounts. */
@@ -108,34 +91,14 @@ async function smallFolders(planning: Planning): Promise<string[]> {
 
 /** Returns why this machine, or the files that it has there, rule out a folder. */
 async function machineObstacle(
-  candidate: Choice["chosen"][number],
+  candidate: Candidate,
   planning: Planning & { root: RootAccess },
 ): Promise<string | undefined> {
-  const { path, realPath, mounts, isNew } = candidate, { project, root } = planning;
+  const { path, realPath, mounts } = candidate, { project, root } = planning;
   if (await root.realPath(path) !== realPath) return "a workload can change where that path leads";
   const isOutside = !overlaps(realPath, project.folder);
   if (isOutside && MACHINE_FOLDER.test(realPath) && mounts.every(({ isReadOnly }) => isReadOnly)) {
     return "it belongs to the node";
   }
-  const obstacle = await root.placeObstacle(realPath);
-  if (obstacle === undefined && !isNew) await requireSendableEdits(path, planning);
-  return obstacle;
-}
-
-/** Throws if a folder has edits that this deployment would not send. No later one could, once the volume covers them. */
-async function requireSendableEdits(path: string, { project, options, api, action, io }: Planning) {
-  const seed = project.seeds.find(({ folder, file }) => folder === path && file === undefined);
-  if (seed === undefined || options.overwrite?.some((each) => resolve(io.cwd(), each) === path)) return;
-  const { compareFolder, lossText, pathsText } = await import("../folders/send_edits.ts");
-  using interrupt = untilInterrupted(io);
-  const { conflicts } = (await compareFolder(seed, { api, interrupt, overwritten: [] })).plan;
-  if (conflicts.length === 0) return;
-  const { plan } = await compareFolder(seed, { api, interrupt, overwritten: [path] });
-  throw new CommandError(printable(
-    `${action}: the live files would hide your edits of ${path}, because they have their own version of ${
-      pathsText(conflicts)
-    }; move that folder elsewhere first, or add --overwrite ${path}, which ${lossText(plan)} there, ` +
-      "and removes what services wrote to them",
-    Infinity,
-  ));
+  return await root.placeObstacle(realPath);
 }

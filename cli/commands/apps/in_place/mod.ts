@@ -6,25 +6,31 @@
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { lateChangesText } from "../../../../agent/spec/home_text.ts";
 import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import type { FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
+import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import type { Surveyor } from "../node_folders/survey.ts";
 import type { Paragraph } from "../question.ts";
-import { presentPart } from "./candidates.ts";
+import { type Candidate, presentPart } from "./candidates.ts";
 import type { Choice } from "./choice.ts";
 import { planEnding } from "./ending.ts";
+import { requireSendableEdits } from "./hidden_edits.ts";
 
 /** Time for which the command waits until volumes come from other nodes, milliseconds. They also come afterwards. */
 const ARRIVAL_MS = 60_000;
 const POLL_MS = 500;
 
-/** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. */
+/** A choice, and those of its folders whose volumes have data already. */
+type Plan = Choice & { older: readonly Candidate[] };
+
+/** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. Throws if edits would be lost. */
 export async function planInPlace(choice: Choice, { root, ...deployment }: Surveyor): Promise<DeployTask[]> {
   const { project, options } = deployment, { chosen, declined } = choice;
   if (options.inPlace === false) return await planEnding({ ...deployment, root });
@@ -32,7 +38,17 @@ export async function planInPlace(choice: Choice, { root, ...deployment }: Surve
   for (const local of project.application.sources!.localMounts) {
     local.isInPlace = chosen.some(({ realPath }) => realPath === local.location!.path);
   }
-  return [new Placing(choice, { ...deployment, root })];
+  const older = await withData(chosen, deployment);
+  for (const { path } of older) await requireSendableEdits(path, deployment);
+  return [new Placing({ ...choice, older }, { ...deployment, root })];
+}
+
+/** Returns the folders whose volumes an earlier deployment has filled. */
+async function withData(folders: readonly Candidate[], deployment: Deployment): Promise<Candidate[]> {
+  const { api, action } = deployment;
+  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
+  const filled = volumes.filter(({ name, node }) => node !== "" && !isIncomplete(name, deployment));
+  return folders.filter((each) => filled.some(({ name }) => name === presentPart(each)!.volume));
 }
 
 /** Asks for root's consent, stores it, and waits until the paths have the live files. */
@@ -40,13 +56,15 @@ class Placing implements DeployTask {
   readonly paragraph: Paragraph;
   readonly inPlace: FolderInPlace[];
   readonly json: { inPlace: string[] };
-  readonly #chosen: Choice["chosen"];
+  readonly #chosen: readonly Candidate[];
+  readonly #older: readonly Candidate[];
   readonly #deployment: Deployment & { root: RootAccess };
   #withdraw: (() => Promise<void>) | undefined;
 
-  constructor(choice: Choice, deployment: Deployment & { root: RootAccess }) {
+  constructor(choice: Plan, deployment: Deployment & { root: RootAccess }) {
     const application = deployment.project.application.name;
     this.#chosen = choice.chosen;
+    this.#older = choice.older;
     this.#deployment = deployment;
     this.paragraph = paragraphOf(choice, deployment);
     this.inPlace = choice.chosen.map(({ realPath: path }) => ({ path, application }));
@@ -55,7 +73,7 @@ class Placing implements DeployTask {
 
   /** Stores the consent for new volumes, so that the agent covers their folders even if this command dies. */
   async accept(): Promise<void> {
-    const fresh = this.#chosen.filter(({ isNew }) => isNew);
+    const fresh = this.#chosen.filter((each) => !this.#older.includes(each));
     if (fresh.length > 0) this.#withdraw = await this.#deployment.root.allowInPlace(fresh.map(folderOf));
   }
 
@@ -132,14 +150,14 @@ function reportOf(places: readonly PlaceStatus[]): string[] {
   return [...states, ...Array.from(warnings, (text) => `warning: ${text}`)];
 }
 
-function folderOf(candidate: Choice["chosen"][number]) {
+function folderOf(candidate: Candidate) {
   return { path: candidate.realPath, ...presentPart(candidate)! };
 }
 
-function paragraphOf({ chosen, declined }: Choice, { project, io }: Deployment): Paragraph {
+function paragraphOf({ chosen, declined, older }: Plan, { project, io }: Deployment): Paragraph {
   const left = declined.map(({ path, obstacle }) => `= does not keep the live files at ${path}: ${obstacle}`);
   if (chosen.length === 0) return { text: formatLines(left), needsConsent: false };
-  const unsent = chosen.filter(({ path, isNew, isOfProject }) => !isNew && !isOfProject && statOf(path));
+  const unsent = older.filter(({ path, isOfProject }) => !isOfProject && statOf(path));
   const lines = [
     ...chosen.map(({ path, realPath }) =>
       `! keeps the live files at ${path}${
@@ -151,7 +169,7 @@ function paragraphOf({ chosen, declined }: Choice, { project, io }: Deployment):
     ),
     `    ${project.application.name} and its tokens can write there, and "rm -r" there deletes live data`,
     `    it is a mount, which "rsync -x" and "--one-file-system" skip; while another node has the data, every access fails`,
-    ...chosen.some(({ isNew }) => !isNew) ? ["    its services restart once"] : [],
+    ...older.length > 0 ? ["    its services restart once"] : [],
     ...DockerEngine.find(io) === undefined ? [] : [
       `    where the kernel allows, Docker cannot mount it, lest a second database start on it; "hypercore node allow docker-mounts" lifts that`,
     ],
