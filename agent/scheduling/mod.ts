@@ -146,6 +146,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     identity,
     store: appStore,
     paths,
+    folderUpdates: options.storage.folderUpdates,
     cluster,
     network,
     enrolled,

@@ -36,6 +36,7 @@ import type { VolumeGroups } from "./mirrors/volume_groups.ts";
 import { Places, type PlacesOptions } from "./places/mod.ts";
 import { VolumeFailover } from "./volume_failover.ts";
 import { FolderSharers } from "./volumes/folder_sharers.ts";
+import { FolderUpdates } from "./volumes/folder_updates.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
 import { ReadFolders, type ReadFoldersOptions } from "./volumes/read_folders.ts";
@@ -150,6 +151,7 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   groups: VolumeGroups;
   platforms: ImagePlatforms;
   volumeFailover: VolumeFailover;
+  folderUpdates: FolderUpdates;
   /** See `Mirrors.failedVolumes`. */
   failedVolumes(): string[];
   /** See `Mirrors.outdatedVolumes`. */
@@ -237,10 +239,11 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
       log,
     }),
   );
+  const folderUpdates = new FolderUpdates({ records, manager, volumes, volumeRecords });
   stack.add(serveVolumes({
     nodeId,
     nodeName,
-    records,
+    folderUpdates,
     manager,
     volumes,
     volumeRecords,
@@ -258,6 +261,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     ...disk,
     ...stored,
     backups,
+    folderUpdates,
     takeovers: mirrors.takeovers,
     failedVolumes: mirrors.failedVolumes,
     outdatedVolumes: mirrors.outdatedVolumes,

@@ -7,11 +7,14 @@ import { isInPlace } from "./setuid_files.ts";
 /** Directory in the volume for received files. There they are on the same mount, so putting them in place copies nothing. */
 const STAGE = "./.hypercore-update";
 
+const ENTER = /* sh */ `if [ -L "$0" ]; then echo "its folder is a symbolic link" >&2; exit 1; fi
+[ -e "$0" ] || mkdir -p "$0"; cd "$0"`;
+
 /** Returns a script that runs `find` on those paths of the standard input that exist. */
-const find = (actions: string) =>
+const find = (actions: string, options = "") =>
   `xargs -0r sh -c 'for p; do if [ -e "$p" ] || [ -L "$p" ]; then printf "%s\\0" "$p"; fi; done' sh |
-xargs -0r sh -c 'find "$@" -ignore_readdir_race -path ${STAGE} -prune -o ${actions}' sh`;
-const LIST = find(String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0"`);
+xargs -0r sh -c 'find "$@" ${options} -ignore_readdir_race -path ${STAGE} -prune -o ${actions}' sh`;
+const LIST = String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0"`;
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
 /** Extracts the standard input. What exists keeps its owner, and a directory its mode, because services often set those. */
@@ -41,12 +44,16 @@ interface PathOptions {
   signal: AbortSignal;
 }
 
-/** Returns what exists at and below the paths in `dir`. The `content` of files is empty. */
+/** Returns what exists at and, unless `isShallow`, below the paths in `dir`. The `content` of files is empty. */
 export async function listFiles(
   dir: VolumeFolder,
-  { paths, signal }: PathOptions,
+  { paths, isShallow, signal }: PathOptions & { isShallow?: boolean },
 ): Promise<(Omit<FolderFile, "$typeName"> & { sizeBytes: number })[]> {
-  const fields = await run(LIST, { dir, input: pathList(paths), signal });
+  const fields = await run(find(LIST, isShallow ? "-maxdepth 0" : ""), {
+    dir,
+    input: pathList(paths),
+    signal,
+  });
   return Array.from({ length: fields.length / 7 }, (_, at) => {
     const [path, type, mode, size, changed, modified, content] = fields.slice(at * 7, at * 7 + 7);
     return {
@@ -113,31 +120,47 @@ export async function copyFiles(
   });
 }
 
-export async function discardReceived(dir: VolumeFolder): Promise<void> {
-  await run(`rm -rf ${STAGE}`, { dir, input: pathList([]), signal: new AbortController().signal });
+/** Returns a tar archive of exactly these paths; undefined if it is larger than `maxBytes`. */
+export async function archiveFiles(
+  dir: VolumeFolder,
+  { paths, maxBytes, signal }: PathOptions & { maxBytes: number },
+): Promise<Uint8Array | undefined> {
+  const script = "tar --create --numeric-owner --no-recursion --hard-dereference --null --files-from=-";
+  await using shell = startShell(script, { dir, signal });
+  const fed = shell.feed(pathList(paths)), pieces: Uint8Array[] = [];
+  let sizeBytes = 0;
+  for await (const piece of shell.output) {
+    if ((sizeBytes += piece.length) > maxBytes) return undefined;
+    pieces.push(piece);
+  }
+  await Promise.all([fed, shell.end()]);
+  return Buffer.concat(pieces);
 }
 
-/** Runs a shell script in `dir`, with `others` as its arguments. Returns the fields of its output, each of which ends with a zero byte. */
+/** Returns the folder in which {@linkcode receiveFiles} stores the files. */
+export function receivedFolder({ root, subpath }: VolumeFolder): VolumeFolder {
+  return { root, subpath: `${subpath}/${STAGE}` };
+}
+
+/** Deletes the received files at and below `paths`; all by default. */
+export async function discardReceived(dir: VolumeFolder, paths?: readonly string[]): Promise<void> {
+  const input = pathList(paths?.map((path) => `${STAGE}/${path}`) ?? [STAGE]);
+  await run("xargs -0r rm -rf", { dir, input, signal: new AbortController().signal });
+}
+
+interface ShellOptions {
+  dir: VolumeFolder;
+  /** Further directories, which are the script's arguments. */
+  others?: string[];
+  signal: AbortSignal;
+}
+
+/** Runs a shell script in `dir`. Returns the fields of its output, each of which ends with a zero byte. */
 async function run(
   script: string,
-  { dir, others = [], input, signal }: {
-    dir: VolumeFolder;
-    others?: string[];
-    input: AsyncIterable<Uint8Array>;
-    signal: AbortSignal;
-  },
+  { input, ...options }: ShellOptions & { input: AsyncIterable<Uint8Array> },
 ): Promise<string[]> {
-  const args = [
-    "-ec",
-    `[ -e "$0" ] || mkdir -p "$0"; cd "$0"\n${script}`,
-    `${dir.root}/${dir.subpath}`,
-    ...others,
-  ];
-  await using shell = new FileHelper("sh", args, {
-    writable: [dir.root, ...others],
-    makesNoDevices: isInPlace(dir.root),
-    signal,
-  });
+  await using shell = startShell(script, options);
   const [failure, output] = await Promise.all([
     shell.feed(input),
     new Response(shell.output).text(),
@@ -145,6 +168,20 @@ async function run(
   ]);
   if (failure !== undefined) throw failure;
   return output.split("\0").slice(0, -1);
+}
+
+function startShell(script: string, { dir, others = [], signal }: ShellOptions): FileHelper {
+  const args = [
+    "-ec",
+    `${ENTER}\n${script}`,
+    `${dir.root}/${dir.subpath}`,
+    ...others,
+  ];
+  return new FileHelper("sh", args, {
+    writable: [dir.root, ...others],
+    makesNoDevices: isInPlace(dir.root),
+    signal,
+  });
 }
 
 /** The prefix keeps a path from being read as an option. */

@@ -58,7 +58,7 @@ const OPERATE = words(`
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
-  AppService/BeginCopy AppService/CancelCopy
+  AppService/BeginCopy AppService/CancelCopy AppService/CancelEdits
   NodeFolderService/CatchUp NodeFolderService/Fill NodeFolderService/Precopy NodeFolderService/Survey
   BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore

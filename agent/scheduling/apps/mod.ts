@@ -9,6 +9,7 @@ import {
   ApplicationSchema,
   AppService,
   AwaitCopiesRequestSchema,
+  CancelEditsRequestSchema,
   ContentSchema,
   DependencySchema,
   DeployRequestSchema,
@@ -54,6 +55,7 @@ import { onBehalfOf } from "../../rpc/principal.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseImage } from "../../spec/mod.ts";
+import type { FolderUpdates } from "../../storage/volumes/folder_updates.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -63,6 +65,7 @@ import { AppBackups } from "./app_backups.ts";
 import { AppChanges } from "./app_changes.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
 import { AppHomes } from "./app_homes.ts";
+import { AppEdits, EDIT_SWEEP_MS } from "./app_edits.ts";
 import { AppLocks } from "./app_locks.ts";
 import { appService } from "./app_service.ts";
 import { AppStates } from "./app_states.ts";
@@ -102,6 +105,7 @@ export interface AppsOptions {
   imageRecords: ImageRecords;
   workloadSecrets: WorkloadSecrets;
   volumes: NodeVolumes;
+  folderUpdates: FolderUpdates;
   registers: Registers;
   records: RecordStore;
   backups: NodeBackups;
@@ -122,6 +126,7 @@ export interface Apps extends Feature {
   states: AppStates;
   homes: AppHomes;
   imageUpdates: ImageUpdates;
+  edits: AppEdits;
 }
 
 /** Starts this node's application controller, and opens the service for applications. */
@@ -202,6 +207,20 @@ export function openApps(options: AppsOptions): Apps {
     newId,
     nowMs,
   });
+  const edits = new AppEdits({
+    nodeId,
+    nodeName,
+    store,
+    view: appsView,
+    locks: appLocks,
+    updates: options.folderUpdates,
+    volumeRecords,
+    network,
+    events,
+    signal,
+    log,
+  });
+  cluster.afterLeave.adopt(setInterval(() => void edits.sweep(nowMs()), EDIT_SWEEP_MS), clearInterval);
   const controller = cluster.afterLeave.use(
     new AppController({
       nodeId,
@@ -210,6 +229,7 @@ export function openApps(options: AppsOptions): Apps {
       view: appsView,
       changes,
       garbage,
+      edits,
       appVolumes,
       placer,
       checkReplacement: (replacement) =>
@@ -229,6 +249,7 @@ export function openApps(options: AppsOptions): Apps {
   const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({
     changes,
+    edits,
     adoption: new Adoption({
       store,
       core,
@@ -311,6 +332,7 @@ export function openApps(options: AppsOptions): Apps {
     states: appStates,
     homes,
     imageUpdates,
+    edits,
     clientApis: [appApi(service)],
     recordKinds: { "app": describe, "app-revision": describe, "content": describe },
   };
@@ -327,6 +349,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
+      cancelEdits: { ...CHANGE, recorded: { fields: ["application"] } },
       awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
@@ -355,7 +378,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...ORIGIN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds"),
+        ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds folderVersions"),
         pullPolicy: "free",
         takeOver: "refused",
       }),
@@ -377,6 +400,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       // Only the application's own volumes count.
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(GetFoldersRequestSchema, { application: ownApplication }),
+      rules(CancelEditsRequestSchema, { application: ownApplication, folderVersions: "free" }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free", choices: "nested" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),

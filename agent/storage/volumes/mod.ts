@@ -4,7 +4,7 @@
  * that may have lost a volume. Moves and backups have their own folders.
  */
 
-import { FolderService } from "../../../proto/gen/hypercore/v1/folder_pb.ts";
+import { FolderService, FolderVersionService } from "../../../proto/gen/hypercore/v1/folder_pb.ts";
 import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -150,6 +150,10 @@ export function serveVolumes(
     peerApis: [
       peerApi(NodeFolderService, { methods: nodeFolders, recorded: { fill, precopy } }),
       peerApi(FolderService, { methods: folders, recorded: { update: edit } }),
+      peerApi(FolderVersionService, {
+        methods: { restore: (request, { signal }) => options.folderUpdates.restore(request, signal) },
+        recorded: { restore: { fields: ["volume"] } },
+      }),
       peerApi(VolumeService, {
         methods: local,
         recorded: {

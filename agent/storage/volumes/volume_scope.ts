@@ -41,9 +41,9 @@ export function folderFields(view: Pick<ClusterView, "withVolume">): FieldRules 
     rules(folder.UpdateFolderStartSchema, {
       volume: ownVolume,
       summary: "nested",
-      ...all("free", "subpath paths stamp node"),
+      ...all("free", "subpath paths stamp node baseVersion replacesData"),
     }),
-    rules(folder.FolderSummarySchema, { depth: "free", parts: "nested" }),
+    rules(folder.FolderSummarySchema, { ...all("free", "depth version isProvisional"), parts: "nested" }),
     rules(folder.FolderPartSchema, all("free", "stamp content modes written")),
   ];
 }

@@ -38,6 +38,7 @@ import { ask } from "./question.ts";
 import { readProject } from "./read_project.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
+import { editsTask } from "./folders/edits_task.ts";
 import { sourceOf } from "./folders/local_folder.ts";
 import { showProgress } from "../../client/operations.ts";
 
@@ -204,6 +205,7 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
     ...overwritten.length > 0
       ? [await (await import("./folders/overwrite.ts")).planOverwrite(overwritten, deployment)]
       : [],
+    editsTask(deployment),
   ];
 }
 

@@ -109,7 +109,9 @@ export interface DeployTask {
   undo?(): Promise<void>;
 }
 
-export type DeployFields = Partial<Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds">>;
+export type DeployFields = Partial<
+  Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds" | "folderVersions">
+>;
 
 /** Parameters for filling volumes. */
 export interface Filling {

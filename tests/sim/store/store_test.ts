@@ -11,6 +11,7 @@ import { MAX_SCHEDULES } from "../../../agent/scheduling/cron/schedule_service.t
 import { WARNING_SHARE } from "../../../agent/spec/limit_use.ts";
 import { ImageRecords, MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
 import { StoreMember } from "./member.ts";
+import { MAX_OF_CLUSTER } from "../../../agent/storage/volumes/folder_history.ts";
 import { type Sample, SAMPLES } from "./samples.ts";
 import { applicationOf, fileOf, runStoreScenario } from "./scenario.ts";
 
@@ -51,6 +52,7 @@ Deno.test("the maxima of all features fit into the record store together", async
     // Each deployment can load an image, which evicts another.
     image: MAX_LOADED_IMAGES + PROMISED.deploysPerDay * SHORT_TOMBSTONE_MS / DAY_MS,
     volume: PROMISED.volumes,
+    delta: MAX_OF_CLUSTER.size,
     request: PROMISED.requests,
   };
   for (const [name, count] of Object.entries(counts)) {

@@ -79,6 +79,12 @@ export const QUOTAS = {
     what: "volumes and backups",
     remedy: "remove unused volumes and their backups",
   },
+  deltas: {
+    kinds: ["folder-delta"],
+    limit: { size: 65_536, bytes: 32 * MIB },
+    what: "earlier files of folders",
+    remedy: "the oldest make way by themselves",
+  },
   requests: {
     kinds: ["request"],
     limit: { size: 65_536, bytes: 64 * MIB },

@@ -2,6 +2,7 @@ import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/h
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { AppMemory } from "./app_memory.ts";
+import { folderSteps, versionsAtBegin } from "./folder_versions.ts";
 import {
   ARRIVAL_MS,
   OPENING_MS,
@@ -170,6 +171,7 @@ export class AppsCore {
     const rollout = isBegun ? known : {
       ...begin(known, record.revision, nowMs),
       isWithheld: target.isWithheld,
+      folderVersions: versionsAtBegin(target, known?.folderVersions),
       opensWith: (known ?? target).opensWith,
     };
     if (rollout.opensWith !== "") {
@@ -178,7 +180,7 @@ export class AppsCore {
       }
       memory.wakeAt(nowMs + OPENING_MS);
     }
-    const steps = nextSteps({
+    const situation: Situation = {
       nowMs,
       application,
       revision: record.revision,
@@ -195,10 +197,10 @@ export class AppsCore {
       absentHolder: (volumes) => view.absentHolder(volumes),
       declaredBy: (slotId) => view.declaredBy(slotId),
       memory,
-    });
-    return isBegun || steps.some(({ kind }) => kind === "write")
-      ? steps
-      : [{ kind: "write", rollout }, ...steps];
+    };
+    const files = folderSteps(situation), steps = files.isAwaited ? [] : nextSteps(situation);
+    if (isBegun) return [...files.steps, ...steps];
+    return steps.some(({ kind }) => kind === "write") ? steps : [{ kind: "write", rollout }, ...steps];
   }
 
   /**

@@ -10,6 +10,7 @@ import type {
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import type { AppMemory } from "./app_memory.ts";
+import type { FolderVersion } from "./folder_versions.ts";
 import { type LiveNode, onNode } from "./global_services.ts";
 
 /** State of an application, from which its next steps are derived. */
@@ -84,6 +85,8 @@ export type AppStep =
     /** Whether a rollout has stopped it on the node `to`, which takes it back although it is cordoned. */
     isReturning?: boolean;
   }
+  /** Gives folders of the project the files of these versions. */
+  | { kind: "files"; folders: readonly FolderVersion[] }
   /** Stops a workload permanently. */
   | { kind: "stop"; id: string }
   /** Stops a workload temporarily. It can start again with a higher generation number. */

@@ -67,6 +67,8 @@ export class AppBench implements AppsView {
   dataOn: string | undefined;
   /** Number of replicas for which the cluster has room. */
   room = Infinity;
+  /** Number of the next steps `files` that fail. */
+  failingRestores = 0;
   hasQuorum = true;
   isCurrent = true;
   readonly instances = new Map<string, ListedInstance>();
@@ -249,6 +251,15 @@ export class AppBench implements AppsView {
       case "write":
         this.latest = { value: step.rollout, ...this.#version() };
         return done();
+      case "files": {
+        if (this.failingRestores-- > 0) return done({ reason: "the disk is full", isFinal: false });
+        const folderVersions = Object.fromEntries(
+          step.folders.map(({ volume, version }) => [volume, version]),
+        );
+        this.log.push(`files ${Object.values(folderVersions)}`);
+        this.latest = { value: { ...this.latest!.value, folderVersions }, ...this.#version() };
+        return done();
+      }
       case "follow":
       case "replace":
         this.log.push(step.kind);

@@ -15,7 +15,8 @@ import {
   type VolumePart,
 } from "../../../spec/volume_parts.ts";
 import { isWritten, markName } from "../../../storage/volumes/core/folder_files.ts";
-import { type FoldersOptions, listOwnFiles } from "../../../storage/volumes/folder_service.ts";
+import type { FoldersOptions } from "../../../storage/volumes/folder_service.ts";
+import { listOwnFiles } from "../../../storage/volumes/folder_updates.ts";
 import { CALL_WAIT_MS } from "../../placement/offers.ts";
 import type { Proposal } from "./mount_rules.ts";
 

@@ -7,6 +7,7 @@
 import { posix } from "node:path";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import { partName } from "../../../../agent/spec/volume_parts.ts";
 import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { ComposeApplication, VolumeSeed } from "../../../compose/types.ts";
@@ -96,7 +97,10 @@ async function createVolume(
     }
   }
   const node = await importVolume({ name: volume, node: options.node, archive: archives() }, options);
-  for (const [seed, summary] of summaries) await updateVolume({ ...seed, node, summary }, options);
+  const { folderVersions = {} } = options;
+  for (const [seed, summary] of summaries) {
+    folderVersions[partName(seed)] = await updateVolume({ ...seed, node, summary }, options);
+  }
   return node;
 }
 

@@ -17,7 +17,7 @@ import {
   summaryAfter,
 } from "./edit_plan.ts";
 import { listFolder, sourceOf, summarize } from "./local_folder.ts";
-import type { VolumePart } from "../../../../agent/spec/volume_parts.ts";
+import { partName, type VolumePart } from "../../../../agent/spec/volume_parts.ts";
 
 const SHOWN_PATHS = 3;
 
@@ -29,24 +29,28 @@ export interface FolderOptions {
   /** Absolute paths of the folders and files whose edits may replace and delete what services have written. */
   overwritten: readonly string[];
   isDryRun?: boolean;
+  /** Receives `DeployRequest.folder_versions`. Absent if no rollout follows. */
+  folderVersions?: Record<string, string>;
 }
 
 /** Compares the files of a folder (`local`, summarized as `now`) with what was last sent (`base`). `edited` has the parts that differ. */
 export async function findEdits(
   seed: VolumeSeed,
   { api, interrupt }: Pick<FolderOptions, "api" | "interrupt">,
-): Promise<{ base: Summary; local: FolderFile[]; now: Summary; edited: Set<string> }> {
+): Promise<{ base: Summary; local: FolderFile[]; now: Summary; edited: Set<string>; version: string }> {
   const { volume, subpath, folder } = seed, { signal } = interrupt;
   const stored = await api.client(FolderService).getSummary({ volume, subpath }, { signal })
     .catch(api.failure(`Cannot update volume "${volume}"`, interrupt));
   const base = { depth: stored.depth, parts: new Map(Object.entries(stored.parts)) };
   const local = listFolder(seed);
   const now = await summarize(local, { folder, depth: base.depth, known: base, signal });
-  return { base, local, now, edited: editedParts(base, now) };
+  return { base, local, now, edited: editedParts(base, now), version: stored.version };
 }
 
 /** A folder compared with its volume. */
 interface Comparison {
+  /** See `FolderSummary.version`. */
+  version: string;
   local: FolderFile[];
   now: Summary;
   /** The paths that were listed in the volume, and what is at and below them. */
@@ -60,19 +64,21 @@ export async function compareFolder(
   seed: VolumeSeed,
   options: Pick<FolderOptions, "api" | "interrupt" | "overwritten">,
 ): Promise<Comparison> {
-  const { base, local, now, edited } = await findEdits(seed, options);
+  const { base, local, now, edited, version } = await findEdits(seed, options);
   const deletes = seed.isReadOnly || options.overwritten.includes(sourceOf(seed));
   // A deploy from a clone must not read the whole database that it lacks.
   const paths = coveringPaths(deletes ? edited : edited.intersection(now.parts));
   const remote = paths.length === 0 ? [] : await listVolume({ ...seed, paths }, options);
-  return { local, now, paths, remote, plan: planEdits(edited, { base, local, remote, deletes }) };
+  return { version, local, now, paths, remote, plan: planEdits(edited, { base, local, remote, deletes }) };
 }
 
 /** Sends what was edited in a folder since it was last sent. Sends nothing, with a warning, if a service has changed the same files. */
 export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promise<void> {
   const { volume, folder } = seed, source = sourceOf(seed), { interrupt: { signal }, io, isDryRun } = options;
   const isOverwritten = options.overwritten.includes(source);
-  const comparison = await compareFolder(seed, options), { local, now, paths, plan } = comparison;
+  const comparison = await compareFolder(seed, options), { version, local, now, paths, plan } = comparison;
+  const { folderVersions = {} } = options;
+  folderVersions[partName(seed)] = version;
   if (plan.conflicts.length > 0 && !isOverwritten) {
     const advised = plan.retained.size === 0
       ? comparison
@@ -95,7 +101,10 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
   if (!isDryRun) {
     const summary = summaryAfter(now, plan) ??
       await summarize(local, { folder, depth: depthFor(local), known: now, signal });
-    await updateVolume({ ...seed, summary, edits }, options);
+    folderVersions[partName(seed)] = await updateVolume(
+      { ...seed, baseVersion: version, summary, edits },
+      options,
+    );
   }
   if (edits === undefined) return;
   const counts = `${plan.sent.length + plan.newModes.length} new or edited, ${plan.removed.length} deleted`;
@@ -146,7 +155,7 @@ function editsOf({ paths: listed, remote, plan }: Comparison, kept: FolderFile[]
   ) => [".", ...path.split("/").map((_, at, all) => all.slice(0, at + 1).join("/"))];
   const paths = new Set(listed).intersection(new Set(changed.flatMap(around)));
   const stamp = digestOfFiles(remote.filter((file) => around(file).some((path) => paths.has(path))), "stamp");
-  return { paths: [...paths], stamp, sent, removed, newModes, kept };
+  return { paths: [...paths], stamp, sent, removed, newModes, kept, replacesData: plan.conflicts.length > 0 };
 }
 
 /** See the message `UpdateFolderRequest`. */
@@ -157,25 +166,28 @@ interface Edits {
   removed: readonly FolderFile[];
   newModes: readonly FolderFile[];
   kept: readonly FolderFile[];
+  replacesData?: boolean;
 }
 
-/** Stores the summary of a folder, after its edits if there are any. `node` names the node of a volume that was just created. */
+/** Stores the summary of a folder, after its edits if there are any, and returns its version. `node` names the node of a volume that was just created. */
 export async function updateVolume(
-  { volume, subpath, folder, node, summary: { depth, parts }, edits }:
+  { volume, subpath, folder, node, baseVersion, summary: { depth, parts }, edits }:
     & Pick<VolumeSeed, "volume" | "subpath" | "folder">
     & {
       node?: string;
+      baseVersion?: string;
       summary: Summary;
       edits?: Edits;
     },
-  { api, interrupt, io }: FolderOptions,
-): Promise<void> {
+  { api, interrupt, io, folderVersions }: FolderOptions,
+): Promise<string> {
   async function* messages() {
-    const summary = { depth, parts: Object.fromEntries(parts) };
+    const summary = { depth, parts: Object.fromEntries(parts), isProvisional: folderVersions !== undefined };
+    const { paths, stamp, replacesData } = edits ?? {};
     yield {
       request: {
         case: "start" as const,
-        value: { volume, subpath, node, summary, paths: edits?.paths, stamp: edits?.stamp },
+        value: { volume, subpath, node, summary, paths, stamp, baseVersion, replacesData },
       },
     };
     if (edits === undefined) return;
@@ -194,13 +206,25 @@ export async function updateVolume(
     }
     yield { request: { case: "end" as const, value: true } };
   }
-  const { keptVolume } = await api.client(FolderService).update(messages(), interrupt.callOptions).catch(
+  const { keptVolume, version, undoProblem } = await api.client(FolderService).update(
+    messages(),
+    interrupt.callOptions,
+  ).catch(
     api.failure(`Cannot update volume "${volume}"`, interrupt),
   );
-  if (keptVolume === "") return;
-  await io.err(formatLines([
-    `the old files of ${volume} are kept for a week; "hypercore volume export ${keptVolume} > old.tar" fetches them`,
-  ]));
+  if (undoProblem !== "") {
+    await io.err(
+      formatLines([
+        `warning: neither a failure nor a rollback will undo the edits of ${folder}: ${undoProblem}`,
+      ]),
+    );
+  }
+  if (keptVolume !== "") {
+    await io.err(formatLines([
+      `the old files of ${volume} are kept for a week; "hypercore volume export ${keptVolume} > old.tar" fetches them`,
+    ]));
+  }
+  return version;
 }
 
 /** Describes what a plan destroys, such as `replaces 1 file ("a") and deletes 2 files ("b", "c")`. */

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/folder.proto.
  */
 export const file_hypercore_v1_folder: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvZm9sZGVyLnByb3RvEgxoeXBlcmNvcmUudjEiOgoXR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg8KB3N1YnBhdGgYAiABKAkirAEKDUZvbGRlclN1bW1hcnkSEgoFZGVwdGgYASABKA1IAIgBARI1CgVwYXJ0cxgCIAMoCzImLmh5cGVyY29yZS52MS5Gb2xkZXJTdW1tYXJ5LlBhcnRzRW50cnkaRgoKUGFydHNFbnRyeRILCgNrZXkYASABKAkSJwoFdmFsdWUYAiABKAsyGC5oeXBlcmNvcmUudjEuRm9sZGVyUGFydDoCOAFCCAoGX2RlcHRoIl0KCkZvbGRlclBhcnQSDQoFc3RhbXAYASABKAkSDwoHY29udGVudBgCIAEoCRINCgVtb2RlcxgDIAEoCRIUCgd3cml0dGVuGAQgASgISACIAQFCCgoIX3dyaXR0ZW4iSAoWTGlzdEZvbGRlckZpbGVzUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFcGF0aHMYAiADKAkSDwoHc3VicGF0aBgDIAEoCSI2CgtGb2xkZXJGaWxlcxInCgVmaWxlcxgBIAMoCzIYLmh5cGVyY29yZS52MS5Gb2xkZXJGaWxlIoABCgpGb2xkZXJGaWxlEgwKBHBhdGgYASABKAkSDAoEdHlwZRgCIAEoCRIMCgRtb2RlGAMgASgNEg0KBXN0YW1wGAQgASgJEg8KB2NvbnRlbnQYBSABKAkSGAoLbW9kaWZpZWRfbXMYBiABKAFIAIgBAUIOCgxfbW9kaWZpZWRfbXMiwAEKE1VwZGF0ZUZvbGRlclJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuVXBkYXRlRm9sZGVyU3RhcnRIABIRCgdyZW1vdmVkGAIgASgJSAASDgoEZGF0YRgDIAEoDEgAEg0KA2VuZBgEIAEoCEgAEg4KBGtlcHQYBSABKAlIABIqCghuZXdfbW9kZRgGIAEoCzIWLmh5cGVyY29yZS52MS5GaWxlTW9kZUgAQgkKB3JlcXVlc3QiJgoIRmlsZU1vZGUSDAoEcGF0aBgBIAEoCRIMCgRtb2RlGAIgASgNIo4BChFVcGRhdGVGb2xkZXJTdGFydBIOCgZ2b2x1bWUYASABKAkSDQoFcGF0aHMYAiADKAkSDQoFc3RhbXAYAyABKAkSLAoHc3VtbWFyeRgEIAEoCzIbLmh5cGVyY29yZS52MS5Gb2xkZXJTdW1tYXJ5EgwKBG5vZGUYBSABKAkSDwoHc3VicGF0aBgGIAEoCSIrChRVcGRhdGVGb2xkZXJSZXNwb25zZRITCgtrZXB0X3ZvbHVtZRgBIAEoCTKEAgoNRm9sZGVyU2VydmljZRJQCgpHZXRTdW1tYXJ5EiUuaHlwZXJjb3JlLnYxLkdldEZvbGRlclN1bW1hcnlSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkZvbGRlclN1bW1hcnkSTgoJTGlzdEZpbGVzEiQuaHlwZXJjb3JlLnYxLkxpc3RGb2xkZXJGaWxlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuRm9sZGVyRmlsZXMwARJRCgZVcGRhdGUSIS5oeXBlcmNvcmUudjEuVXBkYXRlRm9sZGVyUmVxdWVzdBoiLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJSZXNwb25zZSgBYgZwcm90bzM");
+  fileDesc("ChloeXBlcmNvcmUvdjEvZm9sZGVyLnByb3RvEgxoeXBlcmNvcmUudjEiOgoXR2V0Rm9sZGVyU3VtbWFyeVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg8KB3N1YnBhdGgYAiABKAki1QEKDUZvbGRlclN1bW1hcnkSEgoFZGVwdGgYASABKA1IAIgBARI1CgVwYXJ0cxgCIAMoCzImLmh5cGVyY29yZS52MS5Gb2xkZXJTdW1tYXJ5LlBhcnRzRW50cnkSDwoHdmVyc2lvbhgDIAEoCRIWCg5pc19wcm92aXNpb25hbBgEIAEoCBpGCgpQYXJ0c0VudHJ5EgsKA2tleRgBIAEoCRInCgV2YWx1ZRgCIAEoCzIYLmh5cGVyY29yZS52MS5Gb2xkZXJQYXJ0OgI4AUIICgZfZGVwdGgiXQoKRm9sZGVyUGFydBINCgVzdGFtcBgBIAEoCRIPCgdjb250ZW50GAIgASgJEg0KBW1vZGVzGAMgASgJEhQKB3dyaXR0ZW4YBCABKAhIAIgBAUIKCghfd3JpdHRlbiJIChZMaXN0Rm9sZGVyRmlsZXNSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCRINCgVwYXRocxgCIAMoCRIPCgdzdWJwYXRoGAMgASgJIjYKC0ZvbGRlckZpbGVzEicKBWZpbGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLkZvbGRlckZpbGUigAEKCkZvbGRlckZpbGUSDAoEcGF0aBgBIAEoCRIMCgR0eXBlGAIgASgJEgwKBG1vZGUYAyABKA0SDQoFc3RhbXAYBCABKAkSDwoHY29udGVudBgFIAEoCRIYCgttb2RpZmllZF9tcxgGIAEoAUgAiAEBQg4KDF9tb2RpZmllZF9tcyLAAQoTVXBkYXRlRm9sZGVyUmVxdWVzdBIwCgVzdGFydBgBIAEoCzIfLmh5cGVyY29yZS52MS5VcGRhdGVGb2xkZXJTdGFydEgAEhEKB3JlbW92ZWQYAiABKAlIABIOCgRkYXRhGAMgASgMSAASDQoDZW5kGAQgASgISAASDgoEa2VwdBgFIAEoCUgAEioKCG5ld19tb2RlGAYgASgLMhYuaHlwZXJjb3JlLnYxLkZpbGVNb2RlSABCCQoHcmVxdWVzdCImCghGaWxlTW9kZRIMCgRwYXRoGAEgASgJEgwKBG1vZGUYAiABKA0i0QEKEVVwZGF0ZUZvbGRlclN0YXJ0Eg4KBnZvbHVtZRgBIAEoCRINCgVwYXRocxgCIAMoCRINCgVzdGFtcBgDIAEoCRIsCgdzdW1tYXJ5GAQgASgLMhsuaHlwZXJjb3JlLnYxLkZvbGRlclN1bW1hcnkSDAoEbm9kZRgFIAEoCRIPCgdzdWJwYXRoGAYgASgJEhkKDGJhc2VfdmVyc2lvbhgHIAEoCUgAiAEBEhUKDXJlcGxhY2VzX2RhdGEYCCABKAhCDwoNX2Jhc2VfdmVyc2lvbiJSChRVcGRhdGVGb2xkZXJSZXNwb25zZRITCgtrZXB0X3ZvbHVtZRgBIAEoCRIPCgd2ZXJzaW9uGAIgASgJEhQKDHVuZG9fcHJvYmxlbRgDIAEoCSJbChRSZXN0b3JlRm9sZGVyUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDwoHc3VicGF0aBgCIAEoCRIPCgd2ZXJzaW9uGAMgASgJEhEKCW9ubHlfZnJvbRgEIAEoCSKqAQoVUmVzdG9yZUZvbGRlclJlc3BvbnNlEioKCHJlc3RvcmVkGAEgASgLMhguaHlwZXJjb3JlLnYxLlBhdGhTYW1wbGUSKQoHZGVsZXRlZBgCIAEoCzIYLmh5cGVyY29yZS52MS5QYXRoU2FtcGxlEiYKBGxlZnQYAyABKAsyGC5oeXBlcmNvcmUudjEuUGF0aFNhbXBsZRISCgppc19taXNzaW5nGAQgASgIIioKClBhdGhTYW1wbGUSDQoFcGF0aHMYASADKAkSDQoFY291bnQYAiABKA0ijQEKC0ZvbGRlckRlbHRhEhQKDGJhc2VfdmVyc2lvbhgBIAEoCRIsCgdzdW1tYXJ5GAIgASgLMhsuaHlwZXJjb3JlLnYxLkZvbGRlclN1bW1hcnkSKQoHY2hhbmdlcxgDIAMoCzIYLmh5cGVyY29yZS52MS5GaWxlQ2hhbmdlEg8KB2FyY2hpdmUYBCABKAwiZgoKRmlsZUNoYW5nZRIMCgRwYXRoGAEgASgJEiUKBGZyb20YAiABKAsyFy5oeXBlcmNvcmUudjEuRmlsZVN0YXRlEiMKAnRvGAMgASgLMhcuaHlwZXJjb3JlLnYxLkZpbGVTdGF0ZSI4CglGaWxlU3RhdGUSDAoEdHlwZRgBIAEoCRIMCgRtb2RlGAIgASgNEg8KB2NvbnRlbnQYAyABKAkyhAIKDUZvbGRlclNlcnZpY2USUAoKR2V0U3VtbWFyeRIlLmh5cGVyY29yZS52MS5HZXRGb2xkZXJTdW1tYXJ5UmVxdWVzdBobLmh5cGVyY29yZS52MS5Gb2xkZXJTdW1tYXJ5Ek4KCUxpc3RGaWxlcxIkLmh5cGVyY29yZS52MS5MaXN0Rm9sZGVyRmlsZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLkZvbGRlckZpbGVzMAESUQoGVXBkYXRlEiEuaHlwZXJjb3JlLnYxLlVwZGF0ZUZvbGRlclJlcXVlc3QaIi5oeXBlcmNvcmUudjEuVXBkYXRlRm9sZGVyUmVzcG9uc2UoATJqChRGb2xkZXJWZXJzaW9uU2VydmljZRJSCgdSZXN0b3JlEiIuaHlwZXJjb3JlLnYxLlJlc3RvcmVGb2xkZXJSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlc3RvcmVGb2xkZXJSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.GetFolderSummaryRequest
@@ -53,6 +53,20 @@ export type FolderSummary = Message<"hypercore.v1.FolderSummary"> & {
    * @generated from field: map<string, hypercore.v1.FolderPart> parts = 2;
    */
   parts: { [key: string]: FolderPart };
+
+  /**
+   * Set by the agent: empty at first, and random after each Update that has edits and a base version.
+   *
+   * @generated from field: string version = 3;
+   */
+  version: string;
+
+  /**
+   * Whether a deployment has sent this version, so that it is undone unless a revision has it.
+   *
+   * @generated from field: bool is_provisional = 4;
+   */
+  isProvisional: boolean;
 };
 
 /**
@@ -323,6 +337,20 @@ export type UpdateFolderStart = Message<"hypercore.v1.UpdateFolderStart"> & {
    * @generated from field: string subpath = 6;
    */
   subpath: string;
+
+  /**
+   * The version with which the client has compared. The update is refused if the folder has another one.
+   *
+   * @generated from field: optional string base_version = 7;
+   */
+  baseVersion?: string | undefined;
+
+  /**
+   * Whether it replaces what services have written. Nothing undoes that, because it could mix the files of two databases.
+   *
+   * @generated from field: bool replaces_data = 8;
+   */
+  replacesData: boolean;
 };
 
 /**
@@ -342,6 +370,20 @@ export type UpdateFolderResponse = Message<"hypercore.v1.UpdateFolderResponse"> 
    * @generated from field: string kept_volume = 1;
    */
   keptVolume: string;
+
+  /**
+   * See FolderSummary.
+   *
+   * @generated from field: string version = 2;
+   */
+  version: string;
+
+  /**
+   * Why the cluster has failed to keep what undoes the edits.
+   *
+   * @generated from field: string undo_problem = 3;
+   */
+  undoProblem: string;
 };
 
 /**
@@ -350,6 +392,195 @@ export type UpdateFolderResponse = Message<"hypercore.v1.UpdateFolderResponse"> 
  */
 export const UpdateFolderResponseSchema: GenMessage<UpdateFolderResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_folder, 9);
+
+/**
+ * @generated from message hypercore.v1.RestoreFolderRequest
+ */
+export type RestoreFolderRequest = Message<"hypercore.v1.RestoreFolderRequest"> & {
+  /**
+   * @generated from field: string volume = 1;
+   */
+  volume: string;
+
+  /**
+   * @generated from field: string subpath = 2;
+   */
+  subpath: string;
+
+  /**
+   * @generated from field: string version = 3;
+   */
+  version: string;
+
+  /**
+   * If set, nothing changes unless the folder has this version, and it is provisional.
+   *
+   * @generated from field: string only_from = 4;
+   */
+  onlyFrom: string;
+};
+
+/**
+ * Describes the message hypercore.v1.RestoreFolderRequest.
+ * Use `create(RestoreFolderRequestSchema)` to create a new message.
+ */
+export const RestoreFolderRequestSchema: GenMessage<RestoreFolderRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 10);
+
+/**
+ * @generated from message hypercore.v1.RestoreFolderResponse
+ */
+export type RestoreFolderResponse = Message<"hypercore.v1.RestoreFolderResponse"> & {
+  /**
+   * @generated from field: hypercore.v1.PathSample restored = 1;
+   */
+  restored?: PathSample | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.PathSample deleted = 2;
+   */
+  deleted?: PathSample | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.PathSample left = 3;
+   */
+  left?: PathSample | undefined;
+
+  /**
+   * Whether no file has changed, because the cluster has not kept those of this version.
+   *
+   * @generated from field: bool is_missing = 4;
+   */
+  isMissing: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.RestoreFolderResponse.
+ * Use `create(RestoreFolderResponseSchema)` to create a new message.
+ */
+export const RestoreFolderResponseSchema: GenMessage<RestoreFolderResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 11);
+
+/**
+ * The first few of `count` paths.
+ *
+ * @generated from message hypercore.v1.PathSample
+ */
+export type PathSample = Message<"hypercore.v1.PathSample"> & {
+  /**
+   * @generated from field: repeated string paths = 1;
+   */
+  paths: string[];
+
+  /**
+   * @generated from field: uint32 count = 2;
+   */
+  count: number;
+};
+
+/**
+ * Describes the message hypercore.v1.PathSample.
+ * Use `create(PathSampleSchema)` to create a new message.
+ */
+export const PathSampleSchema: GenMessage<PathSample> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 12);
+
+/**
+ * What leads from `base_version` of a folder to the version in `summary`. It is compressed with gzip, and split into the sealed
+ * records "folder-delta/VOLUME_ID/APP/DIGEST/NUMBER".
+ *
+ * @generated from message hypercore.v1.FolderDelta
+ */
+export type FolderDelta = Message<"hypercore.v1.FolderDelta"> & {
+  /**
+   * @generated from field: string base_version = 1;
+   */
+  baseVersion: string;
+
+  /**
+   * @generated from field: hypercore.v1.FolderSummary summary = 2;
+   */
+  summary?: FolderSummary | undefined;
+
+  /**
+   * Sorted by path.
+   *
+   * @generated from field: repeated hypercore.v1.FileChange changes = 3;
+   */
+  changes: FileChange[];
+
+  /**
+   * Tar archive with what they create or replace.
+   *
+   * @generated from field: bytes archive = 4;
+   */
+  archive: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.FolderDelta.
+ * Use `create(FolderDeltaSchema)` to create a new message.
+ */
+export const FolderDeltaSchema: GenMessage<FolderDelta> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 13);
+
+/**
+ * @generated from message hypercore.v1.FileChange
+ */
+export type FileChange = Message<"hypercore.v1.FileChange"> & {
+  /**
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * Absent for a path that does not exist. Both lack the content if only the mode changes.
+   *
+   * @generated from field: hypercore.v1.FileState from = 2;
+   */
+  from?: FileState | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.FileState to = 3;
+   */
+  to?: FileState | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.FileChange.
+ * Use `create(FileChangeSchema)` to create a new message.
+ */
+export const FileChangeSchema: GenMessage<FileChange> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 14);
+
+/**
+ * See FolderFile.
+ *
+ * @generated from message hypercore.v1.FileState
+ */
+export type FileState = Message<"hypercore.v1.FileState"> & {
+  /**
+   * @generated from field: string type = 1;
+   */
+  type: string;
+
+  /**
+   * @generated from field: uint32 mode = 2;
+   */
+  mode: number;
+
+  /**
+   * @generated from field: string content = 3;
+   */
+  content: string;
+};
+
+/**
+ * Describes the message hypercore.v1.FileState.
+ * Use `create(FileStateSchema)` to create a new message.
+ */
+export const FileStateSchema: GenMessage<FileState> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_folder, 15);
 
 /**
  * Brings the edits of a project's folder to its volume; see docs/explanations/compose.md.
@@ -390,4 +621,23 @@ export const FolderService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_folder, 0);
+
+/**
+ * Only for members. Implemented in agent/storage/volumes/folder_updates.ts.
+ *
+ * @generated from service hypercore.v1.FolderVersionService
+ */
+export const FolderVersionService: GenService<{
+  /**
+   * Gives a folder on this node the files and the summary of another version. Leaves the files that have changed since they were sent.
+   *
+   * @generated from rpc hypercore.v1.FolderVersionService.Restore
+   */
+  restore: {
+    methodKind: "unary";
+    input: typeof RestoreFolderRequestSchema;
+    output: typeof RestoreFolderResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_folder, 1);
 

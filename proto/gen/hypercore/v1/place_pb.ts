@@ -101,7 +101,7 @@ export type PlaceStatus = Message<"hypercore.v1.PlaceStatus"> & {
   isUnbindable: boolean;
 
   /**
-   * What the user should know about the original.
+   * What the user should know about it, one warning per line.
    *
    * @generated from field: string warning = 8;
    */
