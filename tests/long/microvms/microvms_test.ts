@@ -30,6 +30,7 @@ services:
   client:
     image: ${WEB}
     runtime: vm
+    volumes: ["./in:/in", "./out:/out", "./note:/note"]
     depends_on: { web: { condition: service_healthy } }
 secrets:
   word: { file: ./word }
@@ -98,9 +99,13 @@ Deno.test("microVMs work in a cluster as containers do", async (t) => {
   await t.step("Compose services have secrets, health checks, limits and each other's names", async () => {
     await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
     await Deno.writeTextFile(`${n1.dir}/word`, "hush");
+    await Deno.writeTextFile(`${n1.dir}/note`, "sent ");
     await n1.ok("deploy", "--file", `${n1.dir}/compose.yaml`);
     const script = "busybox wget -qO /dev/null http://web:8080/ && cat /sys/fs/cgroup/memory.max";
     assert.equal(await n1.ok("exec", "pair/client", "sh", "-c", script), `${512 << 20}\n`);
+    // These paths share a volume.
+    const write = "touch /in/a /out/b; echo written >>/note; ls -A /in; ls -A /out; cat /note";
+    assert.equal(await n1.ok("exec", "pair/client", "sh", "-ec", write), "a\nb\nsent written\n");
     await n1.ok("remove", "pair");
   });
 
