@@ -22,7 +22,7 @@ import { hasHostUsers } from "./host_privileges.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { hasPrivilegedGuest, isVm } from "./vm.ts";
 import { MAX_MEMORY_MIB } from "./limits.ts";
-import { reservedMemoryMib } from "./memory_limit.ts";
+import { reservedMemoryMib } from "./resources.ts";
 import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
 
 // A request with a field beyond one of these limits gets `invalid_argument`.

@@ -28,7 +28,7 @@ import {
 } from "./container_options.ts";
 import { hostPrivileges } from "./host_privileges.ts";
 import * as limits from "./limits.ts";
-import { memoryLimit } from "./memory_limit.ts";
+import { memoryLimit } from "./resources.ts";
 import { parseIdOrName, parseSpawn } from "./mod.ts";
 import { type MountFields, volumeNames } from "./mounts.ts";
 

@@ -7,7 +7,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DEFAULT_PIDS } from "./container_options.ts";
 import { DEFAULT_CORES } from "./limits.ts";
-import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
+import { reservedMemoryMib, usesFreeMemory } from "./resources.ts";
 
 /** Placeholder for secret values in output. */
 export const REDACTED = "***";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { request } from "../workloads/testing.ts";
-import { memoryLimit } from "./memory_limit.ts";
+import { memoryLimit } from "./resources.ts";
 import { parseStored } from "./mod.ts";
 
 const parse = (options: Record<string, string>, fields = {}) =>

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import type { ContainerInfo } from "../../runtime/engine.ts";
-import { isNearlyUsedUp } from "../spec/limit_use.ts";
-import { MAX_WORKLOADS } from "../spec/limits.ts";
+import { isNearlyUsedUp, MAX_WORKLOADS } from "../spec/limits.ts";
 import { AdmissionLedger } from "./admission.ts";
 import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "../spec/restart_policy.ts";
 import { decodeLabels, encodeLabels, PAYLOAD_LABEL } from "./labels.ts";

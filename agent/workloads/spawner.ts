@@ -12,7 +12,7 @@ import {
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { OpenedSecrets } from "../cluster/secrets/workload_secrets.ts";
-import { memoryLimit } from "../spec/memory_limit.ts";
+import { memoryLimit } from "../spec/resources.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
 import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";

@@ -11,7 +11,7 @@ import { networkSize } from "../../../runtime/lib/ipv4.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
-import type { LimitUse } from "../../spec/limit_use.ts";
+import type { LimitUse } from "../../spec/limits.ts";
 import { type AddressSupply, addressSupply } from "./core/address_supply.ts";
 import { overlaps, prefixOf } from "./core/cidr.ts";
 import { type Claim, describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";

@@ -39,7 +39,7 @@ import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
 import { probedPath, unpinnedPaths } from "../../spec/folders.ts";
-import { isNearlyUsedUp, type LimitUse } from "../../spec/limit_use.ts";
+import { isNearlyUsedUp, type LimitUse } from "../../spec/limits.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";

@@ -6,7 +6,7 @@ import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { MAX_APPLICATIONS } from "../../scheduling/apps/core/limits.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
-import type { LimitUse } from "../../spec/limit_use.ts";
+import type { LimitUse } from "../../spec/limits.ts";
 import { SECRET_PREFIX } from "../../spec/secrets.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";

@@ -4,7 +4,7 @@ import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts";
 import { MAX_APPLICATIONS } from "../../scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
-import type { LimitUse } from "../../spec/limit_use.ts";
+import type { LimitUse } from "../../spec/limits.ts";
 
 /** Things of which a cluster has a limited number, with the prefix of their records. */
 const COUNTED = [

@@ -3,8 +3,8 @@ import type { Offer, VmSpawnRequest } from "../../../proto/gen/cluster/services/
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import { REMEDIES } from "../../spec/limit_use.ts";
-import { allocatedBytes } from "../../spec/memory_limit.ts";
+import { REMEDIES } from "../../spec/limits.ts";
+import { allocatedBytes } from "../../spec/resources.ts";
 import { hasData } from "../../spec/folders.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";

@@ -7,7 +7,7 @@ import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { BlockCopy, BlockStore } from "../../../runtime/mirror/contract.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
-import type { LimitUse } from "../../spec/limit_use.ts";
+import type { LimitUse } from "../../spec/limits.ts";
 import { randomId } from "../volumes/vote_store.ts";
 
 /** Directory of the files, beside the volumes. No valid name of a volume begins with a dot. */

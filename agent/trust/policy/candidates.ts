@@ -7,7 +7,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SecurityOptions } from "../../../runtime/engine.ts";
 import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../../spec/limits.ts";
-import { reservedMemoryMib } from "../../spec/memory_limit.ts";
+import { reservedMemoryMib } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import { defined, type Policy } from "./policy.ts";
 

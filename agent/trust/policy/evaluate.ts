@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
-import { allocatedBytes, askedMemoryText } from "../../spec/memory_limit.ts";
+import { allocatedBytes, askedMemoryText } from "../../spec/resources.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { MAX_CANDIDATES, MAX_REASONS, type Policy } from "./policy.ts";
 import { type NodeCheck, nodeChecks, spreadChecks } from "./node_rules.ts";

@@ -6,7 +6,7 @@ import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
-import { allocatedBytes } from "../../spec/memory_limit.ts";
+import { allocatedBytes } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../../workloads/workload.ts";

@@ -1,4 +1,4 @@
-import { type IdMaps, packFiles, privateView, subjectOf } from "../../../agent/node/root_access.ts";
+import { packFiles, privateView, subjectOf } from "../../../agent/node/root_access.ts";
 import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../agent/spec/service_groups.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -10,30 +10,12 @@ import type { VolumeSeed } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import { formatBytes, formatLines, printable } from "../../output/mod.ts";
 import { importVolume } from "../volumes/volume.ts";
-import type { Deployment, DeployTask, Filling } from "./deployment.ts";
+import type { CopiedPart, Deployment, DeployTask, Filling } from "./deployment.ts";
 import { planSeedCopies } from "./folders/seed_copies.ts";
 import { copiesOf, type Wanted } from "./node_folders/binds.ts";
 import { entriesToRead, rootAccess, survey, type Surveyor } from "./node_folders/survey.ts";
 import { protectionOf } from "./protection.ts";
 import type { Room } from "./room.ts";
-
-/** A folder or file with which a new volume is filled. All parts of a volume are on one machine. */
-export interface CopiedPart {
-  /** What the user calls it. */
-  label: string;
-  /** These three are as in the message `SourcePart`. */
-  path: string;
-  subpath: string;
-  excluded?: string[];
-  volume: string;
-  sizeBytes: number;
-  /** Name of its node; absent if it is on this machine. */
-  node?: string;
-  /** The replica whose image declares the volume. */
-  slot?: { id: string; service: Service };
-  /** Set if its files have the ids of a user namespace. */
-  idMaps?: IdMaps;
-}
 
 /** The parts of a volume, and their way. `from` is absent if no node can read them for this user. */
 interface Transfer {

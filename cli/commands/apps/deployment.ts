@@ -1,4 +1,5 @@
-import type { DeployRequest, GetFoldersResponse } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { IdMaps } from "../../../agent/node/root_access.ts";
+import type { DeployRequest, GetFoldersResponse, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import type { ComposeApplication, FolderInPlace } from "../../compose/types.ts";
 import type { Interrupt } from "../../interrupt.ts";
@@ -6,7 +7,6 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { MountData } from "../../parse/mounts.ts";
-import type { CopiedPart } from "./copier.ts";
 import type { Journal } from "./journal/changes.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
@@ -118,4 +118,22 @@ export interface Filling {
   interrupt: Interrupt;
   /** Nodes that the agent plans for new volumes, by name. Whoever creates a volume sets its node here, so that its group can follow. */
   volumeNodes: Record<string, string>;
+}
+
+/** A folder or file with which a new volume is filled. All parts of a volume are on one machine. */
+export interface CopiedPart {
+  /** What the user calls it. */
+  label: string;
+  /** These three are as in the message `SourcePart`. */
+  path: string;
+  subpath: string;
+  excluded?: string[];
+  volume: string;
+  sizeBytes: number;
+  /** Name of its node; absent if it is on this machine. */
+  node?: string;
+  /** The replica whose image declares the volume. */
+  slot?: { id: string; service: Service };
+  /** Set if its files have the ids of a user namespace. */
+  idMaps?: IdMaps;
 }

@@ -5,7 +5,7 @@ import { applicationOf, fileOf } from "./scenario.ts";
 import { MAX_VALUE_BYTES } from "../../../agent/cluster/records/core/limits.ts";
 import { QUOTAS } from "../../../agent/cluster/records/core/quotas.ts";
 import { storeLimits } from "../../../agent/operations/loss/store_limits.ts";
-import { isNearlyUsedUp } from "../../../agent/spec/limit_use.ts";
+import { isNearlyUsedUp } from "../../../agent/spec/limits.ts";
 import {
   EVICTION_START,
   MAX_APPLICATIONS,

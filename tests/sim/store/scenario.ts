@@ -7,7 +7,7 @@ import { create } from "@bufbuild/protobuf";
 import { PEER_LIMITS } from "../../../agent/cluster/peer/limits.ts";
 import { EXPIRY_STEP_MS } from "../../../agent/cluster/records/core/limits.ts";
 import { type Amount, type Quota, QUOTA_NAMES } from "../../../agent/cluster/records/core/quotas.ts";
-import { WARNING_SHARE } from "../../../agent/spec/limit_use.ts";
+import { WARNING_SHARE } from "../../../agent/spec/limits.ts";
 import { ImageRecords } from "../../../agent/storage/images/image_records.ts";
 import { seededRandom } from "../../../gossip/random.ts";
 import { type Application, ApplicationSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";

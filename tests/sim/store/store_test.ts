@@ -8,7 +8,7 @@ import { MAX_SECRETS } from "../../../agent/cluster/secrets/secret_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../../agent/network/certificates/domain_routes.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "../../../agent/scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../../agent/scheduling/cron/schedule_service.ts";
-import { WARNING_SHARE } from "../../../agent/spec/limit_use.ts";
+import { WARNING_SHARE } from "../../../agent/spec/limits.ts";
 import { ImageRecords, MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
 import { StoreMember } from "./member.ts";
 import { MAX_OF_CLUSTER } from "../../../agent/storage/volumes/folder_history.ts";

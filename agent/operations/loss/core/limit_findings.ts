@@ -1,4 +1,4 @@
-import { isNearlyUsedUp } from "../../../spec/limit_use.ts";
+import { isNearlyUsedUp } from "../../../spec/limits.ts";
 import type { Finding } from "./finding.ts";
 import type { NodeInfo } from "./snapshot.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { NodeProbeSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
-import type { LimitUse } from "../../../spec/limit_use.ts";
+import type { LimitUse } from "../../../spec/limits.ts";
 import { limitFindings } from "./limit_findings.ts";
 
 const node = (name: string, ...limits: LimitUse[]) => ({

@@ -1,6 +1,6 @@
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commonFolder, pinnedFolders } from "../../../spec/folders.ts";
-import { REMEDIES } from "../../../spec/limit_use.ts";
+import { REMEDIES } from "../../../spec/limits.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";

@@ -2,7 +2,7 @@
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
-import type { CopiedPart } from "../copier.ts";
+import type { CopiedPart } from "../deployment.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
 import { foldersOf, nameOf } from "./project.ts";
