@@ -11,8 +11,8 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
   const { nodes: [node], dir } = cluster, shared = `${node.dataDir}/volumes/blog.web--files/data`;
   const env = { HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}` };
   let cwd = `${dir}/blog`;
-  const cli = async (line: string, { code = 0 } = {}) => {
-    const result = await runCli(line.split(" "), { env, cwd });
+  const cli = async (line: string, { code = 0, input = "" } = {}) => {
+    const result = await runCli(line.split(" "), { env, cwd, stdin: new Blob([input]).stream() });
     assert.equal(result.code, code, result.out + result.err);
     return result.out + result.err;
   };
@@ -21,7 +21,7 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
     const services = Object.entries(volumesOf).map(([name, volumes]) => [name, { ...base, volumes }]);
     write(
       `${cwd}/compose.yaml`,
-      JSON.stringify({ services: Object.fromEntries(services), volumes: { cache: {} } }),
+      JSON.stringify({ services: Object.fromEntries(services), volumes: { cache: {}, tasks: {} } }),
     );
   };
   const volumes = () => node.running.volumeRecords.holders().map(({ name }) => name).sort();
@@ -83,6 +83,15 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
     write(`${cwd}/tasks/2`, "task");
     assert.doesNotMatch(await cli("up"), /share no path/);
     assert.equal(read("jobs/2"), "task");
+  });
+
+  await step("the services part as the warning advises", async () => {
+    await cli("stop");
+    await cli("volume import blog_tasks", { input: await cli("volume export ./tasks") });
+    define({ ...site, cron: ["tasks:/jobs"] });
+    await cli("up --mount-data cron:/jobs=switch");
+    assert.deepEqual(sourcesOf("cron"), ["blog_tasks/"]);
+    assert.deepEqual(readdirSync(`${node.dataDir}/volumes/blog_tasks/data`).sort(), ["1", "2"]);
   });
 
   await step("commands show paths, and act on only the given one or refuse", async () => {

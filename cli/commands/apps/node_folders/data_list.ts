@@ -111,13 +111,13 @@ export function conversionLines(
   conversion: Conversion,
   { application, isInPlace }: { application: string; isInPlace: boolean },
 ): string[] {
-  const { path, volume, facts, source: { node }, binds, excluded } = conversion;
+  const { path, facts, source: { node }, binds, excluded } = conversion;
   const users = namesOf(binds).join(", ");
   if (!hasSource(conversion)) {
     return [
       `! keeps ${
         withTarget(path, facts.realPath)
-      } (${users}; not on ${node}, so it begins empty) in the volume ${volume}${
+      } (${users}; not on ${node}, so it begins empty) in a volume${
         isInPlace ? "" : ", and writes nothing to the node's folder"
       }`,
     ];
@@ -131,7 +131,7 @@ export function conversionLines(
   return [
     `! copies ${withTarget(path, facts.realPath)} of ${node} (${users}; ${
       formatBytes(facts.sizeBytes)
-    }) to the volume ${volume}`,
+    }) to a volume`,
     ...isInPlace
       ? []
       : [`    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`],
