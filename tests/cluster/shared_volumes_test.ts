@@ -86,7 +86,7 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
   });
 
   await step("the services part as the warning advises", async () => {
-    await cli("stop");
+    await cli("down");
     await cli("volume import blog_tasks", { input: await cli("volume export ./tasks") });
     define({ ...site, cron: ["tasks:/jobs"] });
     await cli("up --mount-data cron:/jobs=switch");

@@ -76,6 +76,6 @@ function tiedByLayout(services: readonly Service[]): string[] {
     return `${
       names.join(" and ")
     } share no path, but stay on one node because their paths are in one volume; to part them, ` +
-      'stop them, copy the paths of one with "hypercore volume export PATH | hypercore volume import NAME", and mount those volumes';
+      'run "hypercore down", copy the paths of one with "hypercore volume export PATH | hypercore volume import NAME", and mount those volumes';
   });
 }
