@@ -288,7 +288,7 @@ Deno.test("a token with a scope keeps deploying what root has taken from the nod
     return runCli(["up", "-f", `${dir}/site/compose.yaml`, ...flags], world);
   };
   write(`${srv}/site.conf`, "settings");
-  const first = await up(["--backup", "every=1h", "--yes"], root);
+  const first = await up(["--backup", "every=1h", "--no-in-place", "--yes"], root);
   assert.equal(first.code, 0, first.err);
   const created = await runCli([
     "token",
@@ -317,7 +317,7 @@ Deno.test("each deployment fails while a copied folder has no backup", async () 
   const db = { image: "db:1", healthcheck: { test: ["CMD", "true"] }, volumes: [`${rows}:/rows`] };
   write(`${rows}/1`, "row");
   write(file, JSON.stringify({ services: { db } }));
-  for (const flags of [["--backup", "every=1h", "--yes"], []]) {
+  for (const flags of [["--backup", "every=1h", "--no-in-place", "--yes"], []]) {
     const { code, err } = await runCli(["up", "-f", file, ...flags], {
       env: { HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`, HYPERCORE_DATA_DIR: node.dataDir },
       files: { [`${node.dataDir}/${TOKEN_FILE}`]: "root" },
@@ -337,7 +337,7 @@ Deno.test("a folder for which the disk has no room is refused, and nothing chang
     file,
     JSON.stringify({ services: { db: { image: "db:1", volumes: [`${rows}:/rows`, "/usr/bin:/bin:ro"] } } }),
   );
-  const { code, err } = await runCli(["up", "-f", file, "--backup", "every=1h", "--yes"], {
+  const { code, err } = await runCli(["up", "-f", file, "--backup", "every=1h", "--no-in-place", "--yes"], {
     env: { HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`, HYPERCORE_DATA_DIR: node.dataDir },
     files: { [`${node.dataDir}/${TOKEN_FILE}`]: "root" },
   });
