@@ -297,3 +297,30 @@ volumes: { data: }`;
     assert.match(err, /^web\.1: running on n1$/m);
   });
 });
+
+Deno.test("mirrored volumes and a folder in place return to Docker", async () => {
+  await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
+  const [agent] = cluster.agents;
+  await using docker = await TestDocker.start(agent.host);
+  await docker.load(busyboxImage(), "test/box:1");
+  const compose =
+    `services: { db: { ${BOX}, volumes: ["data:/data", "./files:/files", "./state:/state"] } }\nvolumes: { data: }`;
+  const shop = await DockerProject.create("shop", {
+    agent,
+    docker,
+    files: { "compose.yaml": compose, state: "" },
+  });
+  await start(shop);
+  const moved = await shop.hypercore([...MOVE, "--copies", "2"], { deadlineMs: 300_000 });
+  assert.equal(moved.code, 0, moved.err);
+  const refused = await shop.terminal("exec 3>files/log; hypercore down --to-docker");
+  assert.match(refused.out, /still writes there would be lost/);
+  await agent.ok("exec", "shop/db", "sh", "-c", "echo new | tee /data/a /files/a /state");
+  const { code, err } = await shop.hypercore(["down", "--to-docker"]);
+  assert.equal(code, 0, err);
+  await start(shop);
+  assert.equal(
+    await docker.ok("exec", "shop-db-1", "cat", "/data/a", "/files/a", "/state"),
+    "new\nnew\nnew\n",
+  );
+});
