@@ -89,10 +89,9 @@ export function withChosenSources(proposal: Proposal): Service[] {
 export function outdatedProblem(folders: AppFolders | undefined): string | undefined {
   const names = Object.keys(folders?.outdated ?? {}).sort();
   if (names.length === 0) return undefined;
-  return `its data has left with "down --to-docker", so its volumes here are outdated; once that command has succeeded, delete them with ` +
-    `"${
-      names.map((name) => `hypercore volume remove ${name}`).join("; ")
-    }", and deploy again, with --from-docker if Docker runs it`;
+  const commands = names.map((name) => `hypercore volume remove ${name}`).join("; ");
+  return 'its data has left with "down --to-docker", so its volumes here are outdated; once that command has succeeded, ' +
+    `delete them with "${commands}", and deploy again, with --from-docker if Docker runs it`;
 }
 
 /** Throws `precondition` if a service would start on a copy that an interrupted or concurrent deployment has begun. */

@@ -299,7 +299,11 @@ async function report(
         `warning: Docker's project has no place for the data in ${part}; "hypercore volume export" fetches it`,
     ),
     ...written.size > 0
-      ? [`the cluster keeps its outdated volumes until "hypercore volume remove": ${[...written].join(" ")}`]
+      ? [
+        `the cluster keeps its outdated volumes until "hypercore volume remove" deletes them: ${
+          [...written].join(" ")
+        }`,
+      ]
       : [],
   ]));
   await io.out(`${name} has left the cluster; start it with "docker compose up -d"\n`);
