@@ -9,8 +9,8 @@ import type {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
+import type { VolumePart } from "../../../spec/volume_parts.ts";
 import type { AppMemory } from "./app_memory.ts";
-import type { FolderVersion } from "./folder_versions.ts";
 import { type LiveNode, onNode } from "./global_services.ts";
 
 /** State of an application, from which its next steps are derived. */
@@ -86,7 +86,7 @@ export type AppStep =
     isReturning?: boolean;
   }
   /** Gives folders of the project the files of these versions. */
-  | { kind: "files"; folders: readonly FolderVersion[] }
+  | { kind: "files"; folders: readonly (VolumePart & { version: string })[] }
   /** Stops a workload permanently. */
   | { kind: "stop"; id: string }
   /** Stops a workload temporarily. It can start again with a higher generation number. */
