@@ -45,6 +45,10 @@ Deno.test("the volumes of a group follow the home of their application", async (
   );
   const up = `up -f ${dir}/compose.yaml -p blog --yes`;
   await cli(up);
+  // A real engine does that at the first mount.
+  for (const name of [VOLUME, "blog_cache"]) {
+    Deno.mkdirSync(`${nodes.find(holds)!.dataDir}/volumes/${name}/data`, { recursive: true });
+  }
 
   await step("they wait for a restore, and a stopped service stays stopped", async () => {
     await cli("stop blog");
@@ -54,7 +58,7 @@ Deno.test("the volumes of a group follow the home of their application", async (
       assert(lock.kind === "granted");
       await using _locked = { [Symbol.asyncDispose]: () => lock.release() };
       await makeHome(home);
-      await until("the return waits", () => group()?.awaited);
+      await until("the return waits", () => group()?.awaited.includes("restore"));
       assert.match(
         await cli("apps blog"),
         /is unavailable: its files are on n\d, and return after its deploy or restore has ended/,

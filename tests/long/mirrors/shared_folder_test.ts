@@ -54,7 +54,7 @@ Deno.test("other applications see the live files of a folder in place, or wait",
     await allSee("first");
     assert.notEqual((await n1.cli(["exec", "tools/around", "touch", "new"])).code, 0);
     assert.doesNotMatch(await run("cd tools; hypercore up"), /sees the live/);
-    assert.equal((await run("cd tools; hypercore up --yes", n2)).match(/unchanged/g)?.length, 3);
+    assert.equal((await run("cd tools; hypercore up --yes", n2)).match(/ keep\b/g)?.length, 3);
   });
 
   await step(t, "a writer blocks no move of a plain volume, and loses nothing", async () => {
