@@ -208,7 +208,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     const jobs = `${dir}/jobs/compose.yaml`;
     const deploy = (services: object, ...flags: string[]) => {
       write(jobs, JSON.stringify({ services }));
-      return cli(n2, ["up", "-f", jobs, "--yes", ...flags], { isRoot: true });
+      return cli(n2, ["up", "-f", jobs, "--yes", "--no-in-place", ...flags], { isRoot: true });
     };
     write(`${srv}/jobs/1`, "job");
     assert.equal((await deploy(services)).code, 0);

@@ -30,6 +30,7 @@ import { DockerEngine } from "./docker/engine.ts";
 import type { JointMove } from "./docker/survey.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
+import { readSettled } from "./in_place/mod.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
@@ -47,7 +48,7 @@ import { showProgress } from "../../client/operations.ts";
  * and creates the volumes that they require, then calls `AppService.Deploy` and follows the rollout.
  */
 export async function deploy(given: readonly string[], options: DeployOptions, io: Io): Promise<number> {
-  const project = await readProject({ ...options, services: given }, io);
+  const project = await readSettled(() => readProject({ ...options, services: given }, io), { options, io });
   checkChoices(project.application.services, options);
   const named = selectServices(project.application, given).map(({ name }) => name);
   const needed = options.deps === false ? named : withDependencies(project.application.services, named);

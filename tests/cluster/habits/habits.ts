@@ -15,13 +15,14 @@ const hasSource = ({ source }: MountKind) => source !== undefined;
 const isPath = ({ source }: MountKind) => source?.includes("/");
 const hasStalePath = (kind: MountKind) => isPath(kind) && kind.isConverted && !kind.isInPlace;
 const isInPlace = (kind: MountKind) => kind.isInPlace;
-const isStaleFolder = (kind: MountKind) => hasStalePath(kind) && !kind.isFile;
+const isStaleFolder = (kind: MountKind) => hasStalePath(kind) && !kind.isFile && kind.flags === undefined;
 /** With `--yes`, as in every script. It is no agreement to other data. */
 const up = (site: Site) => site.run("up", "--yes");
 
 /** `cp` needs real containers, so its cells are in tests/e2e/applications/project_steps.ts. */
 export const HABITS: Record<string, Habit> = {
-  "the first deploy": { act: () => Promise.resolve() },
+  // It advises mirrors.
+  "the first deploy": { needs: (kind) => !kind.isInPlace, act: () => Promise.resolve() },
   "another directory": {
     act(site) {
       site.checkOut();
@@ -94,7 +95,7 @@ export const HABITS: Record<string, Habit> = {
     },
   },
   "--in-place with an unsent edit": {
-    needs: (kind) => isStaleFolder(kind) && kind.flags === undefined,
+    needs: isStaleFolder,
     async act(site) {
       site.editOriginal("edited");
       assert.match((await site.run("up", "--yes", "--in-place")).err, /would hide your edits/);

@@ -38,10 +38,10 @@ const cells = Object.entries(MOUNT_KINDS).flatMap(([row, kind]) =>
 ).filter(({ name }) => Deno.args.length > 0 ? name.match(Deno.args.at(-1)!) : GATE_CELLS.includes(name));
 assert(Deno.args.length > 0 || cells.length === GATE_CELLS.length, "a cell of the gate is not in the table");
 
-// Only copies need three nodes, and the first deploy advises them.
+// Only copies and backups need three nodes, and the first deploy advises them.
 const byNodes = Map.groupBy(
   cells,
-  ({ name }) => /mirrored|the first deploy$/.test(name) ? "n1, n2, n3" : "n1",
+  ({ name }) => /mirrored|node in place|the first deploy$/.test(name) ? "n1, n2, n3" : "n1",
 );
 
 for (const [names, group] of byNodes) {
@@ -92,6 +92,7 @@ async function killAtEachStep({ prepare }: KilledCommand, withSite: WithSite): P
 /** Follows advice, and that of each refusal on the way, until a command succeeds. */
 async function follow(advice: Advice, site: Site): Promise<void> {
   if (advice.args.includes("--overwrite")) return await overwrite(advice, site);
+  if (advice.args.includes("--copies") && advice.args[0] !== "volume") advice.args.push("--no-in-place"); // see `MountKind.isInPlace`
   site.mayDiffer ||= advice.admitsLoss;
   for (let count = 1; (await site.run(...advice.args)).code !== 0; count++) {
     assert(count < MAX_ADVICE, "the advice leads nowhere");

@@ -14,7 +14,7 @@ export interface MountKind {
   flags?: string[];
   /** Whether the data has left its source for a volume. Other mounts follow their source, as in Docker. */
   isConverted?: boolean;
-  /** Whether the source shows the live files. */
+  /** Whether the source shows the live files. Mirrors in memory have no file system for that; see tests/long/clusters/in_place_test.ts. */
   isInPlace?: boolean;
 }
 
@@ -51,9 +51,9 @@ export const MOUNT_KINDS: Record<string, MountKind> = {
     isConverted: true,
     isInPlace: true,
   },
-  "a mirrored folder of a node in place": {
+  "a folder of a node in place": {
     source: "$SRV/data",
-    flags: ["--copies", "2"],
+    flags: ["--backup", "every=1h"],
     isConverted: true,
     isInPlace: true,
   },

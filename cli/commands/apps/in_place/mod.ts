@@ -8,15 +8,16 @@ import { lateChangesText } from "../../../../agent/spec/home_text.ts";
 import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
+import { connectApi } from "../../../client/mod.ts";
 import { statOf } from "../../../compose/local_files.ts";
-import type { FolderInPlace } from "../../../compose/types.ts";
+import type { ComposeApplication, FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { DockerEngine } from "../docker/engine.ts";
-import type { Surveyor } from "../node_folders/survey.ts";
+import { rootAccess, type Surveyor } from "../node_folders/survey.ts";
 import type { Paragraph } from "../question.ts";
 import { type Candidate, presentPart } from "./candidates.ts";
 import type { Choice } from "./choice.ts";
@@ -41,6 +42,23 @@ export async function planInPlace(choice: Choice, { root, ...deployment }: Surve
   const older = await withData(chosen, deployment);
   for (const { path } of older) await requireSendableEdits(path, deployment);
   return [new Placing({ ...choice, older }, { ...deployment, root })];
+}
+
+/** Reads a project. If an interrupted command has left folders for the agent to cover, lets it do that, and reads the project again. */
+export async function readSettled(
+  read: () => Promise<ComposeApplication>,
+  { options, io }: Pick<Deployment, "options" | "io">,
+): Promise<ComposeApplication> {
+  const project = await read(), application = project.application.name;
+  const places = await rootAccess({ project, options, io })?.places() ?? [];
+  if (places.length <= project.inPlace.filter((each) => each.application === application).length) {
+    return project;
+  }
+  const api = connectApi(options, io);
+  await api.client(PlaceService).settle({ application }, { timeoutMs: 0 }).catch(
+    api.failure(`Cannot deploy "${application}"`),
+  );
+  return await read();
 }
 
 /** Returns the folders whose volumes an earlier deployment has filled. */
