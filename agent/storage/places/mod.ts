@@ -202,7 +202,12 @@ export class Places implements Feature, PlacedVolumes {
     for (const id of leasedIds) if (!placed.some((each) => each.id === id)) leased.delete(id);
     const byApplication = Map.groupBy(placed, ({ application }) => application);
     for (const [application, places] of byApplication) {
-      const folders = await Promise.all(places.map((place) => this.#describe(place)));
+      const folders = await Promise.all(places.map(async (place) => {
+        const folder = await this.#describe(place);
+        return leased.has(place.id)
+          ? folder
+          : { ...folder, problem: folder.problem || "its volume is not mounted there yet" };
+      }));
       await homes.publish(application, {
         node,
         folders,

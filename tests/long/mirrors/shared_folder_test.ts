@@ -74,7 +74,7 @@ Deno.test("other applications see the live files of a folder in place, or wait",
     await n1.ok("uncordon", "n1");
     await until(
       "the files are back",
-      async () => /has the live files/.test(await n1.ok("apps", "blog")),
+      async () => /blog: running\n[^]* has the live files/.test(await n1.ok("apps", "blog")),
       60_000,
     );
     await allSee("fourth");
