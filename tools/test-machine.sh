@@ -17,11 +17,25 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM HUP
 
+# Runs a test file for each release of Debian. Each machine keeps one CPU busy, so all run at the same time.
+on_each_suite() {
+  local suite run runs=()
+  for suite in ${VM_SUITES:-bookworm trixie}; do
+    VM_SUITE=$suite deno test -A --no-check "$1" 2>&1 | sed -u "s/^/$suite: /" &
+    runs+=($!)
+  done
+  for run in "${runs[@]}"; do wait "$run" || status=1; done
+}
+
 export HYPERCORE_ARCHS=amd64 HYPERCORE_BUILDS=$work NO_COLOR=1
 tools/release.sh "$work/release"
 status=0
 if [ "${HYPERCORE_STEPS:-release}" = release ]; then
   deno test -A --no-check tests/machine/release.ts || status=1
+  [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
+fi
+if [ "${HYPERCORE_STEPS:-folders}" = folders ]; then
+  on_each_suite tests/machine/folders.ts
   [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
 fi
 
@@ -32,11 +46,5 @@ sed -i '0,/"version": "[^"]*/s//&-next/' "$work/source/deno.json"
 "$work/source/tools/build.sh" "$work/hypercore-next"
 (cd "$work" && cp release/hypercore-linux-amd64 hypercore && sha256sum hypercore hypercore-next >SHA256SUMS)
 
-# Each machine keeps one CPU busy, so all run at the same time.
-runs=()
-for suite in ${VM_SUITES:-bookworm trixie}; do
-  VM_SUITE=$suite deno test -A --no-check tests/machine/main.ts 2>&1 | sed -u "s/^/$suite: /" &
-  runs+=($!)
-done
-for run in "${runs[@]}"; do wait "$run" || status=1; done
+on_each_suite tests/machine/main.ts
 exit "$status"

@@ -16,6 +16,7 @@ import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { NodeAddresses } from "./addresses.ts";
 import { ClusterEffects } from "./cluster_effects.ts";
+import { RELEASE_FOLDERS } from "../spec/advice.ts";
 
 /** The wings that hear from gossip, or act on what the cluster's core decides. */
 export interface GossipReceivers {
@@ -150,7 +151,7 @@ function followGossip(
     const node = view.nodeName(nodeId);
     log.warn("refused a clone of a node", { node, from: host });
     const text = `refused the machine at ${host}: it has the identity of node "${node}", which still runs; ` +
-      "switch it off, or empty its data directory, which deletes its volumes and backups, and join it as a new node";
+      `switch it off; or there, ${RELEASE_FOLDERS}, empty its data directory, which deletes its volumes and backups, and join it as a new node`;
     events.emit(membership.self.name, { case: "note", value: text });
   };
   using stack = new DisposableStack();

@@ -10,7 +10,6 @@ import {
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { PlaceConsent } from "../../runtime/places/consent.ts";
 import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
-import { blockPlaces } from "../../runtime/places/mod.ts";
 import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
@@ -18,7 +17,7 @@ import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
-export { allowCommand, blockPlaces, entryFor, PlaceStore, PlainCopy, subjectOf };
+export { allowCommand, entryFor, PlainCopy, subjectOf };
 export type { Destination, Place, PlacedFolder, SourceFacts };
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";

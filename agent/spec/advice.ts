@@ -1,5 +1,9 @@
 /** Advice that many messages give, with what following it destroys. See "Data of services" in docs/development/rules.md. */
 
+/** The advice for a node whose data directory is to go. Its folders in place would be left as empty ones. */
+export const RELEASE_FOLDERS =
+  'run "hypercore agent --release-folders", which removes the paths of folders in place but no data';
+
 /** Returns the advice to give up nodes, which begins with "run". `names` are the command's arguments. */
 export function adviseNodeLost(names = "NODE"): string {
   return `run "hypercore node lost ${names}", which gives up all data that no other node or backup has`;

@@ -25,9 +25,9 @@ export async function applySettings(
 ): Promise<void> {
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
-  const { config, convertData, stopWorkloads } = command.opts();
+  const { config, convertData, stopWorkloads, releaseFolders, guardFolders } = command.opts();
   // An operator runs these in place of the installed agent, but without the environment of its service.
-  const ofService = convertData || stopWorkloads ? installedSettings(io) : {};
+  const ofService = convertData || stopWorkloads || releaseFolders ? installedSettings(io) : {};
   const env = (name: string) => io.env(name) ?? ofService[name];
   const path = typeof config === "string" ? config : env(envName("config"));
   const file = path === undefined ? {} : await readConfigFile(path, await wholeProgram(), io);
@@ -36,6 +36,8 @@ export async function applySettings(
   for (const option of command.options) {
     const flag = option.name();
     if (!isSetting(option) || command.getOptionValueSource(option.attributeName()) === "cli") continue;
+    // A mistake in another setting must not leave folders in place bare.
+    if (guardFolders && flag !== "data-dir") continue;
     const fromEnv = env(envName(flag));
     if (fromEnv !== undefined && fromEnv !== "") {
       const texts = option.variadic || isRepeatable(option) ? splitList(flag, fromEnv) : [fromEnv];

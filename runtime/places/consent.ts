@@ -4,6 +4,7 @@ import { mountsAt } from "../volumes/mount_table.ts";
 import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
 import { locationOf, type PlacedFolder, type PlaceStore } from "./place_store.ts";
+import { isOnNetwork } from "./systemd.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
@@ -25,6 +26,9 @@ export class PlaceConsent {
     if ((await follow(path, [])).path !== path) return "its path has a symbolic link";
     if ((await Deno.lstat(path).catch(ignoreMissing))?.isDirectory === false) return "it is not a folder";
     if (!await exists("/dev/fuse")) return 'the machine lacks /dev/fuse; run "modprobe fuse"';
+    if (await isOnNetwork(path)) {
+      return "its file system needs the network, so a shutdown would show it empty";
+    }
     const inner = mountsAt(path).at(1);
     return inner && `a file system is mounted at ${inner.path}`;
   }

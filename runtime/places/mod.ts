@@ -12,7 +12,7 @@ import { syncDirectory } from "../lib/files.ts";
 import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
 import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mount_table.ts";
-import { nameWithTime } from "../volumes/names.ts";
+import { isWithin, nameWithTime } from "../volumes/names.ts";
 import { coversIn, mountsOfPlace, openMount } from "./covers.ts";
 import { type Entry, PlaceCalls } from "./place_calls.ts";
 import { locationOf, type Place, type PlacedFolder, PlaceStore } from "./place_store.ts";
@@ -183,15 +183,21 @@ export class PlaceMounts implements Disposable {
   }
 }
 
-/** Sets up the failing mounts of a node after a boot, without its agent. Returns a sentence for each that it cannot. Can be repeated. */
-export async function blockPlaces(dataDir: string): Promise<string[]> {
+/**
+ * Sets up the failing mounts of a node after a boot, without its agent, `except` at or below some paths. Returns a sentence for each that it
+ * cannot. Can be repeated.
+ */
+export async function blockPlaces(
+  dataDir: string,
+  { except = [] }: { except?: readonly string[] } = {},
+): Promise<string[]> {
   const store = new PlaceStore(dataDir), problems: string[] = [];
   using mounts = new PlaceMounts(dataDir);
   for (const { id, path } of await store.list()) {
     try {
       using lock = await store.tryLock(id);
       const place = lock && await store.get(id);
-      if (place?.isPlaced) mounts.block(place);
+      if (place?.isPlaced && !except.some((each) => isWithin(locationOf(place), each))) mounts.block(place);
     } catch (error) {
       problems.push(`Cannot block "${path}": ${reasonOf(error)}`);
     }

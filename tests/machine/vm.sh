@@ -16,6 +16,7 @@
 # VM_DIR    directory of all files. VM_DIR/VM_LAN/mirror has the mirror, which the machine expects at http://10.77.0.1/.
 #           The serial console is written to VM_DIR/VM_LAN/console, and that of the second machine to node2/console there.
 # VM_ACCEL  QEMU's accelerator; tcg (software emulation) by default
+# VM_EXTRA  further packages that `image` installs, which is much faster than in the machine
 set -euo pipefail
 source "$(dirname "$0")/../../tools/env.sh"
 source "$root/tools/later_package.sh"
@@ -63,7 +64,7 @@ configure() {
 }
 
 image() {
-  local made="$* $(sha256sum <"$0")"
+  local made="$* ${VM_EXTRA-} $(sha256sum <"$0")"
   [ "$(cat "$dir/made" 2>/dev/null)" != "$made" ] || return 0
   [ -z "$(ls -A "$dir" 2>/dev/null)" ] || { [ -d "$dir/mirror" ] && grep -qs ' vm$' "$dir/key.pub"; } ||
     die "cannot make an image in $dir: it has other files; set VM_DIR to an empty directory"
@@ -73,7 +74,7 @@ image() {
   ssh-keygen -q -t ed25519 -N '' -C vm -f "$dir/key"
   configure "$dir/files"
   # shellcheck disable=SC2016
-  PACKAGES="$*" DIR=$dir unshare --mount mmdebstrap --quiet --variant=apt --include="$BASE_PACKAGES" \
+  PACKAGES="$*" DIR=$dir unshare --mount mmdebstrap --quiet --variant=apt --include="$BASE_PACKAGES ${VM_EXTRA-}" \
     --aptopt='Acquire::Check-Valid-Until "false"' --aptopt='Acquire::Retries "3"' \
     --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --essential-hook='cp -r "$DIR/files/." "$1"' \

@@ -1,5 +1,6 @@
 import { existsSync } from "node:fs";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { RELEASE_FOLDERS } from "../../spec/advice.ts";
 
 /** File in the data directory of a machine that the members have refused as a clone. */
 export const CLONE_FILE = "cloned";
@@ -17,6 +18,6 @@ export function refuseClone(dataDir: string): void {
 /** Returns what has happened to a clone, and what its operator can do. */
 export function describeClone(dataDir: string): string {
   return "another machine was running with this node's identity, so one of them is a clone; " +
-    `to make this one a new node, empty "${dataDir}", which deletes its volumes and backups, and join with a token; ` +
+    `to make this one a new node, ${RELEASE_FOLDERS}, empty "${dataDir}", which deletes its volumes and backups, and join with a token; ` +
     `to let it replace the other, switch that off for good, which gives up its newer data, and delete "${dataDir}/${CLONE_FILE}"`;
 }

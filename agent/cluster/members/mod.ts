@@ -29,6 +29,7 @@ import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
 import { KnownAddresses } from "./known_addresses.ts";
 import { memberDigest } from "./member_records.ts";
 import { FormerMemberError } from "./removal_mark.ts";
+import { RELEASE_FOLDERS } from "../../spec/advice.ts";
 
 /** File with the last known addresses of the other members. */
 const ADDRESSES_FILE = "addresses.json";
@@ -210,7 +211,7 @@ export class Members implements AsyncDisposable {
       // They would run beside their successors.
       await options.endWorkloads();
       throw new FormerMemberError(
-        "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
+        `Cannot start: the cluster has revoked this node; to join as a new one, ${RELEASE_FOLDERS}, and delete all in its data directory ` +
           "except volumes/, whose data is then kept under other names; that deletes its keys and the backups that it stores",
       );
     }

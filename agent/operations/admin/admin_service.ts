@@ -58,6 +58,8 @@ export interface AdminServiceOptions {
   addresses: { offered(): string[] };
   /** Called before this node joins others. */
   prepareJoin: () => Promise<void>;
+  /** Returns why this node cannot leave; undefined if it can. */
+  leaveObstacle: () => Promise<string | undefined>;
   /** Stops the agent after it has left the cluster. */
   stop: () => void;
 }
@@ -86,6 +88,10 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return { joined: await membership.join(checked, signal) };
     },
     async leave() {
+      const obstacle = await options.leaveObstacle();
+      if (obstacle !== undefined) {
+        throw new RuntimeError("precondition", `Cannot leave the cluster: ${obstacle}`);
+      }
       await membership.leave();
       setTimeout(options.stop, LEAVE_ANSWER_MS);
       return {};

@@ -7,7 +7,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { JOURNALS, openJournals, startGuard } from "../apps/journal/files.ts";
-import { envName } from "../../options/settings.ts";
+import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
@@ -117,6 +117,31 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
   }
 }
 
+/** Runs `hypercore agent --guard-folders`, which systemd does at a boot and at a shutdown. */
+export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
+  const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/places/whole_node.ts");
+  if (await isSystemStopping()) {
+    await endLeftJobs(dataDir);
+    return exitCode.ok;
+  }
+  const command = `${io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath()} agent --guard-folders`;
+  const problems = await blockAtBoot(dataDir, `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`);
+  for (const problem of problems) await io.err(`a folder in place is bare: ${problem}\n`);
+  return problems.length === 0 ? exitCode.ok : exitCode.failed;
+}
+
+/** Runs `hypercore agent --release-folders`. Throws {@linkcode CommandError}. */
+export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
+  const { releasePlaces } = await import("../../../agent/storage/places/whole_node.ts");
+  try {
+    for await (const line of releasePlaces(dataDir)) await io.out(`${line}\n`);
+  } catch (cause) {
+    throw new CommandError(`Cannot release the folders: ${reasonOf(cause)}`, exitCode.failed, { cause });
+  }
+  await io.out("no folder is in place on this node\n");
+  return exitCode.ok;
+}
+
 /** Runs `hypercore agent --convert-data`. Throws {@linkcode CommandError}. */
 export async function convert(options: AgentOptions, io: Io): Promise<number> {
   const config = agentConfig(undefined, options, Deno.hostname(), io.readTextFile);
@@ -124,6 +149,8 @@ export async function convert(options: AgentOptions, io: Io): Promise<number> {
   const isChanged = await convertData(config, stderrLog(config)).catch((cause) => {
     throw new CommandError(reasonOf(cause), exitCode.failed, { cause });
   });
+  // The `upgrade` that has installed this executable was that of 0.2.0.
+  await (await import("../install/install.ts")).addFoldersUnit(config, io);
   const state = isChanged ? "is converted" : "was converted before";
   await io.out(`${config.dataDir} ${state}; start the agents once that is so on all nodes\n`);
   return exitCode.ok;

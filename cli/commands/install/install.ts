@@ -35,6 +35,7 @@ import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
   DEFAULT_LAYOUT,
   executablePath,
+  foldersUnitFiles,
   type GivenSettings,
   installedFiles,
   type Layout,
@@ -50,7 +51,9 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
+import { placesObstacle } from "../../../agent/storage/places/whole_node.ts";
 import { firstAllowlist } from "../../../agent/node/allowances.ts";
+import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
 
 const NO_CHANGE = "nothing to change\n";
 
@@ -157,6 +160,9 @@ export async function uninstall(
       'Cannot uninstall: hypercore was installed as a package; run "apt-get remove hypercore"',
     );
   }
+  const mayRead = machine.root !== "" || Deno.uid() === 0;
+  const obstacle = mayRead ? await placesObstacle(await dataDirOf(machine)) : undefined;
+  if (obstacle !== undefined) throw new CommandError(`Cannot uninstall: ${obstacle}`);
   const service = await serviceState(machine);
   if (service?.isActive && !options.force) {
     const api = connectApi(options, io);
@@ -234,6 +240,25 @@ export async function upgrade(
   return exitCode.ok;
 }
 
+/** Adds the unit that an installation of 0.2.0 lacks. Does nothing unless systemd has an agent with this data directory. */
+export async function addFoldersUnit(
+  { dataDir }: { dataDir: string },
+  io: Io,
+  machine = thisMachine(DEFAULT_LAYOUT),
+): Promise<void> {
+  if (await serviceState(machine) === undefined || machine.root + dataDir !== await dataDirOf(machine)) {
+    return;
+  }
+  const shown = await machine.systemctl(["show", "--property", "FragmentPath", SERVICE]);
+  const unit = /^FragmentPath=(.+)$/m.exec(shown)?.[1], read = reader(machine);
+  const prefix = unit && /^ExecStart=(.*)\/bin\/hypercore /m.exec(read(unit) ?? "")?.[1];
+  if (unit === undefined || prefix === undefined) return;
+  const options = { prefix, unitDir: dirname(unit) };
+  const writes = foldersUnitFiles(options).filter(({ path }) => read(path) === undefined)
+    .map((file): Step => ({ kind: "write", ...file, isPrivate: false }));
+  await run([...writes, { kind: "systemctl", args: ["daemon-reload"] }], { options, io, machine });
+}
+
 /** Reports whether the Debian package is installed, and the command is not one of its scripts, which name its directories. */
 function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
   return prefix === DEFAULT_LAYOUT.prefix &&
@@ -272,7 +297,7 @@ function changedSettings(
   }
   throw new CommandError(
     `Cannot join: "${Deno.hostname()}" is a node already; "hypercore members" there shows its cluster. Only if that is the wrong one, ` +
-      `stop its workloads and its agent, and delete its ${dataDir}, which has its keys and volumes`,
+      `stop its workloads and its agent, ${RELEASE_FOLDERS}, and delete its ${dataDir}, which has its keys and volumes`,
   );
 }
 

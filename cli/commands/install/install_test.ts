@@ -5,8 +5,8 @@ import { parseEnv } from "node:util";
 import type { BaseChain } from "../../../runtime/network/firewall/chains.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { CommandError } from "../../exit.ts";
-import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
-import { PACKAGE_LAYOUT } from "./layout.ts";
+import { addFoldersUnit, install, type InstallOptions, uninstall, upgrade } from "./install.ts";
+import { DEFAULT_LAYOUT, foldersUnitFiles, PACKAGE_LAYOUT } from "./layout.ts";
 import { type Machine, missingPackages } from "./machine.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -56,7 +56,9 @@ class FakeMachine implements Machine {
     }
     if (args[0] === "show") {
       const state = this.isActive ? "ActiveState=active\nUnitFileState=enabled" : "ActiveState=inactive";
-      return Promise.resolve(`${state}\nStatusText=${this.status}`);
+      return Promise.resolve(
+        `${state}\nStatusText=${this.status}\nFragmentPath=/etc/systemd/system/hypercore.service`,
+      );
     }
     this.calls.push(args.join(" "));
     if (args[0] === "enable") this.isActive = true;
@@ -187,13 +189,41 @@ Deno.test("uninstall removes everything but settings, and can be repeated", asyn
   await machine.run(uninstall, { force: true as const });
   assert.deepEqual(machine.calls, [
     "disable --now hypercore.service",
-    "stop hypercore-shutdown.service",
+    "stop hypercore-shutdown.service hypercore-folders.service",
     "daemon-reload",
   ]);
   const left = [...Deno.readDirSync(`${machine.root}/etc/default`)].map(({ name }) => name);
   assert.deepEqual(left, ["hypercore"]);
   assert.throws(() => machine.read(EXECUTABLE), Deno.errors.NotFound);
   assert.match(await machine.run(uninstall, {}), /^nothing to change\n/);
+});
+
+Deno.test("uninstall refuses while a folder is in place, also with --force", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const places = `${machine.root}/var/lib/hypercore/places`,
+    place = { application: "blog", path: "/srv/uploads" };
+  Deno.mkdirSync(places);
+  Deno.writeTextFileSync(`${places}/place_1.json`, JSON.stringify({ ...place, isPlaced: true }));
+  await assert.rejects(
+    machine.run(uninstall, { force: true as const }),
+    /in place: \/srv\/uploads \(blog\); .*--no-in-place.*--to-docker.*--release-folders/,
+  );
+  assert.deepEqual([machine.out, machine.isActive], [[], true]);
+  Deno.writeTextFileSync(`${places}/place_1.json`, JSON.stringify(place));
+  await machine.run(uninstall, { force: true as const });
+});
+
+Deno.test("an installation of 0.2.0 gets the unit for folders in place when its own data is converted", async () => {
+  using machine = new FakeMachine();
+  const given = { binary: machine.build("1.0.0"), prefix: "/opt" };
+  await machine.run(install, given);
+  for (const { path } of foldersUnitFiles(DEFAULT_LAYOUT)) Deno.removeSync(machine.root + path);
+  const add = (dataDir: string) =>
+    machine.run((...args) => addFoldersUnit(...args).then(() => 0), { dataDir });
+  assert.equal(await add("/other"), "");
+  assert.match(await add("/var/lib/hypercore"), /daemon-reload/);
+  assert.match(await machine.run(install, given), /^nothing to change/);
 });
 
 Deno.test("network managers are told to leave our interfaces alone, until uninstall", async () => {

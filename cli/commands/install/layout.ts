@@ -1,3 +1,4 @@
+import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 
@@ -6,6 +7,9 @@ export const SERVICE = "hypercore.service";
 
 /** Name of the systemd service that stops the workloads at a shutdown if the agent has not done so. */
 export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
+
+/** Name of the systemd service that keeps jobs from seeing an empty folder in place. */
+export const FOLDERS_SERVICE = "hypercore-folders.service";
 
 /** Time in which all workloads must stop at a shutdown, seconds. systemd forces a shutdown that takes longer. */
 export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
@@ -58,6 +62,7 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
     { path: SETTINGS_PATH, text: settings(given), isSettings: true },
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
     { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
+    ...foldersUnitFiles(layout),
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
       path: `${share}/zsh/${zshFolder}/_hypercore`,
@@ -68,6 +73,14 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
       path: `${share}/fish/vendor_completions.d/hypercore.fish`,
       text: "hypercore completion fish | source\n",
     },
+  ];
+}
+
+/** Returns the files of {@linkcode FOLDERS_SERVICE}. It needs no enabling: the start of any service starts it, also without the agent. */
+export function foldersUnitFiles(layout: Layout): InstalledFile[] {
+  return [
+    { path: `${layout.unitDir}/${FOLDERS_SERVICE}`, text: foldersUnit(executablePath(layout)) },
+    { path: `${layout.unitDir}/sysinit.target.d/hypercore.conf`, text: `[Unit]\nWants=${FOLDERS_SERVICE}\n` },
   ];
 }
 
@@ -105,7 +118,7 @@ export function withSetting(settings: string, { flag, value }: { flag: string; v
 function unit(executable: string): string {
   return `[Unit]
 Description=Hypercore node agent
-Wants=network-online.target ${SHUTDOWN_SERVICE}
+Wants=network-online.target ${SHUTDOWN_SERVICE} ${FOLDERS_SERVICE}
 After=network-online.target ${SHUTDOWN_SERVICE}
 # Otherwise systemd gives up after five failed starts within ten seconds, for example while the node's address is missing.
 StartLimitIntervalSec=0
@@ -145,6 +158,29 @@ KeyringMode=private
 
 [Install]
 WantedBy=multi-user.target
+`;
+}
+
+function foldersUnit(executable: string): string {
+  const hasNone = `[ -z "$$HYPERCORE_CONFIG" ] && cd "$\${HYPERCORE_DATA_DIR:-${DEFAULT_DATA_DIR}}" && ` +
+    `[ -e ${FORMAT_FILE} ] && set -- places/*.json && [ ! -e "$$1" ]`;
+  const guard = `/bin/sh -c '${hasNone} || exec ${executable} agent --guard-folders'`;
+  return `[Unit]
+Description=Hypercore folders in place
+# Starts before all ordinary services, such as cron, those of timers, Docker and ssh. Stops after them, and before the unmounting.
+DefaultDependencies=no
+After=local-fs.target sysinit.target
+Before=basic.target shutdown.target
+Conflicts=shutdown.target
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+EnvironmentFile=-${SETTINGS_PATH}
+# The shell suffices to see that no folder is in place. A failed start would prevent the stop.
+ExecStart=-${guard}
+ExecStop=${guard}
+TimeoutSec=300
 `;
 }
 

@@ -1,6 +1,13 @@
 import type { ProxySettings } from "../../../runtime/lib/proxy_settings.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
-import { executablePath, type InstalledFile, type Layout, SERVICE, SHUTDOWN_SERVICE } from "./layout.ts";
+import {
+  executablePath,
+  FOLDERS_SERVICE,
+  type InstalledFile,
+  type Layout,
+  SERVICE,
+  SHUTDOWN_SERVICE,
+} from "./layout.ts";
 import { withProxy } from "./proxy.ts";
 
 /** Directory into which self-extracting executables unpack themselves. */
@@ -86,8 +93,11 @@ export function planUninstall(
   if (service !== undefined && hasUnit) {
     steps.push({ kind: "systemctl", args: ["disable", "--now", SERVICE] });
   }
-  if (service !== undefined && present.some(({ path }) => path.endsWith(`/${SHUTDOWN_SERVICE}`))) {
-    steps.push({ kind: "systemctl", args: ["stop", SHUTDOWN_SERVICE] });
+  const others = [SHUTDOWN_SERVICE, FOLDERS_SERVICE].filter((name) =>
+    present.some(({ path }) => path.endsWith(`/${name}`))
+  );
+  if (service !== undefined && others.length > 0) {
+    steps.push({ kind: "systemctl", args: ["stop", ...others] });
   }
   const remove = (path: string): Step => ({ kind: "remove", path });
   steps.push(...present.map(({ path }) => remove(path)), ...reloadsAfter(present));

@@ -1,0 +1,28 @@
+/** What the commands about a whole node need from its folders in place. None of it needs the agent. */
+
+import { PlaceEnding } from "../../../runtime/places/ending.ts";
+import { locationOf, PlaceStore } from "../../../runtime/places/place_store.ts";
+import { adviseEndOfHome, RELEASE_FOLDERS } from "../../spec/advice.ts";
+
+export { blockAtBoot, endLeftJobs } from "../../../runtime/places/systemd.ts";
+
+/** Returns why a node must keep its agent and its data directory, with the ways out; undefined if no folder is in place there. */
+export async function placesObstacle(dataDir: string): Promise<string | undefined> {
+  const placed = (await new PlaceStore(dataDir).list()).filter(({ isPlaced }) => isPlaced);
+  if (placed.length === 0) return undefined;
+  const paths = placed.map((place) => `${locationOf(place)} (${place.application})`).join(", ");
+  return `this node has folders in place: ${paths}; ${
+    adviseEndOfHome("it")
+  }; without the project or an agent, ${RELEASE_FOLDERS}`;
+}
+
+/** Ends all folders in place, and leaves their data in the volumes. Yields a sentence for each. */
+export async function* releasePlaces(dataDir: string): AsyncGenerator<string> {
+  const store = new PlaceStore(dataDir);
+  using ending = new PlaceEnding(store);
+  for (const place of await store.list()) {
+    await ending.end(place.id, "nothing");
+    const state = place.isMountPoint ? "shows the stale files of its own file system again" : "is removed";
+    if (place.isPlaced) yield `${locationOf(place)} ${state}; its data stays in the volume ${place.volume}`;
+  }
+}

@@ -1,0 +1,110 @@
+/** Keeps the jobs of a machine with systemd from seeing the bare folders of places, at its boot and its shutdown. */
+
+import { readdir } from "node:fs/promises";
+import { sleep } from "../lib/async.ts";
+import { runCommand, signalProcess } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { exists } from "../lib/files.ts";
+import { mountsAt } from "../volumes/mount_table.ts";
+import { isWithin } from "../volumes/names.ts";
+import { blockPlaces } from "./mod.ts";
+import { locationOf, PlaceStore } from "./place_store.ts";
+
+const COMMAND_TIMEOUT_MS = 60_000;
+/** Time for which the boot waits for a file system with a place, seconds. */
+const MOUNT_WAIT_SECONDS = 120;
+/** Time between SIGTERM and SIGKILL, as with systemd, and the interval of looking for the processes; milliseconds. */
+const [GRACE_MS, POLL_MS] = [90_000, 200];
+/** Services whose stop leaves their jobs running. */
+const JOB_RUNNERS = ["cron", "crond", "atd", "ssh", "sshd"].map((name) => `${name}.service`);
+/** Units that wait for a data directory whose file system needs other services, so that not all can. */
+const LATE_UNITS = [...JOB_RUNNERS, "docker.service", "remote-fs.target", "systemd-user-sessions.service"];
+const AFTER_NETWORK = /^After=.*remote-fs-pre\.target/m;
+
+/** A file system that systemd is about to mount. The boot does not wait for those with `nofail` or `_netdev`. */
+interface DueMount {
+  unit: string;
+  path: string;
+  needsNetwork: boolean;
+}
+
+/**
+ * Sets up the failing mounts. For places on file systems that are still due, it lets systemd repeat that after those: `again` has the
+ * lines of a `[Service]` section for it. Returns a sentence for each problem.
+ */
+export async function blockAtBoot(dataDir: string, again: string): Promise<string[]> {
+  const due = await dueMounts();
+  const problems = await blockPlaces(dataDir, { except: due.map(({ path }) => path) });
+  const paths = [
+    await output("realpath", ["--canonicalize-missing", dataDir]),
+    ...(await new PlaceStore(dataDir).list()).map(locationOf),
+  ];
+  for (const mount of due.filter(({ path }) => paths.some((each) => isWithin(each, path)))) {
+    await runAfter(mount, again).catch((error) => problems.push(reasonOf(error)));
+  }
+  return problems;
+}
+
+/** Ends the jobs that have outlived cron and its like, if there are places. systemd would do that too, but only after it has unmounted the places. */
+export async function endLeftJobs(dataDir: string): Promise<void> {
+  if ((await new PlaceStore(dataDir).list()).length === 0) return;
+  for (const pid of await leftJobs()) signalProcess(pid, "SIGTERM");
+  const endMs = performance.now() + GRACE_MS;
+  while (performance.now() < endMs && (await leftJobs()).length > 0) await sleep(POLL_MS);
+  for (const pid of await leftJobs()) signalProcess(pid, "SIGKILL");
+}
+
+/**
+ * Reports whether systemd mounts the file system of a path only with the network. It takes a place there for a local file system, and
+ * breaks the resulting cycle of its shutdown by skipping the stop of some unit.
+ */
+export async function isOnNetwork(path: string): Promise<boolean> {
+  if (!await exists("/run/systemd/system")) return false;
+  return AFTER_NETWORK.test(await output("systemctl", ["show", "--property=After", mountsAt(path)[0].path]));
+}
+
+async function leftJobs(): Promise<number[]> {
+  const pids: number[] = [];
+  for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
+    const cgroups = await Deno.readTextFile(`/proc/${pid}/cgroup`).catch(() => ""); // it has ended
+    if (JOB_RUNNERS.some((unit) => cgroups.includes(`:/system.slice/${unit}\n`))) pids.push(Number(pid));
+  }
+  return pids;
+}
+
+async function dueMounts(): Promise<DueMount[]> {
+  const shown = await output("systemctl", ["show", "--all", "--property=Id,Where,Job,After", "*.mount"]);
+  return shown.split("\n\n").filter((unit) => /^Job=[1-9]/m.test(unit)).map((unit) => ({
+    unit: /^Id=(.*)/m.exec(unit)![1],
+    path: /^Where=(.*)/m.exec(unit)![1],
+    needsNetwork: AFTER_NETWORK.test(unit),
+  }));
+}
+
+async function runAfter({ unit, needsNetwork }: DueMount, service: string): Promise<void> {
+  // A file, because systemd 257 refuses JobTimeoutSec from systemd-run.
+  const runBefore = async (units: readonly string[]) => {
+    const name = `hypercore-folders-${crypto.randomUUID()}.service`;
+    const text = `[Unit]
+DefaultDependencies=no
+After=${unit}
+Before=${units.join(" ")}
+JobTimeoutSec=${MOUNT_WAIT_SECONDS}
+
+[Service]
+Type=oneshot
+${service}
+`;
+    await Deno.writeTextFile(`/run/systemd/system/${name}`, text);
+    await output("systemctl", ["start", "--no-block", name]);
+  };
+  if (needsNetwork) await runBefore(LATE_UNITS);
+  // systemd refuses the first order if the mount waits for an ordinary service.
+  else await runBefore(["basic.target"]).catch(() => runBefore(LATE_UNITS));
+}
+
+async function output(program: string, args: readonly string[]): Promise<string> {
+  const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: COMMAND_TIMEOUT_MS });
+  if (code !== 0) throw new RuntimeError("failed", `Cannot run "${program}": ${stderr.trim()}`);
+  return stdout.trim();
+}
