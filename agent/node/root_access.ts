@@ -8,10 +8,12 @@ import {
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { PlaceConsent } from "../../runtime/places/consent.ts";
+import { type AskedFolder, PlaceConsent } from "../../runtime/places/consent.ts";
 import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
+import { PlaceMounts } from "../../runtime/places/mod.ts";
 import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
+import { lateChanges } from "../../runtime/volumes/late_changes.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
@@ -88,10 +90,16 @@ export class RootAccess {
 
   /** See {@linkcode PlaceConsent.give}. */
   allowInPlace(
-    folders: readonly PlacedFolder[],
+    folders: readonly AskedFolder[],
     options?: { isAsked?: boolean },
   ): Promise<() => Promise<void>> {
     return new PlaceConsent(this.#places, this.application).give(folders, options);
+  }
+
+  /** Returns some of the files in a volume's part that have changed after a time since the epoch. Throws if this node lacks them. */
+  async changedFiles(folder: PlacedFolder, sinceMs: number): Promise<string[]> {
+    using mounts = new PlaceMounts(this.dataDir), files = await mounts.openFiles(folder);
+    return await lateChanges(files, { sinceMs });
   }
 
   /** Opens the copy that makes a plain folder or file of a volume's part. */

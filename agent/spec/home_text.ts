@@ -21,3 +21,8 @@ export function lateChangesText(
   } changed after ${path} was copied, and may be only in ` +
     `${original || "the file system below that mount"}; copy them over if you need them`;
 }
+
+/** Returns the sentence that names the original when its place ends, after which nothing remembers it; none if it is deleted. */
+export function originalText({ path, original }: { path: string; original?: string }): string[] {
+  return original ? [`the original of ${path} from before the move stays at ${original}`] : [];
+}

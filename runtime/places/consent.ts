@@ -3,10 +3,12 @@ import { exists, ignoreMissing } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
-import { locationOf, type PlacedFolder, type PlaceStore } from "./place_store.ts";
+import { locationOf, type Place, type PlacedFolder, type PlaceStore } from "./place_store.ts";
 import { isOnNetwork } from "./systemd.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
+
+export type AskedFolder = PlacedFolder & Pick<Place, "sentAtMs">;
 
 /** Root's consent to the places of one application. */
 export class PlaceConsent {
@@ -37,12 +39,12 @@ export class PlaceConsent {
    * Stores the consent for these folders, all or none. With `isAsked`, this node becomes the application's home again. Returns a function
    * that withdraws the new consents on which the agent has not acted. Throws `precondition`.
    */
-  async give(folders: readonly PlacedFolder[], { isAsked = false } = {}): Promise<() => Promise<void>> {
+  async give(folders: readonly AskedFolder[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
     await using added = new AsyncDisposableStack();
-    for (const { path, volume, subpath } of folders) {
+    for (const { path, volume, subpath, sentAtMs } of folders) {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
       const known = await store.get(id);
@@ -58,7 +60,7 @@ export class PlaceConsent {
         throw new RuntimeError("precondition", `Cannot leave "${path}" in place: ${reason}`);
       }
       if (known?.isPlaced) continue;
-      await store.put({ id, application, path, volume, subpath, askedAtMs });
+      await store.put({ id, application, path, volume, subpath, askedAtMs, sentAtMs });
       added.defer(() => this.#withdraw(id));
     }
     for (const { id } of isAsked ? own : []) {

@@ -27,6 +27,8 @@ export interface Place extends PlacedFolder {
   application: string;
   /** When root last asked for this node as the application's home, milliseconds since the epoch. */
   askedAtMs: number;
+  /** When the deployment began that has sent the folder or its edits, in the same unit; absent for a folder of the node. */
+  sentAtMs?: number;
   /** Whether the failing mount has taken the path. */
   isPlaced?: boolean;
   /** Path to which the original was renamed. */

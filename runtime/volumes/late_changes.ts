@@ -24,7 +24,7 @@ export async function lastPassMs(store: VolumeStore, volume: string): Promise<nu
 /** Returns the relative paths of up to three files that have changed after a time. Visits all files, and follows no link. */
 export async function lateChanges(
   folder: ForeignFile,
-  { sinceMs, signal }: { sinceMs: number; signal: AbortSignal },
+  { sinceMs, signal }: { sinceMs: number; signal?: AbortSignal },
 ): Promise<string[]> {
   const args = ["-c", LIST, "sh", folder.path, `@${sinceMs / 1_000}`];
   const { stdout } = await runCommand({ program: "sh", args, timeoutMs: Infinity, signal });

@@ -55,6 +55,16 @@ Deno.test("each replica has an address, which lasts through updates, moves and s
   assert.deepEqual(new Node().set(...next).ask("web"), kept, "on another node");
 });
 
+Deno.test("an application that moves in is reached only by those that move in too", () => {
+  const [web, cron] = [["shop/web", A], ["shop/cron", B]].map(([name, address]) =>
+    replica(name, { address, role: "withheld" })
+  );
+  const node = new Node().set(web, cron), kept = node.ask("web");
+  assert.deepEqual([node.follow(kept), node.reach("shop-web-1")], [["refused"], ["refused"]]);
+  assert.deepEqual([node.reach("web", B), node.reach("front", B)], [[A], [CLIENT]]);
+  assert.deepEqual(node.set({ ...web, role: "selected" }).follow(kept), [A]);
+});
+
 Deno.test("a service's addresses lead to ready replicas, else to running ones; a replica's name only to itself", () => {
   const table = [
     [{}, { status: "running" }, [A, A], B],

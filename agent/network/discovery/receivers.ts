@@ -10,7 +10,8 @@ export type Caller = Pick<NetworkMember, "application" | "revision" | "role">;
  * rolling update, stays with the predecessors until a successor is ready or selected.
  */
 export function receivers(replicas: readonly NetworkMember[], caller: Caller): NetworkMember[] {
-  const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined);
+  const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined)
+    .filter(({ role }) => role !== "withheld" || caller.role === "withheld");
   const fresh = running.filter(({ application, revision }) =>
     application === caller.application && revision === caller.revision
   );

@@ -79,6 +79,7 @@ import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
+import { withLiveFolders } from "./origins/live_folders.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
 
@@ -93,7 +94,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
   dataGuard: Pick<DataGuard, "check">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
@@ -266,7 +267,7 @@ export class AppChanges {
     options: ChangeOptions & Restoring & { choices?: MountChoice[] } = {},
   ): Promise<Change> {
     const action = `roll back "${name}"`;
-    let before: Current | undefined, changesFiles = false;
+    let before: Current | undefined, changesFiles = false, notes: string[] = [];
     const change = await this.#change(name, { action, ...options }, (current) => {
       before = required(current, name);
       const earlier = this.#earlier(before, { name, number, action });
@@ -276,14 +277,17 @@ export class AppChanges {
       const { choices = [] } = options;
       const problem = choiceProblem(choices, services);
       if (problem !== undefined) throw refusal(action, "invalid", problem);
+      const kept = withLiveFolders(services, { ...this.#options, present: servicesOf(current!), choices });
+      notes = kept.notes;
       return {
-        services,
+        services: kept.services,
         sources: create(MountSourcesSchema, { choices }),
         project: earlier.project,
         folderVersions: earlier.folderVersions,
         cause: `rollback to ${earlier.number}`,
       };
     });
+    change.plan.notes.push(...notes);
     if (!isNoChange(change.plan.changes)) return change;
     if (changesFiles) {
       change.plan.notes.push(
@@ -545,7 +549,7 @@ export class AppChanges {
           {
             key,
             value: revision,
-            sourceNodes: sourceNodes(wanted.services, asked.folders),
+            sourceNodes: sourceNodes(wanted.services, asked),
             ...options,
           },
         );

@@ -3,6 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import {
   type AppFolders as Folders,
   AppFoldersSchema,
+  type Application,
   type FolderVolume,
   type Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -122,12 +123,17 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
   return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }
 
-/** Returns the names of the nodes from which the volumes of services are filled, by service name. */
-export function sourceNodes(services: readonly Service[], folders: Folders | undefined): Map<string, string> {
+/** Returns the names of the nodes from which the volumes of services are filled, or on which they go in place, by service name. */
+export function sourceNodes(
+  services: readonly Service[],
+  { folders, sources }: Pick<Application, "folders" | "sources">,
+): Map<string, string> {
   return new Map(services.flatMap(({ name, template }) => {
     const node = folders?.volumes.find(({ volume, node }) =>
       node !== "" && requestedVolumes(template!).includes(volume)
-    )?.node;
+    )?.node ?? sources?.localMounts.find(({ service, isInPlace }) =>
+      isInPlace && service === name
+    )?.location?.node;
     return node ? [[name, node]] : [];
   }));
 }

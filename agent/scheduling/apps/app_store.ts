@@ -43,6 +43,7 @@ import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
+import { mountsPart, type VolumePart } from "../../spec/volume_parts.ts";
 
 const APP = "app/";
 const REVISION = "app-revision/";
@@ -234,14 +235,14 @@ export class AppStore
     return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
   }
 
-  /** Reports whether a deployment has succeeded that mounts this volume. */
-  servesWith(application: string, volume: string): boolean {
+  /** Reports whether a deployment has succeeded that mounts this part. */
+  servesWith(application: string, part: VolumePart): boolean {
     const rollout = this.rollout(application)?.value;
     if (rollout === undefined || rollout.phase === "rolling" || this.record(application)?.isRemoving) {
       return false;
     }
     const { services = [] } = this.revision(application, rollout.serving) ?? {};
-    return services.some(({ service }) => service!.template!.mounts.some(({ source }) => source === volume));
+    return services.some(({ service }) => mountsPart(service!.template!, part));
   }
 
   /** Returns the services of the revisions that count now. */

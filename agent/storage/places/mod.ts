@@ -165,14 +165,13 @@ export class Places implements Feature, PlacedVolumes {
 
   async #status(place: Place) {
     const { cover } = mountsOfPlace(place), state = !place.isPlaced ? "pending" : cover ? "live" : "away";
-    const folder = await this.#describe(place),
-      isUnbindable = cover?.isUnbindable && await barsContainers(place);
+    const folder = await this.#describe(place);
     const warnings = [
       folder.original !== "" && await originalWarning(folder),
-      cover?.isUnbindable && !isUnbindable &&
+      cover?.isUnbindable && !await barsContainers(place) &&
       "this kernel cannot keep Docker from mounting folders in place, so start no container of Docker with them",
     ];
-    return { ...folder, state, isUnbindable, warning: warnings.filter(Boolean).join("\n") };
+    return { ...folder, state, warning: warnings.filter(Boolean).join("\n") };
   }
 
   /** Never throws. */

@@ -13,6 +13,7 @@ import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
 import { disarm } from "../../../runtime/volumes/setuid_files.ts";
 import { containmentOf } from "../../spec/mounts.ts";
+import type { VolumePart } from "../../spec/volume_parts.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -26,8 +27,8 @@ export interface ReconcilerOptions {
   homes: Pick<HomeRecords, "of">;
   manager: Pick<WorkloadManager, "list" | "usersOf" | "suspendUsers" | "resumeUsers">;
   apps: {
-    /** Reports whether a deployment has succeeded that mounts this volume. */
-    servesWith(application: string, volume: string): boolean;
+    /** Reports whether a deployment has succeeded that mounts this part. */
+    servesWith(application: string, part: VolumePart): boolean;
   };
   signal: AbortSignal;
 }
@@ -62,7 +63,7 @@ export class Reconciler {
     let place = lock && await store.get(id);
     if (place === undefined) return;
     if (!place.isPlaced) {
-      if (!apps.servesWith(place.application, place.volume)) return;
+      if (!apps.servesWith(place.application, place)) return;
       await this.#checkUsers(place.volume);
       using opened = new DisposableStack();
       const original = opened.use(this.#openIfPresent(place.path));
@@ -95,11 +96,18 @@ export class Reconciler {
     if (!place.isDisarmed) await disarm(volumes.store.dataPath(place.volume), signal);
     using original = this.#originals.get(id) ?? this.#openIfPresent(place.original);
     this.#originals.delete(id);
-    const sinceMs = await lastPassMs(volumes.store, place.volume) ?? place.askedAtMs;
+    const sinceMs = await this.#copiedAtMs(place);
     const found = original === undefined ? [] : await lateChanges(original, { sinceMs, signal });
     using _lock = await store.lock(id);
     const present = await store.get(id);
     if (present?.isPlaced) await store.put({ ...present, isDisarmed: true, lateChanges: found });
+  }
+
+  /** Returns the time up to which the volume has the original's changes. After a conversion by version 0.2.0 or a move, only its age tells. */
+  async #copiedAtMs({ volume, sentAtMs = 0 }: Place): Promise<number> {
+    const { store } = this.#options.volumes;
+    return Math.max(sentAtMs, await lastPassMs(store, volume) ?? 0) ||
+      ((await store.get(volume))?.createdAtMs ?? 0);
   }
 
   #openIfPresent(path: string | undefined): ForeignFile | undefined {

@@ -1,8 +1,10 @@
 /** What the commands about a whole node need from its folders in place. None of it needs the agent. */
 
+import { exists } from "../../../runtime/lib/files.ts";
 import { PlaceEnding } from "../../../runtime/places/ending.ts";
 import { locationOf, PlaceStore } from "../../../runtime/places/place_store.ts";
 import { adviseEndOfHome, RELEASE_FOLDERS } from "../../spec/advice.ts";
+import { originalText } from "../../spec/home_text.ts";
 
 export { blockAtBoot, endLeftJobs } from "../../../runtime/places/systemd.ts";
 
@@ -24,5 +26,6 @@ export async function* releasePlaces(dataDir: string): AsyncGenerator<string> {
     await ending.end(place.id, "nothing");
     const state = place.isMountPoint ? "shows the stale files of its own file system again" : "is removed";
     if (place.isPlaced) yield `${locationOf(place)} ${state}; its data stays in the volume ${place.volume}`;
+    if (place.original && await exists(place.original)) yield* originalText(place);
   }
 }

@@ -32,7 +32,7 @@ export interface HomeClaim {
 
 export interface HomeRecordsOptions {
   nodeId: string;
-  records: Pick<Records, "get" | "list" | "read" | "put" | "remove" | "listen">;
+  records: Pick<Records, "get" | "list" | "read" | "put" | "remove">;
 }
 
 /** The homes of applications. Each node writes only its own records, so a former home that returns overwrites nothing. */
@@ -131,11 +131,6 @@ export class HomeRecords {
       if (home !== undefined && isMoved) await records.put(MOVED_PREFIX + volume, markOf(home));
       else await records.remove(MOVED_PREFIX + volume);
     }
-  }
-
-  /** Calls `changed` when any node's record changes. Returns a function that removes the listener. */
-  listen(changed: () => void): () => void {
-    return this.#options.records.listen(PREFIX, changed);
   }
 
   async #change(

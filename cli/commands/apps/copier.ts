@@ -42,7 +42,7 @@ export async function withCopies(
   const parts = all.flatMap(({ parts = [] }) => parts);
   if (parts.length === 0) return tasks;
   const ownNode = deployment.root &&
-    (await survey([], deployment)).nodes.find(({ isCalled }) => isCalled)!.node;
+    (await survey([], deployment)).called.node;
   const wanted = await protectionOf(given.project.application, given);
   return [new Copier(parts, { ...deployment, ownNode, wanted }), ...all];
 }

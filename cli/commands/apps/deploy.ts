@@ -30,7 +30,7 @@ import { DockerEngine } from "./docker/engine.ts";
 import type { JointMove } from "./docker/survey.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
-import { readSettled } from "./in_place/mod.ts";
+import { buildFailure, readSettled } from "./in_place/mod.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
@@ -276,7 +276,7 @@ async function checkAndBuild(deployment: Planned, { interrupt, room }: { interru
   };
   const volumeNodes = isValidated ? await validate(preparation) : {};
   for (const task of tasks) await task.check?.({ interrupt, volumeNodes, room });
-  if (builds.length > 0 && !isDryRun) await build(builds, preparation);
+  if (builds.length > 0 && !isDryRun) await build(builds, preparation).catch(buildFailure(deployment));
   if (tasks.some(({ stopsServices }) => stopsServices)) await validate(preparation, { onlyConverts: true });
   return [{ ...preparation, volumeNodes }];
 }

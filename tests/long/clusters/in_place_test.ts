@@ -33,6 +33,21 @@ async function run(agent: LiveAgent, script: string): Promise<string> {
   return stripVTControlCharacters(out).replaceAll("\r", "");
 }
 
+/** Returns a script that writes a project with one mount, and enters it. */
+function project(name: string, mount: string): string {
+  const healthcheck = { test: "${CHECK:-true}", start_interval: "200ms", start_period: "5m" };
+  const web = {
+    image: "test/box:1",
+    init: true,
+    healthcheck,
+    environment: ["VERSION=${VERSION:-1}"],
+    volumes: [mount],
+  };
+  return `mkdir -p /srv/${name}; cd /srv/${name}; echo '${
+    JSON.stringify({ services: { web } })
+  }' >compose.yaml`;
+}
+
 Deno.test("the folders of an application stay where they were", async (t) => {
   await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
   const [n1, n2] = cluster.agents;
@@ -81,9 +96,16 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     assert.equal(await run(n1, "cat conf/site conf/extra data/inner/rows"), "cloned\nedited\nedited\n");
   });
 
+  await step(t, "a rollback undoes the edits of one folder of a shared volume", async () => {
+    await run(n1, "echo own >data/site; hypercore rollback shop");
+    assert.equal(await run(n1, "cat conf/site conf/extra data/site"), "first\nedited\nown\n");
+    await run(n2, "hypercore up");
+  });
+
   await step(t, "a folder that is added to the file follows", async () => {
     for (const agent of [n1, n2]) await run(agent, "echo '      - ./later:/later' >>compose.yaml");
-    await run(n1, "hypercore up --yes; echo later >later/a");
+    const out = await run(n1, "mkdir later; touch later/a; hypercore up --yes; echo later >later/a");
+    assert.doesNotMatch(out, /changed after/);
     assert.equal(await inWeb("cat /later/a"), "later\n");
   });
 
@@ -114,5 +136,53 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     );
     await run(n2, "hypercore up --in-place --yes --overwrite conf");
     assert.equal(await run(n2, "cat conf/site conf/extra data/inner/rows"), "plain\nmine\nedited\n");
+  });
+
+  await step(t, "a rollback to a revision with a sent copy keeps the folder in place", async () => {
+    await run(
+      n2,
+      `${
+        project("wiki", "./conf:/conf:ro")
+      }; mkdir conf; echo sent >conf/a; hypercore up; VERSION=2 hypercore up --in-place --yes`,
+    );
+    assert.match(
+      await run(n2, "hypercore rollback wiki; echo live >../wiki/conf/a"),
+      /keeps its folder in place/,
+    );
+    assert.equal(await n2.ok("exec", "wiki/web", "sh", "-c", "echo $VERSION; cat /conf/a"), "1\nlive\n");
+  });
+
+  await step(t, "new folders begin at home, although other nodes have more room", async () => {
+    for (const [name, source] of [["near", "./absent"], ["far", "/srv/absent"]]) {
+      const out = await run(
+        n2,
+        `${project(name, `${source}:/data`)}; hypercore up --in-place --backup every=1h --yes`,
+      );
+      assert.match(out, /absent has the live files/);
+      assert.doesNotMatch(out, /waiting for the data/);
+    }
+  });
+
+  await step(t, "a rollout that outlasts ctrl-c still gets its folders in place", async () => {
+    await n2.terminal(
+      `${project("slow", "./data:/data")}; CHECK='test -e /data/go' hypercore up --in-place --yes`,
+      [
+        { after: /web\.1: running/, type: "\x03" },
+      ],
+    );
+    await n2.ok("exec", "slow/web", "touch", "/data/go");
+    await until("the path is live", async () => await run(n2, "ls ../slow/data || true") === "go\n");
+  });
+
+  await step(t, "an earlier reader is refused first, and shares the folder afterwards", async () => {
+    const [reader, owner] = [project("reader", "/srv/both:/data:ro"), project("owner", "/srv/both:/data")];
+    const convert = "hypercore up --backup every=1h --yes";
+    await run(n2, `mkdir /srv/both; touch /srv/both/a; ${reader}; hypercore up --yes`);
+    assert.match(await run(n2, `${owner}; ! ${convert}`), /deploy it again afterwards/);
+    await run(
+      n2,
+      `hypercore down reader; ${owner}; ${convert}; ${reader}; hypercore up --yes; echo new >/srv/both/a`,
+    );
+    assert.equal(await n2.ok("exec", "reader/web", "cat", "/data/a"), "new\n");
   });
 });

@@ -9,6 +9,7 @@ import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 
 const ALONE = ["up", "--from-docker", "--yes"], MOVE = [...ALONE, "--with", "proxy", "--with", "stats"];
+const FETCH = ["exec", "gate/gate", "wget", "-qO-", "my_blog-web-1:8080"];
 const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
 const SLOW_TO_STOP = `command: [sh, -c, "trap 'sleep 2; exit' TERM; sleep 1d & wait"]`;
 const EDGE = "networks: { edge: { external: true } }";
@@ -136,6 +137,24 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     assert.equal(status, 0);
   });
 
+  await t.step("an undone move keeps what was written in place, and lets no running proxy in", async () => {
+    const gate = await create("gate", {
+      "compose.yaml": `services: { gate: { ${BOX}, networks: [edge] } }\n${EDGE}`,
+    });
+    assert.equal((await gate.hypercore(["up", "--yes"])).code, 0);
+    const { signal, log } = await runUntil(blog, /^job\.1: running/m);
+    const early = await agent.cli(FETCH);
+    await agent.host.run("sh", "-c", `printf precious >${blog.dir}/uploads/photo`);
+    await signal("SIGKILL");
+    const output = await outcomeIn(log);
+    assert.match(output, /only the volume my-blog\.uploads has .*"photo"/);
+    assert.match(await agent.ok("volume", "export", "my-blog.uploads"), /precious/);
+    assert.match((await blog.hypercore(["up", "--yes"])).err, /its volumes here are outdated/);
+    await agent.ok("volume", "remove", "my-blog.uploads");
+    assert.deepEqual(await containers(), before, output);
+    assert.match(early.err, /can't connect/);
+  });
+
   await t.step("a hangup ends nothing, and Docker stays stopped once a client was served", async () => {
     const { child, signal, log } = await runUntil(blog, /^job\.1: running/m, { JOB: "sleep 3" });
     child.kill("SIGHUP");
@@ -149,6 +168,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   await t.step("the proxy and the reader see what the site writes", async () => {
     await agent.ok("exec", "my-blog/cron", "sh", "-c", "printf new >/uploads/index.html");
     await serves("new");
+    assert.equal(await agent.ok(...FETCH), "new");
     assert.equal(
       await agent.ok("exec", "stats/reader", "cat", "/relative/index.html", "/absolute/index.html"),
       "newnew",
@@ -201,5 +221,62 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     await signal("SIGKILL");
     await outcomeIn(log);
     assert.equal(await agent.ok("exec", "wiki/web", "cat", "/pages/index.html"), "page");
+  });
+
+  const HOSTED = `
+services:
+  hub: { ${BOX}, network_mode: host, volumes: ["./data:/data", "rows:/rows"], ${SLOW_TO_STOP} }
+  job: { image: test/box:1, command: "\${JOB:-true}", depends_on: [hub] }
+  last: { ${BOX}, depends_on: { job: { condition: service_completed_successfully } } }
+volumes: { rows: }`;
+  const hub = await create("hub", { "compose.yaml": HOSTED, "data/a": "old" });
+  const succeeds = async (project: DockerProject, ...args: string[]) => {
+    const { code, err } = await project.hypercore(args);
+    assert.equal(code, 0, err);
+    return err;
+  };
+
+  await t.step(
+    "with the host's network, a failed move keeps its volumes, and a killed one completes",
+    async () => {
+      await agent.ok("node", "allow", "host-network");
+      await hub.compose("up", "--detach");
+      const args = [...ALONE, "--no-in-place"],
+        { err } = await hub.hypercore(args, { env: { JOB: "/missing" } });
+      assert.match(err, /Docker runs .* again[^]*only the volume hub_rows has anything that clients wrote/);
+      for (const name of ["hub.data", "hub_rows"]) await agent.ok("volume", "remove", name);
+      const { signal, log } = await runUntil(hub, /^job\.1: running/m, { args, JOB: "sleep 3" });
+      await signal("SIGKILL");
+      assert.match(await outcomeIn(log), /the deployment has succeeded\n$/);
+    },
+  );
+
+  await t.step("folders that go in place after the move are kept from Docker too", async () => {
+    await succeeds(hub, "up", "--in-place", "--yes");
+    await assert.rejects(hub.compose("up", "--detach", "hub"));
+  });
+
+  await t.step("a way back that is killed leaves the application running, and can be repeated", async () => {
+    const args = ["down", "--to-docker"], { signal, log } = await runUntil(hub, /^stopping hub/m, { args });
+    await until("it stops", async () => /stopp/.test(await agent.ok("apps", "hub")));
+    await signal("SIGKILL");
+    await outcomeIn(log);
+    await agent.ok("exec", "hub/hub", "sh", "-c", "printf new | tee /data/a >/rows/a");
+    await (await runUntil(hub, /^the former/m, { args })).signal("SIGKILL");
+    await succeeds(hub, ...args);
+    await hub.compose("up", "--detach", "hub");
+    assert.equal(await docker.ok("exec", "hub-hub-1", "cat", "/data/a", "/rows/a"), "newnew");
+  });
+
+  await t.step("a global service takes this node's volumes to Docker", async () => {
+    const probe = await create("probe", {
+      "compose.yaml":
+        `services: { web: { ${BOX}, deploy: { mode: global }, volumes: ["rows:/rows"] } }\nvolumes: { rows: }`,
+    });
+    await succeeds(probe, "up", "--yes");
+    await agent.ok("exec", "probe/web", "sh", "-c", "printf row >/rows/a");
+    assert.match(await succeeds(probe, "down", "--to-docker"), /web wrote on other nodes stays there/);
+    await probe.compose("up", "--detach");
+    assert.equal(await docker.ok("exec", "probe-web-1", "cat", "/rows/a"), "row");
   });
 });

@@ -23,8 +23,11 @@ export interface NetworkMember {
   owner: string;
   /** Number of the replica within its service, from 1. */
   slot: number;
-  /** Whether the rollout has selected it for new connections, has not, or has removed its service. */
-  role: "selected" | "standby" | "removed";
+  /**
+   * Whether the rollout has selected it for new connections, has not, or has removed its service. One that is `withheld` gets only those
+   * of others that are moving in, because a proxy would bring clients whose writes an undone move loses.
+   */
+  role: "selected" | "standby" | "removed" | "withheld";
   /** Milliseconds since the epoch. */
   createdAtMs: number;
   /** Highest rank first. Stored as `copies` for the next agent, so the name must stay. */
@@ -106,6 +109,7 @@ export class NetworkPlan {
 
   #roleOf(member: PlannedMember): NetworkMember["role"] {
     if (this.#serving.hasEnded(member.application, member)) return "removed";
+    if (this.#serving.isWithheld(member.application)) return "withheld";
     return this.#serving.has(member.application, member.id) ? "selected" : "standby";
   }
 

@@ -154,6 +154,7 @@ export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: Se
 interface Selection {
   /** Whether no replica receives requests yet; see `AppRollout.is_withheld`. */
   isWithheld: boolean;
+  opensWith: string;
   ids: ReadonlySet<string>;
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
@@ -175,6 +176,7 @@ export class Serving {
     const { serving, servingServices } = revision;
     const after = {
       isWithheld: (revision.isWithheld === true && serving === "") || Boolean(revision.opensWith),
+      opensWith: revision.opensWith ?? "",
       ids: receiverIds(revision),
       services: new Set(servingServices),
       revision: numberOf(serving),
@@ -183,6 +185,12 @@ export class Serving {
     return before === undefined || before.revision !== after.revision ||
       before.isWithheld !== after.isWithheld ||
       before.ids.symmetricDifference(after.ids).size > 0;
+  }
+
+  /** Reports whether an application is moving in, and that can still be undone. */
+  isWithheld(application: string): boolean {
+    const { isWithheld = false, opensWith = "" } = this.#selections.get(application) ?? {};
+    return isWithheld && !this.#selections.get(opensWith)?.revision;
   }
 
   /**

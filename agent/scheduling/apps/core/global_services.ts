@@ -53,7 +53,7 @@ export function nodesFor(
 }
 
 /** Returns a global service as it runs on a node: bound to it, with volumes of its own, and with folders that tie no other service. */
-export function onNode(service: Service, { id }: ReplicaNode): Service {
+export function onNode(service: Service, { id }: Pick<ReplicaNode, "id">): Service {
   const template = service.template!;
   const own = (volume: string) => volume + nodeSuffix(id);
   const mounts = template.mounts.map((mount) => {

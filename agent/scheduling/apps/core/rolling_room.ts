@@ -79,7 +79,11 @@ export function planAtSources(
     return nodeIds.length > 0 ? { ...replica, nodeIds } : replica;
   });
   const plan = planRollingRoom(near, cluster);
-  return "problem" in plan ? undefined : plan;
+  if ("problem" in plan) return undefined;
+  // A volume that begins empty does not exist yet, so nothing else leads its replica there.
+  const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
+  for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;
+  return plan;
 }
 
 /** Gives each replica of a rolled service the room of one that has stopped before it, and packs what it needs beyond that. */

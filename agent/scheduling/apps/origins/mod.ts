@@ -197,7 +197,9 @@ export class DataGuard {
         isInPart(each.mount, claim) && !isSwitched(each, sources)
       );
       if (claim.depth < 0 || open.length === 0) {
-        warnings.add(`${text}, and will not see what is written to the volume ${claim.volume}`);
+        warnings.add(
+          `${text}, and will not see what is written to the volume ${claim.volume}, unless that path is in place`,
+        );
         continue;
       }
       const remedy = isOwn
@@ -210,7 +212,11 @@ export class DataGuard {
         "precondition",
         `${text}, and would not have the same files as the volume ${claim.volume}; ${remedy}, or add ${
           flagsFor(open, "switch")
-        } to let them differ`,
+        } to let them differ${
+          isOwn
+            ? ""
+            : "; to share a folder in place, remove that workload now, and deploy it again afterwards"
+        }`,
       );
     }
     const paths = added.filter(({ kind }) => kind === "project").flatMap(({ locations }) =>

@@ -90,8 +90,8 @@ export function outdatedProblem(folders: AppFolders | undefined): string | undef
   const names = Object.keys(folders?.outdated ?? {}).sort();
   if (names.length === 0) return undefined;
   const commands = names.map((name) => `hypercore volume remove ${name}`).join("; ");
-  return 'its data has left with "down --to-docker", so its volumes here are outdated; once that command has succeeded, ' +
-    `delete them with "${commands}", and deploy again, with --from-docker if Docker runs it`;
+  return 'it has returned to Docker, so its volumes here are outdated; repeat "down --to-docker" if that was interrupted, ' +
+    `or else delete them with "${commands}", and deploy again, with --from-docker if Docker runs it`;
 }
 
 /** Throws `precondition` if a service would start on a copy that an interrupted or concurrent deployment has begun. */

@@ -4,12 +4,16 @@
  * names that Compose needs to replace them.
  */
 
+import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { FolderInPlace } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
+import type { DeployTask } from "../deployment.ts";
 import type { Changes } from "../journal/changes.ts";
-import { DockerEngine } from "./engine.ts";
-import { labelOf, nameOf } from "./project.ts";
+import { type DockerContainer, DockerEngine } from "./engine.ts";
+import { labelOf, nameOf, writtenPaths } from "./project.ts";
 
 /** Docker's error shows this name. */
 const NETWORK = "moved-to-hypercore";
@@ -18,7 +22,7 @@ const SUFFIX = "-moved";
 const LABEL = "hypercore.moved";
 
 /** Blocks the containers that write to folders in place, once the move has succeeded. Can be repeated, and reports what it cannot do. */
-export async function raiseBarriers({ places }: Changes, io: Io): Promise<void> {
+export async function raiseBarriers({ places }: Pick<Changes, "places">, io: Io): Promise<void> {
   for (const { application, writers } of places) {
     for (const { id, name } of writers) {
       await block(id, { name, application, engine: DockerEngine.find(io)! }).catch((error) =>
@@ -28,6 +32,32 @@ export async function raiseBarriers({ places }: Changes, io: Io): Promise<void> 
       );
     }
   }
+}
+
+/** Returns the task that blocks the stopped containers of a project whose folders go in place only after its move. */
+export function planLateBarrier(
+  folders: readonly FolderInPlace[],
+  { engine, io }: { engine: DockerEngine; io: Io },
+): DeployTask {
+  const [{ application }] = folders, paths = folders.map(({ path }) => path);
+  return {
+    async rolledOut() {
+      const { containers } = await engine.state().catch(() => ({ containers: [] })); // Docker may be disabled by now
+      const stopped = ofProject(application, containers).filter((each) =>
+        !each.State.Running && !nameOf(each).endsWith(SUFFIX)
+      );
+      await raiseBarriers({ places: [{ application, paths, writers: writersOf(paths, stopped) }] }, io);
+    },
+  };
+}
+
+/** Returns those containers that can write at, in or around these real paths. */
+export function writersOf(
+  paths: readonly string[],
+  containers: readonly DockerContainer[],
+): { id: string; name: string }[] {
+  return containers.filter((each) => commonFolder(writtenPaths([each]).map(realPath), paths))
+    .map((each) => ({ id: each.Id, name: nameOf(each) }));
 }
 
 async function block(
@@ -71,11 +101,7 @@ export async function liftBarrier(application: string, engine: DockerEngine): Pr
   const { containers } = await engine.state();
   const placeholders = containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
   if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
-  for (
-    const container of containers.filter((each) =>
-      normalizedName(labelOf(each, "project") ?? "") === application
-    )
-  ) {
+  for (const container of ofProject(application, containers)) {
     const { Id, NetworkSettings } = container, name = nameOf(container);
     if (name.endsWith(SUFFIX)) await engine.change(["rename", Id, name.slice(0, -SUFFIX.length)]);
     if (NetworkSettings?.Networks?.[NETWORK]) {
@@ -83,4 +109,8 @@ export async function liftBarrier(application: string, engine: DockerEngine): Pr
     }
   }
   return placeholders.map(nameOf);
+}
+
+function ofProject(application: string, containers: readonly DockerContainer[]): DockerContainer[] {
+  return containers.filter((each) => normalizedName(labelOf(each, "project") ?? "") === application);
 }

@@ -12,7 +12,7 @@ import type { DockerContainer } from "./engine.ts";
 import type { JointMove } from "./survey.ts";
 import { takeImage } from "./images.ts";
 import { moveProblem } from "./choices.ts";
-import type { MovePlan } from "./plan.ts";
+import { exposedServices, type MovePlan } from "./plan.ts";
 import { knownFolders } from "../node_folders/known_folders.ts";
 import { mountedVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf, without } from "./project.ts";
@@ -74,14 +74,18 @@ export class DockerMove {
     await this.#deployment.journal.add("takeOvers", {
       application: application.name,
       volumes: { names: added, slots },
+      filledAtMs: Date.now(),
+      isExposed: exposedServices(this.#plan).length > 0,
     });
   }
 
   /** Takes the first backup if that is all that protects the data. */
   async finish(): Promise<void> {
+    const stale = this.#plan.copies.length > 0
+      ? ", and its volumes are no longer written; change the backup jobs that read them, and"
+      : ";";
     await this.#say(
-      `warning: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
-        "change the backup jobs that read them, and disable whatever starts it with docker compose",
+      `warning: Docker's project ${this.#plan.project.name} stays stopped${stale} disable whatever starts it with docker compose`,
     );
     const deployment = this.#deployment,
       wanted = await protectionOf(deployment.project.application, deployment);

@@ -10,8 +10,9 @@ import type { FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask, Planned } from "../deployment.ts";
+import { writersOf } from "./barrier.ts";
 import { tiesOf } from "./neighbors.ts";
-import { type DockerProject, nameOf, writtenPaths } from "./project.ts";
+import type { DockerProject } from "./project.ts";
 
 /** A planned deployment, and the project of Docker that it replaces. */
 export interface PlannedMove extends Planned {
@@ -43,8 +44,7 @@ export function copiedPaths({ project: { application, keptFiles } }: Planned): s
 /** Returns the task that notes a project's folders in place in the journal, with its containers that write to any of `all`. */
 export function planPlaceRecord(move: PlannedMove, all: readonly PlannedMove[]): DeployTask {
   const { project, replaced, journal } = move, live = all.flatMap(placesOf).map(({ path }) => path);
-  const writers = replaced.containers.filter((each) => commonFolder(writtenPaths([each]).map(realPath), live))
-    .map((each) => ({ id: each.Id, name: nameOf(each) }));
+  const writers = writersOf(live, replaced.containers);
   const paths = placesOf(move).map(({ path }) => path);
   return { record: () => journal.add("places", { application: project.application.name, paths, writers }) };
 }

@@ -1,7 +1,7 @@
 /** The plan of a move from Docker, and how it is shown. */
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
-import { formatBytes, printable } from "../../../output/mod.ts";
+import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { CopiedPart } from "../deployment.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
@@ -39,7 +39,7 @@ export function planText(plan: MovePlan): string {
     running = runningNames(plan),
     hostnames = Object.values(hostnamesOf(plan));
   const place = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
-  return linesOf([
+  return formatLines([
     ...running.length > 0 ? [`! stops Docker's project ${project.name}${place} (${running.join(", ")})`] : [],
     ...copies.map(({ source: { Name }, alias, sizeBytes }) =>
       `! copies Docker's volume ${shortName(Name)}${Name === alias ? "" : ` to ${alias}`} (${
@@ -47,8 +47,16 @@ export function planText(plan: MovePlan): string {
       })`
     ),
     ...images.map(imageLine),
+    ...exposedServices(plan).map((name) =>
+      `! clients reach ${name} on the node's network at once; if the move then fails, Docker serves without what they wrote, which stays in the cluster`
+    ),
     ...hostnames.length > 0 ? [`= keeps Docker's host names (${hostnames.join(", ")})`] : [],
   ]);
+}
+
+/** Returns the names of the services whose ports cannot be kept closed until the move has succeeded. */
+export function exposedServices({ application }: MovePlan): string[] {
+  return application.services.flatMap(({ name, template }) => template!.networkMode === "host" ? name : []);
 }
 
 function imageLine({ imageRef, image, services, version, isBuilt }: TakenImage): string {
@@ -79,7 +87,7 @@ export function planWarnings(plan: MovePlan): string {
       !copies.some(({ volume }) => volume === source)
     )
   );
-  return linesOf([
+  return formatLines([
     ...kept.map(({ volume }) => `the external volume ${volume} is here already, so Docker's is not copied`),
     ...volumesLeft(plan, [...copies, ...kept]).map((name) =>
       `Docker's volume ${shortName(name)} is not copied, because no service here mounts it`
@@ -113,8 +121,4 @@ function runningNames({ project }: MovePlan): string[] {
 /** Shortens the name of an anonymous volume, as Docker does with ids. */
 export function shortName(name: string): string {
   return name.replace(/^([0-9a-f]{12})[0-9a-f]{52}$/, "$1…");
-}
-
-function linesOf(lines: readonly string[]): string {
-  return lines.map((line) => `${printable(line, Infinity)}\n`).join("");
 }

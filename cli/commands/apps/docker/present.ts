@@ -20,14 +20,17 @@ export function presentVolumes(
   return selectedVolumes(mountedVolumes(application), api);
 }
 
+/** With `nodeId`, the slot of a global service is that on this node. */
 export function mountedVolumes(
   { name: application, services }: Pick<Application, "name" | "services">,
+  nodeId?: string,
 ): VolumeSelection {
   const names = services.flatMap(({ template }) => requestedVolumes(template!));
   const slots = services.flatMap((service) =>
     Array.from(
       { length: replicaCount(service) || 1 },
-      (_, at) => slotId({ application, service: service.name, slot: at + 1 }),
+      (_, at) =>
+        slotId({ application, service: service.name, slot: service.isGlobal && nodeId ? nodeId : at + 1 }),
     )
   );
   return { names, slots };

@@ -7,7 +7,8 @@ import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
-import type { Changes, Journal } from "../journal/changes.ts";
+import { pathsText } from "../folders/send_edits.ts";
+import type { BegunTakeOver, Changes, Journal } from "../journal/changes.ts";
 import { raiseBarriers } from "./barrier.ts";
 import { restoreProject } from "./containers.ts";
 import { DockerEngine } from "./engine.ts";
@@ -34,8 +35,12 @@ export async function returnToDocker(
     await raiseBarriers(changes, undoing.io);
     return false;
   }
-  for (const { application, paths } of changes.places) {
-    if (paths.length > 0) await new RootAccess(undoing.options.dataDir, application).putOriginalsBack(paths);
+  for (const { application, paths } of changes.places.filter(({ paths }) => paths.length > 0)) {
+    const root = new RootAccess(undoing.options.dataDir, application);
+    const takeOver = changes.takeOvers.find((each) => each.application === application);
+    if (takeOver !== undefined) takeOver.covered ??= (await root.places()).filter(({ isPlaced }) => isPlaced);
+    await journal.save().catch(() => {}); // a full disk must not keep Docker stopped
+    await root.putOriginalsBack(paths);
   }
   await startProjects(changes, undoing);
   await deleteCopies(changes, undoing);
@@ -44,7 +49,7 @@ export async function returnToDocker(
 
 /** Removes an application if it exists. Returns false if the agent refuses that, because it has served. */
 async function discard(
-  takeOver: Changes["takeOvers"][number],
+  takeOver: BegunTakeOver,
   { api, journal }: Undoing & { journal: Pick<Journal, "save"> },
 ): Promise<boolean> {
   const { application } = takeOver, action = `Cannot remove "${application}"`;
@@ -86,24 +91,50 @@ async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Pro
 }
 
 /** Reports what it cannot delete. The copies for an application that was never stored are incomplete, and the agent deletes those. */
-async function deleteCopies({ places, takeOvers, images }: Changes, { api, io }: Undoing): Promise<void> {
-  const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
+async function deleteCopies({ places, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
+  const { api, io } = undoing, warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
   for (const { application } of places.filter(({ paths }) => paths.length > 0)) {
     await api.client(PlaceService).settle({ application }).catch(
       api.failure(`Cannot release the folders of "${application}"`),
     ).catch(warn);
   }
-  for (const { volumes } of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
-    const present = await selectedVolumes(volumes, api).catch(api.failure("Cannot list the volumes")).catch(
-      warn,
-    );
-    for (const { name } of present ?? []) {
-      await api.client(VolumeService).remove({ name }, { timeoutMs: 0 })
-        .catch(api.failure(`Cannot remove volume "${name}"`)).catch(warn);
-    }
+  const isExposed = takeOvers.some((each) => each.isExposed && each.isDiscarded);
+  for (const each of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
+    await deleteVolumes({ ...each, isExposed }, undoing).catch(warn);
   }
   for (const imageRef of new Set(images)) {
     await api.client(ImageService).removeImage({ imageRef })
       .catch(api.failure(`Cannot remove image "${imageRef}"`)).catch(warn);
+  }
+}
+
+/** Keeps those volumes, as outdated ones, to which a client or a program of the machine may have written. */
+async function deleteVolumes(takeOver: BegunTakeOver, { options, api, io }: Undoing): Promise<void> {
+  const { application, isExposed, covered = [], filledAtMs } = takeOver;
+  const fail = api.failure(`Cannot remove the volumes of "${application}"`);
+  const names = (await selectedVolumes(takeOver.volumes, api).catch(fail)).map(({ name }) => name);
+  const root = new RootAccess(options.dataDir, application);
+  const kept = new Map(isExposed ? names.map((name) => [name, "anything that clients wrote"]) : []);
+  for (const folder of covered.filter(({ volume }) => names.includes(volume))) {
+    const files = await root.changedFiles(folder, filledAtMs).catch(() => undefined);
+    if (files?.length === 0) continue;
+    const text = `what was written to ${folder.path}${files ? ` (such as ${pathsText(files)})` : ""}`;
+    kept.set(folder.volume, [kept.get(folder.volume) ?? [], text].flat().join(" and "));
+  }
+  await io.err(
+    formatLines(
+      Array.from(
+        kept,
+        ([name, text]) =>
+          `warning: only the volume ${name} has ${text} during the move; "hypercore volume export ${name}" fetches it, ` +
+          `and "hypercore volume remove ${name}" deletes it, which the next attempt needs`,
+      ),
+    ),
+  );
+  for (const name of names.filter((each) => !kept.has(each))) {
+    await api.client(VolumeService).remove({ name }, { timeoutMs: 0 }).catch(fail);
+  }
+  if (kept.size > 0) {
+    await api.client(AppService).markOutdated({ application, volumes: [...kept.keys()] }).catch(fail);
   }
 }

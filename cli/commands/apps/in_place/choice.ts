@@ -16,6 +16,8 @@ const MACHINE_FOLDER = /^\/(etc|usr|var\/(?!www\b)[^/]+)(\/|$)|\/\./;
 
 /** The folders that go in place, and those that cannot. */
 export interface Choice {
+  /** Name of this node; may be empty if nothing is chosen. */
+  node: string;
   chosen: Candidate[];
   declined: { path: string; obstacle: string }[];
 }
@@ -34,7 +36,7 @@ type Planning = Surveyor & {
  */
 export async function chooseFolders(planning: Planning): Promise<Choice> {
   const { project, known, options, root, binds, conversions, excluded, action } = planning;
-  const choice: Choice = { chosen: [], declined: [] };
+  const choice: Choice = { node: "", chosen: [], declined: [] };
   if (options.inPlace && root === undefined) {
     throw new UsageError(
       `${action}: --in-place mounts folders of a node; run it as root on that node, without --api, --context and --token`,
@@ -51,7 +53,7 @@ export async function chooseFolders(planning: Planning): Promise<Choice> {
     (takesAll || isOfProject) && mounts.some((each) => isDeployed(each, planning))
   );
   if (candidates.length === 0) return choice;
-  const { node, nodeId } = (await survey([], planning)).nodes.find(({ isCalled }) => isCalled)!;
+  const { node, nodeId } = (await survey([], planning)).called;
   if (!options.inPlace && (known.home?.nodeId ?? nodeId) !== nodeId) return choice;
   const apart = [...excluded, ...(known.folders?.volumes ?? []).map(({ path }) => path)];
   for (const each of candidates) {
@@ -60,7 +62,7 @@ export async function chooseFolders(planning: Planning): Promise<Choice> {
     if (obstacle === undefined) choice.chosen.push(each);
     else if (takesAll) choice.declined.push({ path: each.path, obstacle });
   }
-  return choice;
+  return { ...choice, node };
 }
 
 /** Throws if the project's folders are in place for another cluster. They are not sent, so this one would start without them. */
@@ -80,7 +82,7 @@ async function smallFolders(planning: Planning): Promise<string[]> {
   const paths = [...new Set(sendableBinds(planning).map(({ path }) => path))]
     .filter((path) => !enteredFolder(path, project.inPlace));
   if (paths.length === 0) return [];
-  const { facts, users } = (await survey(paths, planning)).nodes.find(({ isCalled }) => isCalled)!;
+  const { facts, users } = (await survey(paths, planning)).called;
   const { isSmallFolder } = await import("../../../compose/service/folder_archive.ts");
   return paths.filter((path) =>
     facts.get(path)!.kind === "folder" && !MACHINE_FOLDER.test(facts.get(path)!.realPath) &&

@@ -1,4 +1,6 @@
+import { existsSync } from "node:fs";
 import { PlainCopy } from "../../../../agent/node/root_access.ts";
+import { originalText } from "../../../../agent/spec/home_text.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { enteredFolder } from "../../../compose/in_place.ts";
@@ -65,6 +67,9 @@ export async function planEnding({ project, known, root, api, action, io }: Surv
       }
       for (const { path } of ends) await root.endPlace(path).catch(fail);
       await api.client(PlaceService).settle({ application }, interrupt.callOptions).catch(fail);
+      await io.err(
+        formatLines(ends.filter(({ original = "" }) => existsSync(original)).flatMap(originalText)),
+      );
     },
   }];
 }

@@ -5,10 +5,12 @@
 
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { lateChangesText } from "../../../../agent/spec/home_text.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { connectApi } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import type { ComposeApplication, FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
@@ -16,7 +18,9 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
+import { planLateBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
+import { knownFolders } from "../node_folders/known_folders.ts";
 import { rootAccess, type Surveyor } from "../node_folders/survey.ts";
 import type { Paragraph } from "../question.ts";
 import { type Candidate, presentPart } from "./candidates.ts";
@@ -33,15 +37,18 @@ type Plan = Choice & { older: readonly Candidate[] };
 
 /** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. Throws if edits would be lost. */
 export async function planInPlace(choice: Choice, { root, ...deployment }: Surveyor): Promise<DeployTask[]> {
-  const { project, options } = deployment, { chosen, declined } = choice;
+  const { project, options, io } = deployment, { chosen, declined } = choice;
   if (options.inPlace === false) return await planEnding({ ...deployment, root });
   if (root === undefined || (chosen.length + declined.length === 0 && !options.inPlace)) return [];
   for (const local of project.application.sources!.localMounts) {
     local.isInPlace = chosen.some(({ realPath }) => realPath === local.location!.path);
+    if (local.isInPlace) local.location!.node = choice.node;
   }
   const older = await withData(chosen, deployment);
   for (const { path } of older) await requireSendableEdits(path, deployment);
-  return [new Placing({ ...choice, older }, { ...deployment, root })];
+  const placing = new Placing({ ...choice, older }, { ...deployment, root });
+  const engine = options.fromDocker || chosen.length === 0 ? undefined : DockerEngine.find(io);
+  return [...engine ? [planLateBarrier(placing.inPlace, { engine, io })] : [], placing];
 }
 
 /** Reads a project. If an interrupted command has left folders for the agent to cover, lets it do that, and reads the project again. */
@@ -61,6 +68,22 @@ export async function readSettled(
   return await read();
 }
 
+/** Returns a handler that adds the way out to the error of a build whose context has a folder that is away. */
+export function buildFailure({ project, known }: Deployment): (error: Error) => never {
+  const away = known.home?.folders.find(({ folder, absence }) =>
+    absence !== "" && project.inPlace.some(({ path }) => path === folder!.path) &&
+    project.builds.some((each) => isWithin(folder!.path, each.arguments.at(-1)!))
+  );
+  return (error) => {
+    if (away) {
+      error.message += `; no build can read ${
+        printable(away.folder!.path)
+      } while its files are away, and --no-build keeps the present images`;
+    }
+    throw error;
+  };
+}
+
 /** Returns the folders whose volumes an earlier deployment has filled. */
 async function withData(folders: readonly Candidate[], deployment: Deployment): Promise<Candidate[]> {
   const { api, action } = deployment;
@@ -77,6 +100,7 @@ class Placing implements DeployTask {
   readonly #chosen: readonly Candidate[];
   readonly #older: readonly Candidate[];
   readonly #deployment: Deployment & { root: RootAccess };
+  readonly #begunAtMs = Date.now();
   #withdraw: (() => Promise<void>) | undefined;
 
   constructor(choice: Plan, deployment: Deployment & { root: RootAccess }) {
@@ -92,14 +116,14 @@ class Placing implements DeployTask {
   /** Stores the consent for new volumes, so that the agent covers their folders even if this command dies. */
   async accept(): Promise<void> {
     const fresh = this.#chosen.filter((each) => !this.#older.includes(each));
-    if (fresh.length > 0) this.#withdraw = await this.#deployment.root.allowInPlace(fresh.map(folderOf));
+    if (fresh.length > 0) this.#withdraw = await this.#deployment.root.allowInPlace(this.#foldersOf(fresh));
   }
 
   /** Stores it for the volumes that served before. The agent covers those at once, which had to wait until their edits were sent. */
   async rolledOut(): Promise<void> {
     const { root, options, io } = this.#deployment;
     this.#withdraw = undefined;
-    await root.allowInPlace(this.#chosen.map(folderOf), { isAsked: options.inPlace });
+    await root.allowInPlace(this.#foldersOf(this.#chosen), { isAsked: options.inPlace });
     const places = await this.#settle();
     await io.err(formatLines(reportOf(places)));
     if (places.length === 0 && options.inPlace) {
@@ -128,8 +152,28 @@ class Placing implements DeployTask {
     await io.err(formatLines(changed.map((each) => `warning: ${lateChangesText(each)}`)));
   }
 
+  /** Keeps the consent if the services get the volumes all the same, as after ctrl-c: the originals would be left as stale ones. */
   async undo(): Promise<void> {
-    await this.#withdraw?.();
+    if (this.#withdraw === undefined || await this.#mayBeUsed().catch(() => true)) return;
+    await this.#withdraw();
+  }
+
+  async #mayBeUsed(): Promise<boolean> {
+    const { project, api } = this.#deployment, state = await findApplication(api, project.application.name);
+    if (state === undefined) return false;
+    const { volumes = [], parts = [] } = (await knownFolders(project, this.#deployment)).folders ?? {};
+    const kept = (state.status === "rolling out" ? parts : volumes).map(({ volume }) => volume);
+    return this.#chosen.some((each) =>
+      !this.#older.includes(each) && kept.includes(presentPart(each)!.volume)
+    );
+  }
+
+  #foldersOf(candidates: readonly Candidate[]) {
+    return candidates.map((each) => ({
+      path: each.realPath,
+      ...presentPart(each)!,
+      sentAtMs: each.isOfProject ? this.#begunAtMs : undefined,
+    }));
   }
 
   /** Returns the places that this command has asked for, once none is on its way here. */
@@ -166,10 +210,6 @@ function reportOf(places: readonly PlaceStatus[]): string[] {
   });
   const warnings = new Set(places.flatMap(({ warning }) => warning.split("\n").filter(Boolean)));
   return [...states, ...Array.from(warnings, (text) => `warning: ${text}`)];
-}
-
-function folderOf(candidate: Candidate) {
-  return { path: candidate.realPath, ...presentPart(candidate)! };
 }
 
 function paragraphOf({ chosen, declined, older }: Plan, { project, io }: Deployment): Paragraph {

@@ -1,4 +1,5 @@
 import type { JsonValue } from "@bufbuild/protobuf";
+import type { PlacedFolder } from "../../../../agent/node/root_access.ts";
 
 /** Where a deployment notes what must be undone even if its command dies. */
 export interface Journal {
@@ -15,13 +16,26 @@ export interface Changes {
   copies: JsonValue[];
   /** Names of the images that it has brought from Docker. */
   images: string[];
-  /** The folders that a move from Docker puts in place, and the containers of that project that write to such folders. */
+  /** For each project of Docker, the folders that its move puts in place, and its containers that write to such folders. */
   places: { application: string; paths: string[]; writers: { id: string; name: string }[] }[];
   stoppedServices: { application: string; services: string[] }[];
   /** In the order in which they stop. */
   stoppedProjects: StoppedProject[];
-  /** Applications that replace those projects, in the order of their rollouts. `isDiscarded` is set once one can no longer serve. */
-  takeOvers: { application: string; volumes: VolumeSelection; isDiscarded?: boolean }[];
+  /** Applications that replace those projects, in the order of their rollouts. */
+  takeOvers: BegunTakeOver[];
+}
+
+export interface BegunTakeOver {
+  application: string;
+  volumes: VolumeSelection;
+  /** When its volumes were complete, milliseconds since the epoch. */
+  filledAtMs: number;
+  /** Whether a service has the node's network, where nothing keeps clients from it. */
+  isExposed: boolean;
+  /** Set once it can no longer serve. */
+  isDiscarded?: boolean;
+  /** Its folders that were in place when the undoing began. */
+  covered?: PlacedFolder[];
 }
 
 /** How a project of Docker ran before it was stopped. */

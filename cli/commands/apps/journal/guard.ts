@@ -4,10 +4,12 @@ import { fromJson } from "@bufbuild/protobuf";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CopyRequestSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
-import { connectApi } from "../../../client/mod.ts";
+import { type Api, connectApi } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
+import type { Changes } from "./changes.ts";
 import { lockLog, readJournal, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
 import { undoChanges } from "./undo.ts";
@@ -62,6 +64,7 @@ async function settle(path: string, io: Io): Promise<void> {
 async function undoStored(journal: StoredJournal, { path, io }: { path: string; io: Io }): Promise<void> {
   const { options, changes } = journal, api = connectApi(options, io);
   const save = () => io.writePrivateFile(`${path}.json`, JSON.stringify(journal));
+  if (await mayComplete(changes, api)) return;
   const outcome = await undoChanges({ changes, save }, { options, api, io });
   if (outcome === "rolling out") return;
   for (const request of changes.copies) {
@@ -71,4 +74,10 @@ async function undoStored(journal: StoredJournal, { path, io }: { path: string; 
   }
   await io.err(outcome === "serving" ? "the deployment has succeeded\n" : "the deployment was interrupted\n");
   await Deno.remove(`${path}.json`);
+}
+
+/** Reports whether the last rollout of a move is under way, and clients can reach it already. It is undone only if it fails. */
+async function mayComplete({ takeOvers, places }: Changes, api: Api): Promise<boolean> {
+  if (takeOvers.length < places.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;
+  return (await findApplication(api, takeOvers.at(-1)!.application))?.status === "rolling out";
 }

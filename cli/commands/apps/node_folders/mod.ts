@@ -70,7 +70,8 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
     excluded: [...excluded, ...sharing.map(({ path }) => path)],
   };
   const { conversions, choice } = await planVolumes(mounted, deployment);
-  const added = placesOf(conversions, before.volumes);
+  const inPlace = choice.chosen.map(({ path }) => path);
+  const added = placesOf(conversions, { before: before.volumes, inPlace });
   useVolumes(project, [
     ...before.volumes.filter(({ path }) => !added.some((each) => each.path === path)),
     ...added,
@@ -104,7 +105,7 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
       converted,
       sent,
       staying: staying.filter(({ path }) => !isShared(path)),
-      inPlace: choice.chosen.map(({ path }) => path),
+      inPlace,
     }),
     ...planSharing(sharing),
     ...await planInPlace(choice, deployment),
@@ -151,11 +152,12 @@ function planFirstBackup(
 /** Returns the entries that conversions add to those that the application has. */
 function placesOf(
   conversions: readonly Conversion[],
-  before: readonly Placed[],
+  { before, inPlace }: { before: readonly Placed[]; inPlace: readonly string[] },
 ): (Placed & { node: string })[] {
-  return conversions.flatMap((each) =>
-    each.places.map((place) => ({ ...place, node: place.volume && hasSource(each) ? each.source.node : "" }))
-  ).filter(({ path, volume }) => volume !== "" || !before.some((each) => each.path === path));
+  return conversions.flatMap((each) => {
+    const node = hasSource(each) || inPlace.includes(each.path) ? each.source.node : "";
+    return each.places.map((place) => ({ ...place, node: place.volume && node }));
+  }).filter(({ path, volume }) => volume !== "" || !before.some((each) => each.path === path));
 }
 
 /** Returns the folders of nodes that become volumes now, and the folders that go in place. `binds` are those of the Compose file. */

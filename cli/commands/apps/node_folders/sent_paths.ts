@@ -80,8 +80,7 @@ async function readOwnPaths(
 ): Promise<{ sent: Sent[]; stay: string[] }> {
   const { project, root, known, api, action, io } = deployment, sent: Sent[] = [], stay: string[] = [];
   if (root === undefined || paths.size === 0) return { sent, stay };
-  const { nodes, missing } = await survey([...paths.keys()], deployment);
-  const called = nodes.find(({ isCalled }) => isCalled)!;
+  const { nodes, called, missing } = await survey([...paths.keys()], deployment);
   const members = [...nodes.map(({ node }) => node), ...Object.keys(missing)];
   const { smallContent } = await import("./small_content.ts");
   using interrupt = untilInterrupted(io);

@@ -30,7 +30,7 @@ export function rootAccess(
 export async function survey(
   paths: readonly string[],
   { project, api, action, root }: Surveyor,
-): Promise<Pick<Situation, "nodes" | "missing">> {
+): Promise<Pick<Situation, "nodes" | "missing"> & { called: NodeView }> {
   const sources = paths.map((path) => ({ path }));
   const answer = await api.client(NodeFolderService).survey({
     sources,
@@ -54,7 +54,7 @@ export async function survey(
     using local = root.sources(await entriesToRead(refused, root));
     for (const path of refused) called.facts.set(path, await local.inspect(path));
   }
-  return { nodes, missing: answer.missing };
+  return { nodes, called, missing: answer.missing };
 }
 
 /** Sets the sizes of the conversions' sources. */

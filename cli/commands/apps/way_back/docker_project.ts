@@ -47,7 +47,10 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
     for (const [at, container] of containersOf(service, project).entries()) {
       for (const [target, { Name, Mountpoint, Driver, Options }] of volumesOf(container, docker)) {
         const volume = service.template!.mounts.find((each) => each.target === target)?.source ??
-          slotVolumeName(slotId({ application, service: service.name, slot: at + 1 }), target);
+          slotVolumeName(
+            slotId({ application, service: service.name, slot: service.isGlobal ? leaving.nodeId : at + 1 }),
+            target,
+          );
         if (!names.includes(volume) || Options?.type === "tmpfs") continue;
         if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
           throw new Error(`Docker's volume ${Name} is no plain folder; remove it from Docker`);

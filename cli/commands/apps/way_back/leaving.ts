@@ -5,8 +5,9 @@ import type { Deployment } from "../deployment.ts";
 /** One run of `down --to-docker`. */
 export interface Leaving extends Pick<Deployment, "project" | "known" | "options" | "action" | "api" | "io"> {
   root: RootAccess;
-  /** Name of this node. */
+  /** Name and id of this node. */
   node: string;
+  nodeId: string;
   /** Those that the project mounts. */
   volumes: readonly Volume[];
 }

@@ -6,6 +6,8 @@
 
 import { ConnectError } from "@connectrpc/connect";
 import { type Destination, PlainCopy } from "../../../../agent/node/root_access.ts";
+import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
+import { originalText } from "../../../../agent/spec/home_text.ts";
 import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { isSamePart, partName } from "../../../../agent/spec/volume_parts.ts";
@@ -74,21 +76,26 @@ export async function toDocker(
 
 /** Finds the volumes and folders, and asks if need be. Changes nothing. */
 async function plan(
-  command: Omit<Leaving, "known" | "node" | "volumes">,
+  command: Omit<Leaving, "known" | "node" | "nodeId" | "volumes">,
 ): Promise<{ leaving: Leaving; folders: Destination[] }> {
   const { project, project: { application }, root, api } = command, binds = bindsOf(application.services);
   const known = await knownFolders(project, command),
-    { nodeName: node } = await api.client(NodeService).info({});
+    { nodeName: node, nodeId } = await api.client(NodeService).info({});
   if (known.home !== undefined && !known.home.isLost && known.home.node !== node) {
     throw new Error(`its folders are in place on ${known.home.node}; run this command there`);
   }
   useKnownFolders(project, { ...command, known });
-  const { names, slots } = mountedVolumes(application),
+  // Docker runs one replica of a global service, which gets the data of this node's.
+  application.services = application.services.map((each) =>
+    each.isGlobal ? onNode(each, { id: nodeId }) : each
+  );
+  const { names, slots } = mountedVolumes(application, nodeId),
     placed = (await root.places()).map(({ volume }) => volume);
   const leaving = {
     ...command,
     known,
     node,
+    nodeId,
     volumes: await selectedVolumes({ names: [...names, ...placed], slots }, api),
   };
   await requireWholeProject(leaving);
@@ -169,7 +176,6 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
     await undo(copies, writing);
     throw error;
   }
-  await journal.end("succeeded");
   try {
     await api.client(AppService).markOutdated({
       application,
@@ -186,8 +192,10 @@ async function carryOut(folders: readonly Destination[], writing: Writing): Prom
     await api.client(PlaceService).settle({ application });
     await restorePolicies(writing, signal);
   } catch (cause) {
+    await journal.end("failed");
     throw new Error(`${reasonOf(cause)}; repeat this command before you start Docker`, { cause });
   }
+  await journal.end("succeeded");
   await report(destinations, writing);
 }
 
@@ -283,9 +291,9 @@ function isOutdated({ destination }: PlainCopy, { known }: Leaving): boolean {
 
 async function report(
   destinations: readonly Destination[],
-  { project, known, volumes, io }: Leaving,
+  { project, known, node, volumes, io }: Leaving,
 ): Promise<void> {
-  const { name } = project.application, written = new Set(destinations.map(({ volume }) => volume));
+  const { name, services } = project.application, written = new Set(destinations.map(({ volume }) => volume));
   const left = [
     ...(known.folders?.origins ?? []).filter((origin) =>
       !destinations.some((each) => isSamePart(each, origin))
@@ -298,6 +306,10 @@ async function report(
       (part) =>
         `warning: Docker's project has no place for the data in ${part}; "hypercore volume export" fetches it`,
     ),
+    ...services.filter(({ isGlobal }) => isGlobal).map((each) =>
+      `warning: what the global service ${each.name} wrote on other nodes stays there; "hypercore volume list" shows its volumes`
+    ),
+    ...(known.home?.node === node ? known.home.folders : []).flatMap(({ folder }) => originalText(folder!)),
     ...written.size > 0
       ? [
         `the cluster keeps its outdated volumes until "hypercore volume remove" deletes them: ${

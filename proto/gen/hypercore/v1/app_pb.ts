@@ -209,7 +209,7 @@ export type FolderVolume = Message<"hypercore.v1.FolderVolume"> & {
   subpath: string;
 
   /**
-   * Name of the node from which the volume was filled; empty if it began empty.
+   * Name of the node from which the volume was filled; empty if it began empty, and not in place.
    *
    * @generated from field: string node = 4;
    */

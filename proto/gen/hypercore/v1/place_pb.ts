@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/place.proto.
  */
 export const file_hypercore_v1_place: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvcGxhY2UucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVQbGFjZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZVBsYWNlc1Jlc3BvbnNlEikKBnBsYWNlcxgBIAMoCzIZLmh5cGVyY29yZS52MS5QbGFjZVN0YXR1cyKsAQoLUGxhY2VTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDwoHc3VicGF0aBgDIAEoCRINCgVzdGF0ZRgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhAKCG9yaWdpbmFsGAYgASgJEhUKDWlzX3VuYmluZGFibGUYByABKAgSDwoHd2FybmluZxgIIAEoCRIUCgxsYXRlX2NoYW5nZXMYCSADKAkyXwoMUGxhY2VTZXJ2aWNlEk8KBlNldHRsZRIhLmh5cGVyY29yZS52MS5TZXR0bGVQbGFjZXNSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlNldHRsZVBsYWNlc1Jlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvcGxhY2UucHJvdG8SDGh5cGVyY29yZS52MSJFChNTZXR0bGVQbGFjZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhkKEWF3YWl0c19pbnNwZWN0aW9uGAIgASgIIkEKFFNldHRsZVBsYWNlc1Jlc3BvbnNlEikKBnBsYWNlcxgBIAMoCzIZLmh5cGVyY29yZS52MS5QbGFjZVN0YXR1cyKVAQoLUGxhY2VTdGF0dXMSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYAiABKAkSDwoHc3VicGF0aBgDIAEoCRINCgVzdGF0ZRgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhAKCG9yaWdpbmFsGAYgASgJEg8KB3dhcm5pbmcYCCABKAkSFAoMbGF0ZV9jaGFuZ2VzGAkgAygJMl8KDFBsYWNlU2VydmljZRJPCgZTZXR0bGUSIS5oeXBlcmNvcmUudjEuU2V0dGxlUGxhY2VzUmVxdWVzdBoiLmh5cGVyY29yZS52MS5TZXR0bGVQbGFjZXNSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.SettlePlacesRequest
@@ -92,13 +92,6 @@ export type PlaceStatus = Message<"hypercore.v1.PlaceStatus"> & {
    * @generated from field: string original = 6;
    */
   original: string;
-
-  /**
-   * Whether Docker is kept from mounting it.
-   *
-   * @generated from field: bool is_unbindable = 7;
-   */
-  isUnbindable: boolean;
 
   /**
    * What the user should know about it, one warning per line.
