@@ -312,7 +312,7 @@ Deno.test("an empty text counts as not given where it does in Docker Compose", a
     const { application, noteTexts: notes } = await readFiles({
       "compose.yaml": `services: {web: {image: web, ${empty}}}`,
     });
-    return { application, notes };
+    return { services: application.services, notes };
   };
   const keys = [
     "platform",
@@ -356,7 +356,7 @@ Deno.test("the protocol of a port may be written in capitals", async () => {
   const read = async (ports: string) =>
     (await readFiles({
       "compose.yaml": `services: {web: {image: web, expose: [56/UDP], ports: [${ports}]}}`,
-    })).application;
+    })).application.services;
   const ports =
     '"53:53/UDP", {target: 54, published: 54, protocol: UDP}, {target: 55, published: 55, protocol: Tcp, app_protocol: HTTP}';
   assert.deepEqual(await read(ports), await read(ports.toLowerCase()));

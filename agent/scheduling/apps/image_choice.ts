@@ -152,7 +152,7 @@ export class ImageChoice {
     const { imageRef } = template!, latest = this.#options.imageRecords.resolve(imageRef) ?? "";
     if (!keepsBuilds || ownerOfImage(parseReference(imageRef)) === undefined) return latest;
     const users = before.filter((each) => each.template!.imageRef === imageRef);
-    const digest = (users.find((each) => each.name === name) ?? users.at(0))?.template!.imageDigest || latest;
+    const digest = (users.find((each) => each.name === name) ?? users.at(0))?.template?.imageDigest || latest;
     if (digest !== "") return digest;
     const reason = `the image of service "${name}" was never built; deploy without --no-build`;
     throw refusal(action, "precondition", reason);
