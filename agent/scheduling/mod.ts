@@ -146,6 +146,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     identity,
     store: appStore,
     paths,
+    sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
     folderUpdates: options.storage.folderUpdates,
     cluster,
     network,

@@ -80,6 +80,7 @@ import { paceNotes } from "./core/update_pace.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import { withLiveFolders } from "./origins/live_folders.ts";
+import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
 
@@ -99,6 +100,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep">;
+  leftVolumes: Pick<LeftVolumes, "find" | "bring">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
   newId: () => string;
@@ -486,7 +488,7 @@ export class AppChanges {
     options: ChangeOptions & { action: string; isRepair?: boolean },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
-    const { store, core, folders, nodeId } = this.#options;
+    const { store, core, folders, leftVolumes, nodeId } = this.#options;
     const locks = [await this.#options.locks.take(name, options)];
     let isChanged = false;
     try {
@@ -543,6 +545,7 @@ export class AppChanges {
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
+      const left = options.isRepair ? [] : leftVolumes.find(name, revision, options.action);
       if (!options.isRepair) {
         const { plannedNodes, forcedOrders, volumeNodes, warnings } = await this.#options.preflight.check(
           name,
@@ -550,6 +553,7 @@ export class AppChanges {
             key,
             value: revision,
             sourceNodes: sourceNodes(wanted.services, asked),
+            left,
             ...options,
           },
         );
@@ -567,6 +571,7 @@ export class AppChanges {
         : [];
       if (conversions.length > 0) return { plan, revision: key, conversions };
       if (options.isDryRun) return { plan, revision: key };
+      for (const group of left) await leftVolumes.bring(group, options);
       isChanged = true;
       await store.putHostnames(name, inherited);
       await store.putFolders(name, moved);

@@ -175,6 +175,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },
+    leftVolumes: { find: () => [] },
     preflight: {
       check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, warnings: [] }),
       checkRebuilds: () => Promise.resolve([]),

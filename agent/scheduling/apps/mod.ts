@@ -79,6 +79,7 @@ import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
 import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
 import type { PathGuard } from "./origins/path_guard.ts";
+import { LeftVolumes, type LeftVolumesOptions } from "./left_volumes.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
@@ -92,7 +93,7 @@ const CHANGE = {
   isOverridable: true,
 } as const;
 
-export interface AppsOptions {
+export interface AppsOptions extends Pick<LeftVolumesOptions, "sendUnused"> {
   config: AgentConfig;
   identity: NodeIdentity;
   store: AppStore;
@@ -200,6 +201,14 @@ export function openApps(options: AppsOptions): Apps {
     volumeRecords,
     defaultCopies: () => volumes.copies.mirrors?.byDefault() ?? 1,
     uniqueness,
+    leftVolumes: new LeftVolumes({
+      nodeId,
+      core,
+      volumeRecords,
+      network,
+      recordSync,
+      sendUnused: options.sendUnused,
+    }),
     preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
     imageChoice,

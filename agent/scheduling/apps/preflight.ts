@@ -33,6 +33,7 @@ import { desiredReplicas, type Situation } from "./core/situation.ts";
 import { ailingHolder, followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
+import type { LeftGroup } from "./left_volumes.ts";
 
 export interface PreflightOptions {
   nodeId: string;
@@ -52,6 +53,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   takeOver?: TakeOver;
   /** By service name, the name of the node whose folders are about to be copied into its volumes. */
   sourceNodes?: ReadonlyMap<string, string>;
+  /** The volumes that move before the rollout. */
+  left?: readonly LeftGroup[];
 }
 
 /** A replica that the rollout would start. */
@@ -165,7 +168,7 @@ export class Preflight {
     }
   }
 
-  async #turnover(application: string, { key, value, action, signal }: Subject): Promise<Turnover> {
+  async #turnover(application: string, { key, value, action, left, signal }: Subject): Promise<Turnover> {
     const { store, core, placer, view } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
     const instances = core.replicas(application), desired = desiredReplicas(value);
@@ -199,11 +202,13 @@ export class Preflight {
       const lostNodeId = before
         ? undefined
         : ailingHolder(service.template!, { view, instances, templates: wanted });
+      const moving = left?.find(({ services }) => services.includes(service.name));
       const eligibility = await placer.eligibility(request, {
         ...lostNodeId !== undefined && { lostNodeId, exclude: new Set([lostNodeId]) },
         to: before && followsFolders(replica, templates.get(before.workload.id)!)
           ? before.nodeId
           : replica.node?.id,
+        ...moving && { dataFrom: moving.from, to: moving.to },
         // Policies do not count the workload with this id.
         id: before && (ending.has(before) || pace?.stopFirst) ? before.workload.id : replica.id,
         signal,

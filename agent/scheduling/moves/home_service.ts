@@ -48,6 +48,10 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
       else await Array.fromAsync(mover.move(user.id, { to, signal }));
       return {};
     },
+    async sendUnused({ volumes, to }, { signal }) {
+      await sendUnused(volumes, { ...options, to, signal });
+      return {};
+    },
   };
 }
 

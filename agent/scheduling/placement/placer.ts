@@ -209,12 +209,14 @@ export class Placer {
   /** Returns the nodes that a workload's data, constraints and policies allow. Throws if its data allows none. */
   async eligibility(
     request: VmSpawnRequest,
-    options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId">,
+    options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId" | "dataFrom">,
   ): Promise<Eligibility> {
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes });
     return {
-      request: options.lostNodeId === undefined ? round.request : withoutVolumes(round.request),
+      request: (options.dataFrom ?? options.lostNodeId) === undefined
+        ? round.request
+        : withoutVolumes(round.request),
       refuse: (nodeId, refusal) => round.failed(nodeId, new Error(refusal)),
       preferenceOf: (nodeId) => round.preferenceOf(nodeId),
       nodeIds() {

@@ -119,6 +119,7 @@ export class StoreMember {
         nowMs,
       })),
       workloadSecrets: { check: () => Promise.resolve() },
+      leftVolumes: { find: () => [] },
       preflight: {
         check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, warnings: [] }),
         checkRebuilds: () => Promise.resolve([]),

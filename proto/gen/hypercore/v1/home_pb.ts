@@ -12,7 +12,44 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJIpEBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISJwoGZ3JvdXBzGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJ0CgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg8KB3N1YnBhdGgYAyABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIUCgxsYXRlX2NoYW5nZXMYBiADKAkijwEKCUhvbWVHcm91cBIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJrCgxTaGFyZWRGb2xkZXISEwoLYXBwbGljYXRpb24YASABKAkSDAoEbm9kZRgCIAEoCRIMCgRwYXRoGAMgASgJEioKBm1vdW50cxgEIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQyWAoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJIpEBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISJwoGZ3JvdXBzGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJ0CgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg8KB3N1YnBhdGgYAyABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIUCgxsYXRlX2NoYW5nZXMYBiADKAkijwEKCUhvbWVHcm91cBIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJrCgxTaGFyZWRGb2xkZXISEwoLYXBwbGljYXRpb24YASABKAkSDAoEbm9kZRgCIAEoCRIMCgRwYXRoGAMgASgJEioKBm1vdW50cxgEIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQyqQEKC0hvbWVTZXJ2aWNlEkkKCFNlbmRIb21lEh0uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVxdWVzdBoeLmh5cGVyY29yZS52MS5TZW5kSG9tZVJlc3BvbnNlEk8KClNlbmRVbnVzZWQSHy5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_origin]);
+
+/**
+ * @generated from message hypercore.v1.SendUnusedRequest
+ */
+export type SendUnusedRequest = Message<"hypercore.v1.SendUnusedRequest"> & {
+  /**
+   * @generated from field: repeated string volumes = 1;
+   */
+  volumes: string[];
+
+  /**
+   * Id of the node.
+   *
+   * @generated from field: string to = 2;
+   */
+  to: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SendUnusedRequest.
+ * Use `create(SendUnusedRequestSchema)` to create a new message.
+ */
+export const SendUnusedRequestSchema: GenMessage<SendUnusedRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 0);
+
+/**
+ * @generated from message hypercore.v1.SendUnusedResponse
+ */
+export type SendUnusedResponse = Message<"hypercore.v1.SendUnusedResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.SendUnusedResponse.
+ * Use `create(SendUnusedResponseSchema)` to create a new message.
+ */
+export const SendUnusedResponseSchema: GenMessage<SendUnusedResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 1);
 
 /**
  * @generated from message hypercore.v1.SendHomeRequest
@@ -29,7 +66,7 @@ export type SendHomeRequest = Message<"hypercore.v1.SendHomeRequest"> & {
  * Use `create(SendHomeRequestSchema)` to create a new message.
  */
 export const SendHomeRequestSchema: GenMessage<SendHomeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 0);
+  messageDesc(file_hypercore_v1_home, 2);
 
 /**
  * @generated from message hypercore.v1.SendHomeResponse
@@ -48,7 +85,7 @@ export type SendHomeResponse = Message<"hypercore.v1.SendHomeResponse"> & {
  * Use `create(SendHomeResponseSchema)` to create a new message.
  */
 export const SendHomeResponseSchema: GenMessage<SendHomeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 1);
+  messageDesc(file_hypercore_v1_home, 3);
 
 /**
  * Record "home/APP@NODE-ID". Only that node writes it, from root's consent there. It outlives the application, and is in no backup.
@@ -93,7 +130,7 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
  * Use `create(HomeRecordSchema)` to create a new message.
  */
 export const HomeRecordSchema: GenMessage<HomeRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 2);
+  messageDesc(file_hypercore_v1_home, 4);
 
 /**
  * A folder of a node at which a part of a volume is mounted.
@@ -147,7 +184,7 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
  * Use `create(HomeFolderSchema)` to create a new message.
  */
 export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 3);
+  messageDesc(file_hypercore_v1_home, 5);
 
 /**
  * Volumes that return to their home together. Times are milliseconds since the epoch.
@@ -208,7 +245,7 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
  * Use `create(HomeGroupSchema)` to create a new message.
  */
 export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 4);
+  messageDesc(file_hypercore_v1_home, 6);
 
 /**
  * Where the files of an application's folders in place are.
@@ -244,7 +281,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
  * Use `create(AppHomeSchema)` to create a new message.
  */
 export const AppHomeSchema: GenMessage<AppHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 5);
+  messageDesc(file_hypercore_v1_home, 7);
 
 /**
  * @generated from message hypercore.v1.HomeFolderState
@@ -275,7 +312,7 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
  * Use `create(HomeFolderStateSchema)` to create a new message.
  */
 export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 6);
+  messageDesc(file_hypercore_v1_home, 8);
 
 /**
  * A folder that another application has in place.
@@ -311,7 +348,7 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
  * Use `create(SharedFolderSchema)` to create a new message.
  */
 export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 7);
+  messageDesc(file_hypercore_v1_home, 9);
 
 /**
  * Members only. Implemented in agent/scheduling/moves/home_service.ts.
@@ -328,6 +365,16 @@ export const HomeService: GenService<{
     methodKind: "unary";
     input: typeof SendHomeRequestSchema;
     output: typeof SendHomeResponseSchema;
+  },
+  /**
+   * Has the holder of volumes that no workload uses move them to another node. Returns when the move has ended.
+   *
+   * @generated from rpc hypercore.v1.HomeService.SendUnused
+   */
+  sendUnused: {
+    methodKind: "unary";
+    input: typeof SendUnusedRequestSchema;
+    output: typeof SendUnusedResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_home, 0);
