@@ -28,10 +28,11 @@ import { folderUser, isSameUser } from "../../scheduling/placement/folder_choice
 import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
 import { decidedValue } from "../../storage/volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
+import { namedNode, pinnedFolders } from "../../spec/folders.ts";
 import type { Writers } from "../../cluster/records/core/writers.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
-import { requestedVolumes } from "../../spec/mounts.ts";
+import type { Home } from "../../storage/volumes/home_records.ts";
+import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from "./core/snapshot.ts";
 
@@ -43,7 +44,7 @@ export interface SnapshotsOptions {
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
   requestRecords: Pick<StoredRequests, "ofNode">;
-  volumeRecords: Pick<VolumeRecords, "registers" | "get">;
+  volumeRecords: Pick<VolumeRecords, "registers" | "get" | "homes">;
   backupRecords: Pick<BackupRecords, "places" | "key">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
   imageRecords: Pick<ImageRecords, "get">;
@@ -114,7 +115,18 @@ export class Snapshots {
       workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
     }
     const suspended = this.#options.records.writers.suspendedKeys().size;
-    return { nowMs: Date.now(), headcount: core.headcount, nodes, workloads, volumes, offsite, suspended };
+    const homes = volumeRecords.homes.all();
+    for (const each of workloads) each.folderOwner = folderOwner(each.request, homes);
+    return {
+      nowMs: Date.now(),
+      homes,
+      headcount: core.headcount,
+      nodes,
+      workloads,
+      volumes,
+      offsite,
+      suspended,
+    };
   }
 
   /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */
@@ -275,4 +287,12 @@ export class Snapshots {
       };
     };
   }
+}
+
+function folderOwner(request: VmSpawnRequest, homes: readonly Home[]): string | undefined {
+  const pinned = pinnedFolders(request);
+  return homes.find(({ node, folders }) =>
+    pinned.length > 0 && node === namedNode(request) &&
+    pinned.every((each) => folders.some(({ path }) => isWithin(each, path)))
+  )?.application;
 }

@@ -359,7 +359,10 @@ export class Forecast {
 }
 
 /** Puts into words why a workload does not fail over to any of the present nodes; undefined if it does. */
-function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obstacle | undefined {
+function ownObstacle(
+  { request, folderOwner }: WorkloadInfo,
+  failover: FailoverDecision,
+): Obstacle | undefined {
   const onlyOn = (node: string) => ({
     reason: `it may run only on ${node}`,
     remedy: "do not restrict it to one node",
@@ -369,7 +372,9 @@ function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obs
     case "pinned-folder":
       return {
         reason: `the folder ${failover.folder} pins it to its node`,
-        remedy: "copy the folder to other nodes, and set pinned=false",
+        remedy: folderOwner === undefined
+          ? "copy the folder to other nodes, and set pinned=false"
+          : `make it a service of ${folderOwner}, which has that folder in place`,
       };
     case "ended":
     case "stopped":

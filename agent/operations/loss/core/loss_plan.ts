@@ -121,6 +121,10 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
           : mirrorWarnings(volume, outvoted)
       ),
       ...groups.flatMap(groupWarnings),
+      ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application }) =>
+        `${application} loses its home; for a new one, run "hypercore checkout ${application}" as root on a node, ` +
+        'and "hypercore up --no-build --in-place" in that folder'
+      ),
       ...lowered.map(({ register, count }) => loweredWarning(register, count)),
     ],
   };
@@ -347,11 +351,14 @@ function groupWarnings({ volumes }: GroupPlan): string[] {
   ];
 }
 
-function obstacleOf({ request, isComplete }: WorkloadInfo): string | undefined {
+function obstacleOf({ request, isComplete, folderOwner }: WorkloadInfo): string | undefined {
   const again = request.replica === undefined ? "spawn it again" : "deploy it again";
   const [folder] = pinnedFolders(request);
   const node = namedNode(request);
   const anonymous = requestedVolumes(request).find(isAnonymous);
+  if (folderOwner !== undefined) {
+    return `it mounts a folder of ${folderOwner}; ${again} once that has a new home`;
+  }
   if (folder !== undefined) return `its folder ${folder} is gone; ${howToLeave(request)}`;
   if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
   if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;

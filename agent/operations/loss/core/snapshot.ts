@@ -36,6 +36,8 @@ export interface Snapshot {
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /** Number of records that are suspended, because a revoked node wrote them; none if absent. */
   suspended?: number;
+  /** The nodes on which applications have folders in place; none if absent. */
+  homes?: readonly { application: string; nodeId: string }[];
 }
 
 /** A node of a {@linkcode Snapshot}. */
@@ -95,6 +97,8 @@ export interface WorkloadInfo {
   volumes: readonly VolumeInfo[];
   /** Id of the node with its pinned folders; absent if it has none. */
   folderNodeId?: string;
+  /** The application that has all its pinned folders in place. */
+  folderOwner?: string;
   /** Id of the unreachable node from which it has failed over; only until it has started. */
   formerNodeId?: string;
   /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
