@@ -14,7 +14,7 @@ vm_packages="qemu-system-x86 age crun dropbear-bin openssh-client kmod lz4 xz-ut
 # In these releases, virtiofsd is a part of QEMU's package.
 case $(os_release VERSION_CODENAME) in bookworm | jammy) ;; *) vm_packages+=" virtiofsd" ;; esac
 if [ "$(os_release ID)" = ubuntu ]; then browser=chromium-browser; else browser=chromium; fi
-test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares gcc musl-tools libc6-dev nginx-light $browser debian-archive-keyring pebble dnsmasq-base tinyproxy-bin tcpdump patchelf rsyslog openssh-client openssh-server zsh fish shellcheck $vm_packages"
+test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares gcc musl-tools libc6-dev nginx-light $browser debian-archive-keyring pebble dnsmasq-base tinyproxy-bin tcpdump patchelf rsyslog openssh-client openssh-server git sqlite3 zsh fish shellcheck $vm_packages"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
 bench_packages="$run_packages nginx-light haproxy keepalived caddy wrk redis-server postgresql patchelf $vm_packages"
 entry_packages="$run_packages bind9 bind9-dnsutils openssl socat"

@@ -50,7 +50,7 @@ export class TestDocker implements AsyncDisposable {
   #process?: Deno.ChildProcess;
 
   private constructor(
-    readonly host: TestHost,
+    public host: TestHost,
     readonly dir: string,
     private readonly binDir: string,
     private readonly options: TestDockerOptions,
@@ -125,6 +125,12 @@ export class TestDocker implements AsyncDisposable {
     } finally {
       await this.#run();
     }
+  }
+
+  /** Starts the engine on the host that replaces its own after a power cut. No container may have run then. */
+  async bootOn(host: TestHost): Promise<void> {
+    this.host = host;
+    await this.#run();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

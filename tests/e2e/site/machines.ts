@@ -129,7 +129,7 @@ export class SiteMachines implements AsyncDisposable {
 }
 
 /** Boots a machine, whose /srv is on its own disk, without starting the agent. */
-async function boot(node: DiskNode, lan: TestLan, index: number): Promise<LiveAgent> {
+export async function boot(node: DiskNode, lan: TestLan, index: number): Promise<LiveAgent> {
   const host = await lan.replace(index), srv = `${node.disk.path}/srv`;
   await Deno.mkdir(srv, { recursive: true });
   await host.run("mount", "--bind", srv, "/srv");
@@ -152,14 +152,14 @@ async function shell(
   return { code, out: stdout, err: stderr };
 }
 
-/** Waits until all nodes are members, and see two copies in sync of the database and of the uploads. */
-async function untilProtected(agents: readonly LiveAgent[]): Promise<void> {
+/** Waits until all nodes are members, and see two copies in sync of each of `count` volumes. */
+export async function untilProtected(agents: readonly LiveAgent[], count = 2): Promise<void> {
   await isWhole(agents);
   let seen: unknown;
   for (const agent of agents) {
     await until(() => `${agent.name} sees all copies in sync: ${JSON.stringify(seen)}`, async () => {
       const volumes = seen = await volumesOn(agent);
-      return volumes.length === 2 &&
+      return volumes.length === count &&
         volumes.every(({ problem, copies = [] }) =>
           !problem && copies.filter(({ state }) => state === "in sync").length === 2
         );
@@ -167,7 +167,8 @@ async function untilProtected(agents: readonly LiveAgent[]): Promise<void> {
   }
 }
 
-function failWithLogs(cause: Error, dir: string): never {
+/** Throws an error again, with the ends of the logs that the three agents have in `dir`. */
+export function failWithLogs(cause: Error, dir: string): never {
   const logs = ["n1", "n2", "n3"].map((name) =>
     `--- ${name}\n${Deno.readTextFileSync(`${dir}/${name}.log`).slice(-6_000)}`
   );

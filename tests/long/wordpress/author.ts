@@ -27,6 +27,7 @@ export class Author implements AsyncDisposable {
   readonly #atRisk = new Map<Upload, number>();
   #lost: Upload[] = [];
   #login = "";
+  #attempts = 0;
   #lastFailure = "";
   #longestGapMs = 0;
   #isStopped = false;
@@ -38,6 +39,7 @@ export class Author implements AsyncDisposable {
   /** Begins to write. `login` is `USER:PASSWORD`. */
   start(login: string): void {
     this.#login = login;
+    this.#isStopped = false;
     this.#writing = this.#write();
   }
 
@@ -99,14 +101,19 @@ export class Author implements AsyncDisposable {
       }; the longest pause was ${pause}`;
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+
+  /** Writes no more until the next start. */
+  async stop(): Promise<void> {
     this.#isStopped = true;
     await this.#writing;
   }
 
   async #write(): Promise<void> {
-    for (let id = 1, lastMs = performance.now(); !this.#isStopped; id++) {
-      const title = `post-${id}`;
+    for (let lastMs = performance.now(); !this.#isStopped;) {
+      const id = ++this.#attempts, title = `post-${id}`;
       if (await this.#api("posts", "--data", `status=publish&title=${title}&content=Hello`)) {
         this.#posts.push(title);
         this.#longestGapMs = Math.max(this.#longestGapMs, performance.now() - lastMs);

@@ -4,7 +4,8 @@ import { buildImage, buildIndex, busyboxImage, type TestIndex } from "../../supp
 import { until } from "../../support/until.ts";
 import { ADDRESS, UPLOADS, WEB_USER } from "../../e2e/site/machines.ts";
 
-const CONTENT = "/var/lib/wordpress/wp-content";
+/** The folder of the image with plugins and uploads. */
+export const CONTENT = "/var/lib/wordpress/wp-content";
 
 /** A Compose file as its author wrote it for Docker. */
 export const COMPOSE = `
@@ -50,6 +51,7 @@ Alias /wp-content ${CONTENT}
 const PHP_CONFIG = [
   ...["mysqlnd", "mysqli", "ctype", "fileinfo", "iconv"].map((name) => `extension=${name}`),
   "zend_extension=opcache",
+  "opcache.revalidate_freq=0",
   "display_errors=Off",
   "log_errors=On",
 ].join("\n");
@@ -116,13 +118,13 @@ export async function wordPressImages(): Promise<Record<string, TestIndex>> {
 }
 
 /** Runs WordPress's installation once its database answers. Returns `USER:PASSWORD` for its REST API. */
-export function installWordPress(docker: TestDocker): Promise<string> {
+export function installWordPress(docker: TestDocker, project = "site"): Promise<string> {
   let output = "";
   return until(() => `WordPress is installed: ${output}`, async () => {
     const { stdout, stderr } = await docker.cli([
       "exec",
       "--user=www-data",
-      "site-wordpress-1",
+      `${project}-wordpress-1`,
       "php8.2",
       "-r",
       INSTALL,
