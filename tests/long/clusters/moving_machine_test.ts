@@ -138,8 +138,9 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   });
 
   await t.step("an undone move keeps what was written in place, and lets no running proxy in", async () => {
+    await agent.load(busyboxImage(), "test/gate:1");
     const gate = await create("gate", {
-      "compose.yaml": `services: { gate: { ${BOX}, networks: [edge] } }\n${EDGE}`,
+      "compose.yaml": `services: { gate: { ${BOX.replace("box", "gate")}, networks: [edge] } }\n${EDGE}`,
     });
     assert.equal((await gate.hypercore(["up", "--yes"])).code, 0);
     const { signal, log } = await runUntil(blog, /^job\.1: running/m);
