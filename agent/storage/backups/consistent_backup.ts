@@ -114,7 +114,7 @@ class Capture {
   /** Absent without images. */
   #snapshots: VolumeSnapshots | undefined;
   /** Names of the plain volumes that have changed in the pause. */
-  #disturbed: string[] = [];
+  #disturbed = Promise.resolve<string[]>([]);
   #clockMs = 0;
   #atMs = 0;
 
@@ -157,7 +157,7 @@ class Capture {
     }
     const warnings = [
       ...this.#snapshots?.unflushed.map(unflushedWarning) ?? [],
-      ...this.#disturbed.map(disturbedWarning),
+      ...(await this.#disturbed).map(disturbedWarning),
     ];
     return { atMs: this.#atMs, clockMs: this.#clockMs, written, warnings };
   }
@@ -214,13 +214,12 @@ class Capture {
       watch: stack.use(new ChangeWatch(`${dir}/data`)),
     }));
     await read();
-    this.#disturbed = [];
-    for (const { volume, watch } of watched) {
-      const changes = await watch.end();
-      if (changes !== undefined && changes.files.size + changes.replaced.size > 0) {
-        this.#disturbed.push(volume);
-      }
-    }
+    // The watches end now. They have the changes of the whole disk, which take too long to sort out in the pause.
+    const held = stack.move();
+    this.#disturbed = Promise.all(watched.map(async ({ volume, watch }) => {
+      const changes = await watch.end().catch(() => undefined); // as on a disk that cannot be watched
+      return changes !== undefined && changes.files.size + changes.replaced.size > 0 ? [volume] : [];
+    })).then((names) => names.flat()).finally(() => held.dispose());
   }
 
   async #foldersInPlace(): Promise<VolumeSource[]> {

@@ -176,7 +176,7 @@ Deno.test("the folders of an application stay where they were", async (t) => {
 
   await step(t, "an earlier reader is refused first, and shares the folder afterwards", async () => {
     const [reader, owner] = [project("reader", "/srv/both:/data:ro"), project("owner", "/srv/both:/data")];
-    const convert = "hypercore up --backup every=1h --yes";
+    const convert = "hypercore up --copies 2 --yes";
     await run(n2, `mkdir /srv/both; touch /srv/both/a; ${reader}; hypercore up --yes`);
     assert.match(await run(n2, `${owner}; ! ${convert}`), /deploy it again afterwards/);
     await run(

@@ -114,7 +114,7 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
       homes: known.homes,
     }),
     ...conversions.length > 0 ? [new Copying(conversions, deployment)] : [],
-    ...planFirstBackup([...converted, ...added], deployment),
+    ...planFirstBackup([...converted, ...conversions.some(hasSource) ? added : []], deployment),
   ];
 }
 
