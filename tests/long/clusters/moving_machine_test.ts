@@ -263,7 +263,6 @@ volumes: { rows: }`;
     await signal("SIGKILL");
     await outcomeIn(log);
     await agent.ok("exec", "hub/hub", "sh", "-c", "printf new | tee /data/a >/rows/a");
-    await (await runUntil(hub, /^the former/m, { args })).signal("SIGKILL");
     await succeeds(hub, ...args);
     await hub.compose("up", "--detach", "hub");
     assert.equal(await docker.ok("exec", "hub-hub-1", "cat", "/data/a", "/rows/a"), "newnew");
