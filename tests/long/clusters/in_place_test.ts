@@ -167,10 +167,10 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     await n2.terminal(
       `${project("slow", "./data:/data")}; CHECK='test -e /data/go' hypercore up --in-place --yes`,
       [
-        { after: /web\.1: running/, type: "\x03" },
+        { after: /starting on n2/, type: "\x03" },
       ],
     );
-    await n2.ok("exec", "slow/web", "touch", "/data/go");
+    await until("it runs", async () => (await n2.cli(["exec", "slow/web", "touch", "/data/go"])).code === 0);
     await until("the path is live", async () => await run(n2, "ls ../slow/data || true") === "go\n");
   });
 
