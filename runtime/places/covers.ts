@@ -3,7 +3,13 @@
 import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { type HostMount, mountId, parseMountTable, readMountTable } from "../volumes/mount_table.ts";
+import {
+  type HostMount,
+  isFailingMount,
+  mountId,
+  parseMountTable,
+  readMountTable,
+} from "../volumes/mount_table.ts";
 import { locationOf, type Place, PLACE_PREFIX } from "./place_store.ts";
 
 const PROBE_TIMEOUT_MS = 30_000;
@@ -13,14 +19,16 @@ export function mountsOfPlace(
   place: Place,
   table = readMountTable(),
 ): { failing?: HostMount; cover?: HostMount } {
-  const all = table.filter(({ type }) => type === `fuse.${place.id}`);
+  const all = table.filter(isFailingMount).filter(({ type }) => type === `fuse.${place.id}`);
   const failing = all.find(({ path }) => path === locationOf(place)) ?? all.at(0);
   return { failing, cover: table.find(({ parentId }) => parentId === failing?.id) };
 }
 
 /** Returns the covers of a place, or of all. A bind mount of a folder around a place has a copy of its mounts. */
 export function coversIn(table: readonly HostMount[], placeId = PLACE_PREFIX): HostMount[] {
-  const failing = new Set(table.filter(({ type }) => type.startsWith(`fuse.${placeId}`)).map(({ id }) => id));
+  const failing = new Set(
+    table.filter(isFailingMount).filter(({ type }) => type.startsWith(`fuse.${placeId}`)).map(({ id }) => id),
+  );
   return table.filter(({ parentId }) => failing.has(parentId));
 }
 

@@ -19,6 +19,8 @@ export interface PlacedFolder {
   volume: string;
   /** Empty for the whole volume. */
   subpath: string;
+  /** Whether workloads may have written to the volume without the setuid filter. */
+  wasUnfiltered?: boolean;
 }
 
 /** Root's consent for one folder, and how far the agent has carried it out. */

@@ -6,13 +6,18 @@ import { run } from "../mirror/context.ts";
 import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
+import { LayerFiles } from "../oci/layer_files.ts";
 import { receiveFiles } from "../volumes/file_edits.ts";
 import { packFiles } from "../volumes/file_tools.ts";
+import { fillIfEmpty } from "../volumes/fill.ts";
+import { parseMountTable } from "../volumes/mount_table.ts";
+import { NodeSources } from "../volumes/node_sources.ts";
+import { placeMounts } from "../volumes/place_mounts.ts";
 import { disarm } from "../volumes/setuid_files.ts";
 import { PlaceConsent } from "./consent.ts";
 import { barsContainers, mountsOfPlace } from "./covers.ts";
 import { PlaceEnding, type Remains } from "./ending.ts";
-import { blockPlaces, PlaceMounts } from "./mod.ts";
+import { blockPlaces, ORIGINALS, PlaceMounts } from "./mod.ts";
 import { PlaceStore } from "./place_store.ts";
 import { PlainCopy } from "./plain_copy.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
@@ -145,6 +150,59 @@ Deno.test("a path in place loses setuid bits and devices, but not setgid folders
   );
 });
 
+Deno.test("no setuid bit or capability enters or leaves a path in place", async () => {
+  await using site = await placedFolder();
+  const { dir, volume: root, store: { dataDir } } = site, { signal } = new AbortController();
+  const arm = (path: string) =>
+    shell('mkdir -p "$1"; cd "$1"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', path);
+  const tools = (path: string) => shell('find "$1" -name tool -printf "%m "; getcap -r "$1"', path);
+  for (const path of [`${dir}/layer/app`, `${dir}/interrupted`]) await arm(path);
+  assert.match(await tools(`${dir}/layer`), /^6755 .*cap_wake_alarm/);
+
+  using layerFiles = new LayerFiles(), files = site.mounts.trees.openRoot(root);
+  const image = { layers: [`${dir}/layer`], source: "/app", layerFiles, isDisarmed: true };
+  for (const name of ["new", "interrupted"]) {
+    using part = files.openOrCreate(name);
+    await fillIfEmpty(part, { ...image, draft: `${dir}/${name}` });
+  }
+  using sources = new NodeSources({ dataDir, allowlist: { paths: () => [{ path: dir, access: "ro" }] } });
+  for (const [path, subpath] of [[`${dir}/layer`, "folder"], [`${dir}/layer/app/tool`, "tool"]]) {
+    using copy = await sources.copy({ path, subpath, excluded: [] }, { root, isDisarmed: true });
+    await copy.begin(signal);
+  }
+  assert.equal(await tools(root), "755 755 755 755");
+
+  await arm(`${root}/part`);
+  await site.end("files");
+  assert.equal(await tools(site.path), "755");
+});
+
+Deno.test("the copy that ends a path in place follows no link in its draft", async () => {
+  await using site = await placedFolder();
+  const draft = `${site.store.dataDir}/${ORIGINALS}/draft-${site.place.id}`, other = `${site.dir}/other`;
+  await shell('mkdir "$1" "$2"; ln -s "$2" "$1/files"', draft, other);
+  await assert.rejects(site.end("files"), /symbolic link/);
+  assert.equal(await shell('ls "$1"', other), "");
+});
+
+Deno.test("the FUSE mount of a user is no path in place", () => {
+  const place = {
+    id: "place_1",
+    application: "site",
+    path: "/srv/a",
+    volume: "site.a",
+    subpath: "",
+    askedAtMs: 0,
+  };
+  const found = [0, 1000].map((uid) => {
+    const table = parseMountTable(
+      `2 1 0:9 / /mnt rw - fuse.place_1 hypercore:site rw,user_id=${uid},group_id=0`,
+    );
+    return [mountsOfPlace(place, table).failing?.path, placeMounts(table).length];
+  });
+  assert.deepEqual(found, [["/mnt", 1], [undefined, 0]]);
+});
+
 Deno.test("programs of the machine neither keep a mirror nor write to one that has left", async (t) => {
   await using site = await placedFolder();
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
@@ -189,7 +247,6 @@ Deno.test("edits that are sent to a path in place bring no setuid file or device
   const { signal } = new AbortController(),
     part = { root: site.volume, subpath: "part" },
     sent = `${site.dir}/sent`;
-  await site.mounts.volumes.mark(site.place.volume, "in-place", true);
   await shell('mkdir "$1"; cd "$1"; : >tool; chmod 6777 tool; mknod null c 1 3', sent);
   await assert.rejects(receiveFiles(part, { archive: packFiles(sent, signal), signal }), /not permitted/);
   await Deno.remove(`${sent}/null`);

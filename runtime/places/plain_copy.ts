@@ -92,7 +92,8 @@ export class PlainCopy implements Disposable {
 
   async begin(signal: AbortSignal): Promise<void> {
     const files = this.#held.use(await this.#mounts.openFiles(this.destination));
-    const options = { target: await this.#mountDraft(), isDisarmed: !this.destination.isPrivate };
+    const isDisarmed = !this.destination.isPrivate;
+    const options = { target: await this.#mountDraft(), isDisarmed, skipsDevices: isDisarmed };
     this.#live = { files, copy: this.#held.use(new LiveCopy(files, options)) };
     await this.#live.copy.begin(signal);
     await this.#checked();
@@ -188,7 +189,7 @@ export class PlainCopy implements Disposable {
   }
 
   async #openDraft(): Promise<void> {
-    const mounts = this.#mounts, { idMaps } = this.destination;
+    const mounts = this.#mounts;
     this.#originals = this.#held.use(await mounts.openOriginals(this.#fixed ?? this.#target.parent));
     this.#draft = this.#held.use(
       mounts.calls.openOrCreate({ parent: this.#originals, name: this.#draftName }),
@@ -196,18 +197,14 @@ export class PlainCopy implements Disposable {
     if (!await this.#held.use(await Deno.open(this.#draft.path)).tryLock(true)) {
       throw this.#refusal("another command is writing it; wait for its end");
     }
-    if (idMaps !== undefined) {
-      await Deno.chown(this.#draft.path, idMaps.uid[0].outside, idMaps.gid[0].outside);
-    }
   }
 
-  /** Returns the path at which programs write the files. */
+  /** Returns the path at which programs write the files. A workload that mounts the top of the file system cannot redirect it. */
   async #mountDraft(): Promise<string> {
-    const view = this.#held.use(
-      await privateView(this.#draft, { idMaps: this.destination.idMaps, isReadOnly: false }),
-    );
-    await Deno.mkdir(`${view.path}/${FILES}`, { recursive: true });
-    return `${view.path}/${FILES}`;
+    const { idMaps } = this.destination;
+    using files = this.#draft.openOrCreate(FILES);
+    if (idMaps !== undefined) await Deno.chown(files.path, idMaps.uid[0].outside, idMaps.gid[0].outside);
+    return this.#held.use(await privateView(files, { idMaps, isReadOnly: false })).path;
   }
 
   async #missingBytes(signal: AbortSignal): Promise<number> {

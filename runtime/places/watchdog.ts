@@ -5,7 +5,7 @@
  */
 export const END_PLACE = String.raw`
 end_place() {
-  covers=$(grep -aF " - fuse.$1 " /proc/self/mountinfo | while read -r failing _; do
+  covers=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
     grep -a "^[0-9]* $failing " /proc/self/mountinfo
   done)
   [ -n "$covers" ] || return

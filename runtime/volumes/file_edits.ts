@@ -2,7 +2,6 @@
 
 import type { FolderFile } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { FileHelper } from "./file_helper.ts";
-import { isInPlace } from "./setuid_files.ts";
 
 /** Directory in the volume for received files. There they are on the same mount, so putting them in place copies nothing. */
 const STAGE = "./.hypercore-update";
@@ -17,13 +16,15 @@ xargs -0r sh -c 'find "$@" ${options} -ignore_readdir_race -path ${STAGE} -prune
 const LIST = String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0"`;
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
-/** Extracts the standard input. What exists keeps its owner, and a directory its mode, because services often set those. */
-const receive = (tar: string) =>
-  /* sh */ `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE} || exit
-${tar} --extract --same-owner --numeric-owner --ignore-zeros --file=-
+/**
+ * Extracts the standard input without setuid, setgid and sticky bits, since the volume may be in place by its end. What exists keeps its
+ * owner, and a directory its mode, because services often set those. With `/.`, no file that replaces a directory gets that mode.
+ */
+const RECEIVE = /* sh */ `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE} || exit
+umask 0; tar --extract --no-same-permissions --same-owner --numeric-owner --ignore-zeros --file=-
 find . ! -type l -exec sh -ec 'for p; do
   if [ -e "../$p" ]; then chown --reference="../$p" "$p"; fi
-  if [ -d "../$p" ] && [ -d "$p" ]; then chmod --reference="../$p" "$p"; fi
+  if [ -d "../$p" ] && [ -d "$p" ]; then chmod --reference="../$p" "$p/."; fi
 done' sh {} +`;
 
 /** Deletes the files and empty directories of the standard input, and links the received files into place. */
@@ -82,9 +83,7 @@ export async function receiveFiles(
   dir: VolumeFolder,
   { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal: AbortSignal },
 ): Promise<void> {
-  // The first omits the setuid, setgid and sticky bits.
-  const tar = isInPlace(dir.root) ? "umask 0; tar --no-same-permissions" : "tar --preserve-permissions";
-  await run(receive(tar), { dir, input: archive, signal });
+  await run(RECEIVE, { dir, input: archive, signal });
 }
 
 /** Deletes `paths`, and puts the received files in place. The caller syncs them. */
@@ -179,7 +178,7 @@ function startShell(script: string, { dir, others = [], signal }: ShellOptions):
   ];
   return new FileHelper("sh", args, {
     writable: [dir.root, ...others],
-    makesNoDevices: isInPlace(dir.root),
+    makesNoDevices: true,
     signal,
   });
 }

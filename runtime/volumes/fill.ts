@@ -39,7 +39,7 @@ export interface FillOptions {
   /** Path of the directory in the image. */
   source: string;
   layerFiles: LayerAccess;
-  /** Whether setuid bits and devices are left out. */
+  /** Whether setuid bits, capabilities and devices are left out. */
   isDisarmed?: boolean;
   signal?: AbortSignal;
 }
@@ -87,10 +87,11 @@ export async function fillIfEmpty(
     if (!await isEmptyDirectory(path)) return;
     if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
     await fillVolume(draft, options);
-  }
+  } else if (options.isDisarmed) await disarm(draft, options.signal);
   const { uid, gid, mode } = await Deno.stat(draft);
-  await Deno.chown(path, uid, gid);
-  await Deno.chmod(path, mode! & 0o7777);
+  // With `/.` they fail for a file, which must not get the setgid bit of a folder.
+  await Deno.chown(`${path}/.`, uid, gid);
+  await Deno.chmod(`${path}/.`, mode! & 0o7777);
   const moveTo = (target: string) => ({
     program: "find",
     args: [draft, ..."-mindepth 1 -maxdepth 1 -exec mv --no-clobber -t".split(" "), target, "{}", "+"],

@@ -27,8 +27,8 @@ const FIND_LINKS =
 const OVERLAY_WORK = "work";
 /** Exit codes of rsync that are to be expected while the writers run. */
 const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
-/** Options of rsync for a folder that lacks `nosuid,nodev`. */
-const DISARMED = ["--no-devices", "--chmod=Fug-s", "--filter=-x security.capability"];
+/** Options of rsync for {@linkcode LiveCopyOptions.isDisarmed}. */
+export const DISARMED = ["--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
 
 /** A copy of files that are in use, in the three steps of {@linkcode LiveCopy}. */
 export interface StagedCopy extends Disposable {
@@ -44,8 +44,9 @@ export interface LiveCopyOptions {
   root?: string;
   /** Folders whose content is left out, as paths relative to the source. */
   excluded?: readonly string[];
-  /** Whether devices, and the setuid bits, setgid bits and capabilities of files, are left out. */
+  /** Whether the setuid bits, setgid bits and capabilities of files are left out. */
   isDisarmed?: boolean;
+  skipsDevices?: boolean;
   /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
   onProgress?: OnProgress;
 }
@@ -61,7 +62,8 @@ export class LiveCopy implements StagedCopy {
   readonly #target: string;
   readonly #root: string;
   readonly #excluded: readonly string[];
-  readonly #isDisarmed: boolean;
+  /** Options of rsync for what is left out of each file. */
+  readonly #omissions: readonly string[];
   readonly #access: Access;
   readonly #onProgress: OnProgress | undefined;
   readonly #changed = new ChangedFiles();
@@ -71,7 +73,7 @@ export class LiveCopy implements StagedCopy {
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
   constructor(
     source: string | ForeignFile,
-    { target, root = target, excluded = [], isDisarmed = false, onProgress }: LiveCopyOptions,
+    { target, root = target, excluded = [], isDisarmed, skipsDevices, onProgress }: LiveCopyOptions,
   ) {
     const isPath = typeof source === "string";
     this.#source = isPath
@@ -81,7 +83,7 @@ export class LiveCopy implements StagedCopy {
     this.#target = target;
     this.#root = root;
     this.#excluded = excluded;
-    this.#isDisarmed = isDisarmed;
+    this.#omissions = [...isDisarmed ? DISARMED : [], ...skipsDevices ? ["--no-devices"] : []];
     this.#onProgress = onProgress;
   }
 
@@ -213,7 +215,7 @@ export class LiveCopy implements StagedCopy {
 
   async #rsync(options: string[], run: Run): Promise<number> {
     const selection = [
-      ...this.#isDisarmed ? DISARMED : [],
+      ...this.#omissions,
       ...this.#excluded.map((each) => `--exclude=/${contentsPattern(each)}`),
       ...run.paths === undefined ? [] : ["--from0", "--files-from=-"],
     ];

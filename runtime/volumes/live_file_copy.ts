@@ -1,7 +1,7 @@
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { FileHelper } from "./file_helper.ts";
-import type { LiveCopyOptions, StagedCopy } from "./live_copy.ts";
+import { DISARMED, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
 import { CHANGED, EXACT_COPY } from "./rsync.ts";
 import { openedPath } from "./sandbox.ts";
 
@@ -33,7 +33,7 @@ export class LiveFileCopy implements StagedCopy {
   [Symbol.dispose](): void {}
 
   async #pass(accepted: readonly number[], signal: AbortSignal): Promise<void> {
-    const { folder, name } = this.source, { target, root } = this.options;
+    const { folder, name } = this.source, { target, root, isDisarmed } = this.options;
     const info = await folder.stat(name), changedMs = info?.ctime?.getTime() ?? Infinity;
     const version = `${info?.ino} ${changedMs}`, isSettled = changedMs < Date.now() - SETTLED_MS;
     if (version === this.#copied) return;
@@ -41,6 +41,7 @@ export class LiveFileCopy implements StagedCopy {
     await syncFileSystem(folder.path, signal);
     const args = [
       ...EXACT_COPY,
+      ...isDisarmed ? DISARMED : [],
       "--no-whole-file",
       "--ignore-times",
       `${openedPath(folder)}/${name}`,

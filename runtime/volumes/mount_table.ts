@@ -15,6 +15,8 @@ export interface HostMount {
   source: string;
   /** The first is `ro` or `rw`. */
   options: string[];
+  /** Those of the file system. */
+  superOptions: string[];
   isUnbindable: boolean;
 }
 
@@ -28,9 +30,10 @@ export function parseMountTable(text: string): HostMount[] {
   const unescape = (path: string) =>
     path.replace(/\\(\d{3})/g, (_, octal) => String.fromCharCode(parseInt(octal, 8)));
   return text.split("\n").filter((line) => line !== "").map((line) => {
-    const [[id, parentId, device, root, path, options, ...tags], [type, source]] = line.split(" - ").map((
-      half,
-    ) => half.split(" "));
+    const [[id, parentId, device, root, path, options, ...tags], [type, source, superOptions = ""]] = line
+      .split(" - ").map((
+        half,
+      ) => half.split(" "));
     const paths = { root: unescape(root), path: unescape(path) };
     return {
       id,
@@ -40,6 +43,7 @@ export function parseMountTable(text: string): HostMount[] {
       type,
       source,
       options: options.split(","),
+      superOptions: superOptions.split(","),
       isUnbindable: tags.includes("unbindable"),
     };
   });
@@ -52,9 +56,9 @@ export function mountsAt(path: string, all: readonly HostMount[] = readMountTabl
   return [...above.slice(-1), ...table.filter((mount) => mount.path !== path && isWithin(mount.path, path))];
 }
 
-/** Reports whether a mount is the one that lies beneath a folder in place; see runtime/places/covers.ts. */
-export function isFailingMount({ type }: HostMount): boolean {
-  return type.startsWith("fuse.place_");
+/** Reports whether a mount is the one that lies beneath a folder in place; see runtime/places/covers.ts. Any user can choose that type. */
+export function isFailingMount({ type, superOptions }: HostMount): boolean {
+  return type.startsWith("fuse.place_") && superOptions.includes("user_id=0");
 }
 
 /** Returns a mount, followed by all mounts below it. */

@@ -120,11 +120,11 @@ export class NodeSources implements Disposable {
   /** Returns the copy of a part to the volume whose data will be at `root`. Throws `precondition` like {@linkcode pack}. */
   async copy(
     part: SourcePart,
-    { root, onProgress }: { root: string; onProgress?: OnProgress },
+    { root, ...rest }: { root: string; isDisarmed?: boolean; onProgress?: OnProgress },
   ): Promise<StagedCopy> {
     using opening = new DisposableStack();
     const { name, access: { opened } } = opening.use(await this.#openExactly(part)), isFile = name !== ".";
-    const options = { root, target: posix.join(root, part.subpath), excluded: part.excluded, onProgress };
+    const options = { root, target: posix.join(root, part.subpath), excluded: part.excluded, ...rest };
     const copy = opening.use(
       isFile
         ? new LiveFileCopy({ folder: opened, name: posix.basename(name) }, options)

@@ -1,5 +1,5 @@
 /**
- * Keeps setuid files and devices out of the volumes that are mounted at a path of some machine. They have no effect at that path, but
+ * Keeps setuid files, file capabilities and devices out of the volumes that are mounted at a path of some machine. They have no effect at that path, but
  * would in a copy that root makes of it. See docs/trust.md.
  */
 
@@ -9,9 +9,22 @@ import type { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 import { type FilterObstacle, mountRefusal } from "./node_paths.ts";
 
-/** A shell command for the working directory. The device 0:0 stays: it cannot be opened, and marks a deleted file in an overlay. */
-const DISARM = /* sh */ String
-  .raw`find . -ignore_readdir_race -type f -perm /6000 -exec chmod ug-s {} + -o \
+/** Number of the system call lremovexattr(2). No program that every node has makes it by its name. */
+const SYS_LREMOVEXATTR = Deno.build.arch === "aarch64" ? 15 : 198;
+
+/** A Perl script that removes the capabilities of its arguments. It tolerates ENOENT, ENOTDIR, ENODATA and EOPNOTSUPP. */
+const REMOVE_CAPABILITIES = String.raw`for $path (@ARGV) {
+  syscall(${SYS_LREMOVEXATTR}, $path, $name = "security.capability") == 0
+    or grep { $! == $_ } 2, 20, 61, 95 or die "$path: $!\n";
+}`;
+
+/**
+ * A shell command for the working directory. Folders keep their setgid bit. The device 0:0 stays: it cannot be opened, and marks a deleted
+ * file in an overlay.
+ */
+const DISARM = /* sh */ String.raw`find . -ignore_readdir_race \
+  -type f,d -exec perl -e '${REMOVE_CAPABILITIES}' {} + , \
+  -type f -perm /6000 -exec chmod ug-s {} + -o -type d -perm /4000 -exec chmod u-s {} + -o \
   -type b,c -exec sh -ec 'for p; do [ "$(stat -c %t:%T "$p")" = 0:0 ] || rm -f "$p"; done' sh {} +`;
 
 /** Reports whether the volume with this data directory has the mark `in-place`. */
@@ -19,7 +32,10 @@ export function isInPlace(dataPath: string): boolean {
   return existsSync(`${dirname(dataPath)}/in-place`);
 }
 
-/** Deletes the devices below a directory of the agent, and clears the setuid and setgid bits of its files. Visits all of them. */
+/**
+ * Deletes the devices below a directory of the agent, and clears the setuid bits, setgid bits and capabilities of its files. Visits all of
+ * them, but can miss those that are renamed meanwhile.
+ */
 export async function disarm(dir: string, signal = new AbortController().signal): Promise<void> {
   await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${DISARM}`, dir], { writable: [dir], signal });
   await shell.end();

@@ -108,6 +108,10 @@ Deno.test("a project outlives its folder", async ({ step }) => {
     assert.match(await cli("checkout other"), /^missing: .*stray, outside the project/m);
     assert.ok(existsSync(`${dir}/other/.outside${dir}/stray`) && !existsSync(`${dir}/stray`));
     assert.equal(Deno.statSync(`${dir}/other/conf/tool`).mode! & 0o7777, 0o755);
+    await assert.rejects(
+      deploy({ project: { arguments: ["--api", "elsewhere"] } }),
+      /can only have the flags/,
+    );
   });
 
   await step("--no-build refuses a service that was never built", async () => {

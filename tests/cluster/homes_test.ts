@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { writeTar } from "../support/tar.ts";
 import { until } from "../support/until.ts";
-import { startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const VOLUME = "blog.data";
 
@@ -49,6 +51,22 @@ Deno.test("the volumes of a group follow the home of their application", async (
   for (const name of [VOLUME, "blog_cache"]) {
     Deno.mkdirSync(`${nodes.find(holds)!.dataDir}/volumes/${name}/data`, { recursive: true });
   }
+
+  await step("an import brings no setuid file to a volume that is in place on another node", async () => {
+    const { homes } = nodes[1].running.volumeRecords, name = "wiki.data";
+    await homes.publish("wiki", { node: "n2", askedAtMs: 1, folders: [{ path: "/srv/wiki", volume: name }] });
+    await untilRecordsAgree(nodes);
+    async function* messages() {
+      yield { request: { case: "start", value: { name, node: "n1" } } } as const;
+      yield { request: { case: "data", value: writeTar({ tool: { content: "", mode: 0o4755 } }) } } as const;
+      yield { request: { case: "end", value: true } } as const;
+    }
+    await clientOf(n1, VolumeService).import(messages());
+    assert.equal(Deno.statSync(`${n1.dataDir}/volumes/${name}/data/tool`).mode! & 0o7777, 0o755);
+    await homes.withdraw("wiki");
+    await untilRecordsAgree(nodes);
+    await cli(`volume remove ${name}`);
+  });
 
   await step("they wait for a restore, and a stopped service stays stopped", async () => {
     await cli("stop blog");

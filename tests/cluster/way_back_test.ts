@@ -85,9 +85,20 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
   await step("the project's own folder needs consent, and keeps its Compose file", async () => {
     const { cli, sh } = await deploy("whole", { volumes: [".:/data"] }),
       before = await sh("cat compose.yaml");
-    await sh('cd "$1"; echo new | tee compose.yaml >data/rows');
+    await sh('cd "$1"; echo new | tee compose.yaml compose.override.yaml .env >data/rows');
     assert.match(await cli("down --to-docker", 2), /needs your consent/);
     await cli("down --to-docker --yes");
     assert.equal(await sh("cat data/rows compose.yaml"), `new\n${before}`);
+    assert.equal(await sh("find . -name .env -o -name '*override*'"), "");
+  });
+
+  await step("a folder that the Compose file mounts read-only stays as it is", async () => {
+    const { cli, sh } = await deploy("reader", { volumes: ["./data:/data"] });
+    // Too large to be sent with the application.
+    await sh(
+      'echo new >"$1/rows"; head -c 2M /dev/urandom >data/large; sed -i "s|:/data|&:ro|" compose.yaml',
+    );
+    assert.match(await cli("down --to-docker --yes"), /no place for the data in reader.data/);
+    assert.equal(await sh("cat data/rows"), "old");
   });
 });

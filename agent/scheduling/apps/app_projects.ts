@@ -16,11 +16,16 @@ import { MAX_PROJECT_BYTES } from "./core/limits.ts";
 
 /** Maximum size of a project with its sent files, bytes. Only one that names the same content many times reaches it. */
 const MAX_ANSWER_BYTES = 16 << 20;
+/** The flags that select a project. Each has a value. */
+const PROJECT_FLAGS = ["-f", "--env-file", "--profile"];
 
 type Store = Pick<AppStore, "content">;
 
-/** Throws `invalid` for a project that no record can hold. */
+/** Throws `invalid` for a project that no record can hold, or whose arguments would make `checkout` advise another command. */
 export function checkProject(project: Project | undefined, action: string): void {
+  if (project?.arguments.some((word, at) => at % 2 === 0 && !PROJECT_FLAGS.includes(word))) {
+    throw refusal(action, "invalid", `its project can only have the flags ${PROJECT_FLAGS.join(", ")}`);
+  }
   if (project === undefined || toBinary(ProjectSchema, project).length <= MAX_PROJECT_BYTES) return;
   throw refusal(action, "invalid", `its project has more than ${MAX_PROJECT_BYTES} bytes; leave files out`);
 }

@@ -83,7 +83,11 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   async isInPlace(name: string): Promise<boolean> {
-    const published = this.#options.homes.of(name.split(".")[0])?.folders ?? [];
+    const { homes } = this.#options;
+    // A former home can become the home again, and does not search the volume once more.
+    const published = [homes.of(name.split(".")[0]), ...homes.former()].flatMap((home) =>
+      home?.folders ?? []
+    );
     return [...published, ...await this.#read()].some(({ volume }) => volume === name);
   }
 

@@ -117,17 +117,12 @@ export class Reconciler {
   }
 
   async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {
-    const { store, mounts, volumes, signal } = this.#options, banCount = this.#banCount;
+    const { mounts, volumes, signal } = this.#options, banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
     if (problem !== undefined) {
       throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
     }
-    if (!place.isDisarmed) await this.#restartUnfiltered(name);
-    // A copy that was made after the consent has nothing that the path did not have, so it can wait for `inspect`.
-    if (!place.isDisarmed && (await lastPassMs(volumes.store, name) ?? 0) < place.askedAtMs) {
-      await disarm(volumes.store.dataPath(name), signal);
-      await store.put({ ...place, isDisarmed: true });
-    }
+    if (!place.isDisarmed) await this.#disarm(place);
     this.leased.set(place.id, name);
     await volumes.requireLease(name, signal);
     using files = await mounts.openFiles(place);
@@ -158,17 +153,44 @@ export class Reconciler {
     for (const { spec } of manager.usersOf(name)) await volumes.checkFilter(spec.mounts, containmentOf(spec));
   }
 
-  /** Restarts the workloads of a volume if one of them has started before root's consent, and so without the setuid filter. */
-  async #restartUnfiltered(name: string): Promise<void> {
-    const { manager, volumes: { store } } = this.#options;
-    if (!(await store.get(name))?.isInPlace) await store.mark(name, "in-place", true);
-    const markedMs = (await Deno.stat(`${store.path(name)}/in-place`)).mtime!.getTime();
-    const started = manager.usersOf(name).filter(({ phase }) => phase === "running" || phase === "sleeping");
-    if (started.every(({ record }) => record.startedAtMs >= markedMs)) return;
-    await this.#checkUsers(name);
-    await manager.suspendUsers([name], `its volume "${name}" gets a folder in place`).finally(() =>
-      manager.resumeUsers([name])
-    );
+  /** Gives a volume the setuid filter, and removes what it would have prevented. */
+  async #disarm(place: Place): Promise<void> {
+    const { store, manager, volumes, signal } = this.#options, name = place.volume;
+    if (!(await volumes.store.get(name))?.isInPlace) await volumes.store.mark(name, "in-place", true);
+    const markedMs = (await Deno.stat(`${volumes.store.path(name)}/in-place`)).mtime!.getTime();
+    const needsStop = place.wasUnfiltered ||
+      manager.usersOf(name).some(({ phase, record }) =>
+        (phase === "running" || phase === "sleeping") && record.startedAtMs < markedMs
+      );
+    // A copy that was made after the consent has nothing that the path did not have, so it can wait for `inspect`.
+    if (!needsStop && (await lastPassMs(volumes.store, name) ?? 0) >= place.askedAtMs) return;
+    if (!(await store.list()).some(({ volume, isDisarmed }) => volume === name && isDisarmed)) {
+      await this.#checkUsers(name);
+      const search = () => disarm(volumes.store.dataPath(name), signal);
+      // A running workload can hide a file from this search. It fills the caches for the next one, and its failure stops nothing.
+      await search();
+      if (needsStop) await this.#whileStopped(name, search);
+    }
+    await store.put({ ...place, isDisarmed: true });
+  }
+
+  /** Runs `work` while no workload runs with a volume, or can start with it. */
+  async #whileStopped(name: string, work: () => Promise<void>): Promise<void> {
+    const { manager, volumes: { copies: { reserved } } } = this.#options;
+    if (this.#isBusy(name)) {
+      throw new RuntimeError(
+        "unavailable",
+        `Cannot use volume "${name}": it is being moved, restored or converted`,
+      );
+    }
+    reserved.set(name, "it is getting a folder in place");
+    try {
+      await manager.suspendUsers([name], `its volume "${name}" gets a folder in place`);
+      await work();
+    } finally {
+      reserved.delete(name);
+      await manager.resumeUsers([name]);
+    }
   }
 
   /** Whether a habitual `docker compose up` must be kept from starting a second database on the live files. */

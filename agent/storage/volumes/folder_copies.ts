@@ -47,6 +47,9 @@ export class FolderCopies {
       if (step === "finish") this.#prepared.delete(name);
       using scope = new AbortScope([signal, call]);
       await (steps = steps.then(async () => {
+        if ((await volumes.store.get(name))?.workload) {
+          throw new RuntimeError("precondition", "a workload has used the volume meanwhile; deploy again");
+        }
         if (step === "finish") await noteLastPass(volumes.store, name);
         await this.#whileRoom((signal) => allDone(copies.map((copy) => copy[step](signal))), scope.signal);
       }));
@@ -76,12 +79,13 @@ export class FolderCopies {
       kind: "import",
       totalBytes: Number(request.sizeBytes),
     });
+    const isDisarmed = await volumes.copies.places?.isInPlace(name);
     for (const [at, part] of parts.entries()) {
       const onProgress = ({ doneBytes }: Progress) => {
         done[at] = doneBytes;
         operation.report({ doneBytes: done.reduce((sum, each) => sum + each) });
       };
-      copies.push(stack.use(await sources.copy({ ...part, application }, { root, onProgress })));
+      copies.push(stack.use(await sources.copy({ ...part, application }, { root, isDisarmed, onProgress })));
     }
     await this.#create(request, signal);
     for (const copy of copies) await this.#whileRoom(copy.begin, signal);

@@ -2,6 +2,7 @@ import { dirname, isAbsolute, join, resolve } from "node:path";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import type { GetProjectResponse, ProjectFile } from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import { runCommand } from "../../../runtime/lib/command.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { shellWord } from "../../../runtime/lib/text.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
@@ -13,10 +14,11 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import { lastPart, merge, withExtracted } from "../workloads/cp.ts";
-import { listFolder } from "./folders/local_folder.ts";
 
 /** Folder of a checkout that has the files from outside the project, under their absolute paths. */
 const OUTSIDE = ".outside";
+/** Arguments of `find` that clear setuid and setgid bits. Unlike Deno, it reaches the files whose names are not UTF-8. */
+const CLEAR_SET_ID = "-type f ( -perm -4000 -o -perm -2000 ) -exec chmod ug-s {} +".split(" ");
 
 interface Checkout {
   application: string;
@@ -107,9 +109,9 @@ function unpack(
 ): Promise<void> {
   const options = { directory: folder, keepsOwners: Deno.uid() === 0, keepsModes: true, signal };
   return withExtracted(archive, options, async (draft) => {
-    for (const { path, type, mode } of listFolder({ folder: draft })) {
-      if (type === "f") await Deno.chmod(join(draft, path), mode);
-    }
+    const args = [draft, ...CLEAR_SET_ID];
+    const { code, stderr } = await runCommand({ program: "find", args, timeoutMs: Infinity, signal });
+    if (code !== 0) throw new Error(stderr.split("\n")[0]);
     await merge(join(draft, name), target);
   });
 }
@@ -127,6 +129,7 @@ function reportOf(
       : [`its latest change was "${cause}"; --dry-run shows whether the files differ`],
     ...dataFolders.length === 0 ? [] : [`the data of ${dataFolders.join(", ")} stays in the cluster`],
     ...missing.map((each) => `missing: ${each}`),
+    `whoever may deploy ${application} has chosen these files and links, so read them first`,
     `go on there with: hypercore ${
       [...flags.map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word)), "up", "--no-build"].join(" ")
     }`,

@@ -134,7 +134,10 @@ Deno.test("the folders of an application stay where they were", async (t) => {
       await run(n2, "echo mine >conf/extra; ! hypercore up --in-place --yes"),
       /would hide your edits/,
     );
-    await run(n2, "hypercore up --in-place --yes --overwrite conf");
+    await n1.ok("restart", "shop/web");
+    await inWeb("chmod u+s /inner/rows");
+    await run(n2, "hypercore up --in-place --yes --overwrite conf; test ! -u data/inner/rows");
+    await inWeb("! chmod u+s /inner/rows");
     assert.equal(await run(n2, "cat conf/site conf/extra data/inner/rows"), "plain\nmine\nedited\n");
   });
 

@@ -1,12 +1,13 @@
 /** Decides which folders and files of this machine get their data back. Only the Compose files name them, never a record of the cluster. */
 
 import { existsSync } from "node:fs";
-import { relative } from "node:path";
+import { basename, dirname, join, relative } from "node:path";
 import type { Destination, Place } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { isSamePart, partOf, pathInPart } from "../../../../agent/spec/volume_parts.ts";
 import { enteredFolder } from "../../../compose/in_place.ts";
 import { statOf } from "../../../compose/local_files.ts";
+import { FILE_NAMES, OVERRIDE_NAMES } from "../../../compose/model/default_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { Bind } from "../node_folders/binds.ts";
 import { belongsToNode } from "../node_folders/system_paths.ts";
@@ -23,10 +24,8 @@ export async function folderDestinations(binds: readonly Bind[], leaving: Leavin
     throw new Error(`this machine lacks ${lacking.path}; "hypercore cp" fetches it from its service`);
   }
   const mounted = mountedParts(binds, leaving).filter(({ path }) => !enteredFolder(path, project.inPlace))
-    .filter((each) =>
-      !existsSync(each.path) || !each.isReadOnly ||
-      folders?.origins.some((origin) => isSamePart(origin, each))
-    );
+    // A token can write to the volume of a path that the Compose files only let the application read.
+    .filter(({ path, isReadOnly }) => !isReadOnly || !existsSync(path));
   const found: Destination[] = [];
   for (const each of mounted.toSorted((a, b) => a.path.length - b.path.length)) {
     const around = enteredFolder(each.path, found);
@@ -42,12 +41,18 @@ export async function folderDestinations(binds: readonly Bind[], leaving: Leavin
   const apart = [
     ...[...found, ...project.inPlace].map(({ path }) => path),
     ...(folders?.volumes ?? []).flatMap(({ path, volume }) => volume === "" ? realPath(path) : []),
-    // Docker runs what these say as root.
-    ...[...project.readPaths.filter((path) => statOf(path)?.isFile), `${project.folder}/.git`].map(realPath),
+    ...instructionPaths(leaving),
   ];
   const sparedIn = (outer: string) =>
     apart.filter((path) => path !== outer && isWithin(path, outer)).map((path) => relative(outer, path));
   return [...placed, ...found.map((each) => ({ ...each, spared: sparedIn(each.path) }))];
+}
+
+/** Returns the paths whose content Docker or Git would run as root, also the missing ones. Of a link, both ends count. */
+function instructionPaths({ project: { folder, readPaths } }: Leaving): string[] {
+  const defaults = [...FILE_NAMES, ...OVERRIDE_NAMES, ".env", ".git"].map((name) => join(folder, name));
+  return [...readPaths.filter((path) => !statOf(path)?.isDirectory), ...defaults]
+    .flatMap((path) => [realPath(path), join(realPath(dirname(path)), basename(path))]);
 }
 
 function destinationOf({ path, movedTo = path, volume, subpath }: Place): Destination {
