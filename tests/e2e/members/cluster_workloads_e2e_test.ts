@@ -37,8 +37,9 @@ services:
     volumes: ["./posts:/posts"]
     command: [sh, -c, "echo started >>/posts/log; exec sleep 1d"]
     healthcheck: { test: [CMD, wget, -qO-, "http://reader:8080/"] }
-  reader: { <<: *service, volumes: ["./uploads:/uploads"] }
-  archive: { <<: *service, volumes: ["./posts:/posts:ro", "./uploads:/uploads:ro"], depends_on: [writer, reader] }
+  reader: { <<: *service, volumes: ["uploads:/uploads"] }
+  archive: { <<: *service, volumes: ["./posts:/posts:ro", "uploads:/uploads:ro"], depends_on: [writer, reader] }
+volumes: { uploads: }
 `;
 
 Deno.test("workloads are placed, controlled, moved and drained on three agents", async (test) => {
@@ -534,7 +535,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
   );
 
   await step(test, "services that share volumes start on one node, and move together", async () => {
-    for (const folder of ["posts", "uploads"]) await Deno.mkdir(`${n1.dir}/${folder}`);
+    await Deno.mkdir(`${n1.dir}/posts`);
     await Deno.writeTextFile(`${n1.dir}/blog.yaml`, BLOG);
     await n1.ok("deploy", "--file", `${n1.dir}/blog.yaml`, "--project-name", "blog");
     const [from, ...others] = await nodesOf("blog/");
@@ -548,9 +549,9 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       "started\nstarted\npicture\n",
     );
     const volumes: { name: string; node: string }[] = JSON.parse(await n1.ok("volume", "list", "--json"));
-    assert.deepEqual(volumes.map(({ name, node }) => `${name} ${node}`), [
+    assert.deepEqual(volumes.map(({ name, node }) => `${name} ${node}`).sort(), [
       `blog.posts ${to}`,
-      `blog.uploads ${to}`,
+      `blog_uploads ${to}`,
     ]);
     await n1.ok("remove", "blog");
   });

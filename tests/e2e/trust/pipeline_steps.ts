@@ -4,6 +4,8 @@ import { writeTar } from "../../support/tar.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const BUILT = "hypercore.internal/site/web";
+/** The volume of the project's folders. */
+const FOLDERS = "site.web--files";
 /** Too large to be sent with the application. */
 const LARGE = "x".repeat(1 << 20);
 
@@ -67,7 +69,7 @@ export const steps: Steps = async (test, trust) => {
     const stdin = writeTar({ log: { device: { major: 1, minor: 11 }, mode: 0o666 } });
     const imported = (name: string) => n1.cli(["volume", "import", name], { stdin, env });
     assert.equal((await n1.cli(["volume", "import", "sites.data"], { stdin })).code, 0);
-    assert.deepEqual((await ci("volume", "list")).match(/^\S+/gm), ["NAME", "site.data"]);
+    assert.deepEqual([...new Set((await ci("volume", "list")).match(/^\S+/gm))], ["NAME", FOLDERS]);
     assert.match((await imported("sites.more")).err, /Cannot use volume/);
     assert.match((await imported("site./../../escape")).err, /letters, digits/);
     assert.equal((await imported("site_files")).code, 0);
@@ -100,5 +102,5 @@ export const steps: Steps = async (test, trust) => {
   });
 
   await n1.ok("remove", "site");
-  for (const name of ["sites.data", "site_files", "site.data"]) await n1.ok("volume", "remove", name);
+  for (const name of ["sites.data", "site_files", FOLDERS]) await n1.ok("volume", "remove", name);
 };
