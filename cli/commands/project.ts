@@ -34,6 +34,18 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
   };
 }
 
+/** Returns the flags with which `docker compose` reads the same project. */
+export function composeFlags(options: ClientOptions & ProjectOptions, io: Io): string[] {
+  const { files, projectName, profiles, envFiles } = composeInput(options, io);
+  const flags = {
+    file: files,
+    "project-name": projectName ? [projectName] : [],
+    profile: profiles,
+    "env-file": envFiles,
+  };
+  return Object.entries(flags).flatMap(([flag, values]) => values.map((value) => `--${flag}=${value}`));
+}
+
 /** Returns the project of the Compose files; undefined if there are none. Throws {@linkcode UsageError} for invalid ones. */
 export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const { grpcBindAddr, dataDir, project } = options;

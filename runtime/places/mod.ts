@@ -137,9 +137,9 @@ export class PlaceMounts implements Disposable {
       using originals = this.calls.openOrCreate({ parent: outer, name: ORIGINALS });
       const { uid, mode } = await Deno.stat(originals.path);
       if (uid !== 0 || (mode! & 0o077) !== 0) continue;
-      if (await originals.stat(".gitignore") === undefined) {
-        await Deno.writeTextFile(`${originals.path}/.gitignore`, "*\n", { createNew: true });
-      }
+      await Deno.writeTextFile(`${originals.path}/.gitignore`, "*\n", { createNew: true }).catch((error) => {
+        if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+      });
       return originals.open(".");
     }
     throw new RuntimeError(

@@ -5,15 +5,18 @@ import {
   type HomeFolder,
   type SharedFolder,
   SharedFolderSchema,
+  type SharedVolume,
+  SharedVolumeSchema,
 } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { namedNode, overlaps } from "../../spec/folders.ts";
 import type { Home } from "../../storage/volumes/home_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
 import type { AppStore } from "./app_store.ts";
 
 export interface AppHomesOptions {
-  store: Pick<AppStore, "releases" | "groupWith">;
+  store: AppFoldersOptions["store"] & Pick<AppStore, "groupWith" | "allFolders" | "servesWith">;
   core: Pick<ClusterCore, "unreachable">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
 }
@@ -53,6 +56,25 @@ export class AppHomes {
           return create(SharedFolderSchema, { application, node, path, mounts });
         }),
     );
+  }
+
+  /** Returns the other applications' volumes that projects have shared in Docker. */
+  volumesSharedWith(asking: string): SharedVolume[] {
+    const { store, volumeRecords: { homes } } = this.#options;
+    return [...store.allFolders()].flatMap(([application, stored]) => {
+      if (application === asking || !stored.origins.some(({ isShared }) => isShared)) return [];
+      const { origins, outdated } = new AppFolders(this.#options).of(application);
+      return origins.filter((each) => each.isShared && !each.isIncomplete).map(({ volume, dockerVolume }) =>
+        create(SharedVolumeSchema, {
+          application,
+          volume,
+          dockerVolume,
+          path: homes.ofVolumes([volume])?.folders.find((each) => each.volume === volume)?.path,
+          isUsed: store.servesWith(application, volume),
+          isOutdated: Object.hasOwn(outdated, volume),
+        })
+      );
+    });
   }
 
   /** See `HomeFolderState.absence`. */

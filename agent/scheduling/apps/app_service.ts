@@ -104,6 +104,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         ...await changes.folders(application, optionsOf(context)),
         home: homes.of(application),
         shared: scopeOf(context) === undefined ? homes.sharedWith(application) : [],
+        sharedVolumes: scopeOf(context) === undefined ? homes.volumesSharedWith(application) : [],
       };
     },
     getProject({ application }) {

@@ -12,7 +12,7 @@ import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 
 export interface AppVolumesOptions {
   store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "homes">;
   view: Pick<ClusterView, "withVolume">;
 }
 
@@ -112,7 +112,8 @@ export class AppVolumes {
   }
 
   #otherUser(application: string, volume: string): string | undefined {
-    const { store, view } = this.#options;
+    const { store, view, volumeRecords } = this.#options;
+    if (volumeRecords.homes.ofVolumes([volume])) return "it is in place for other applications";
     const owner = store.owner({ kind: "volume", value: volume }, applicationId(application));
     if (owner !== undefined) return `${applicationId(owner.name)} uses it`;
     const user = view.withVolume(volume)?.workload;

@@ -24,6 +24,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
     },
     volumeRecords: {
       holders: () => holders,
+      homes: { ofVolumes() {} },
       ofSlot: (id: string) => holders.filter(({ name }) => name.startsWith(slotPrefix(id))),
     },
     view: { withVolume() {} },

@@ -85,9 +85,7 @@ export class Places implements Feature, PlacedVolumes {
   async isInPlace(name: string): Promise<boolean> {
     const { homes } = this.#options;
     // A former home can become the home again, and does not search the volume once more.
-    const published = [homes.of(name.split(".")[0]), ...homes.former()].flatMap((home) =>
-      home?.folders ?? []
-    );
+    const published = [...homes.all(), ...homes.former()].flatMap(({ folders }) => folders);
     return [...published, ...await this.#read()].some(({ volume }) => volume === name);
   }
 

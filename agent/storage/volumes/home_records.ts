@@ -7,7 +7,6 @@ import {
   HomeRecordSchema,
 } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import { ownerByName } from "../../../runtime/volumes/names.ts";
 import { DENIED_PREFIX, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 
@@ -69,8 +68,8 @@ export class HomeRecords {
 
   /** Returns the member on which a folder of one of these volumes is in place; undefined if there is none. */
   ofVolumes(names: readonly string[]): Home | undefined {
-    return names.map((name) => this.of(ownerByName(name) ?? "")).find((home) =>
-      home?.isLost === false && home.folders.some(({ volume }) => names.includes(volume))
+    return this.all().find((home) =>
+      !home.isLost && home.folders.some(({ volume }) => names.includes(volume))
     );
   }
 

@@ -134,7 +134,7 @@ async function carryOut(plans: readonly Planned[], journal: CommandJournal): Pro
     if (code !== exitCode.ok) await undo(tasks, { ...plans[0], journal });
   }
   if (code === exitCode.ok) {
-    await raiseBarriers(journal.changes, io);
+    await raiseBarriers(journal.changes.places, io);
     await journal.end("succeeded");
     for (const task of tasks) await task.finish?.();
     for (const deployment of plans) await awaitCopies(deployment);
@@ -207,6 +207,9 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
       ? [await (await import("./folders/overwrite.ts")).planOverwrite(overwritten, deployment)]
       : [],
     editsTask(deployment),
+    ...!joint && (options.inPlace || folders.some(({ inPlace }) => inPlace?.length))
+      ? [{ finish: async () => await (await import("./docker/places.ts")).blockProject(deployment) }]
+      : [],
   ];
 }
 

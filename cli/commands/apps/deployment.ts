@@ -30,6 +30,8 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   inPlace?: boolean;
   /** See `ComposeInput`. No flag sets it. */
   plannedInPlace?: readonly FolderInPlace[];
+  /** No flag: the volumes that later projects of a move mount too. */
+  sharedVolumes?: readonly string[];
   mountData?: MountData[];
   excludeFolder?: string[];
   includeFolder?: string[];

@@ -465,6 +465,7 @@ export class LiveAgent implements AsyncDisposable {
   cliEnv(env: Record<string, string> = {}): Record<string, string> {
     return {
       HYPERCORE_DATA_DIR: this.dataDir,
+      DOCKER_HOST: `unix://${this.dir}/no-docker.sock`, // `up --in-place` would change the machine's own Docker
       XDG_STATE_HOME: `${this.dir}/user-state`,
       NO_COLOR: "1",
       ...env,

@@ -10,25 +10,30 @@ import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 
 const ALONE = ["up", "--from-docker", "--yes"], MOVE = [...ALONE, "--with", "proxy", "--with", "stats"];
 const FETCH = ["exec", "gate/gate", "wget", "-qO-", "my_blog-web-1:8080"];
+const BACK = ["down", "--to-docker", "--yes"];
 const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
 const SLOW_TO_STOP = `command: [sh, -c, "trap 'sleep 2; exit' TERM; sleep 1d & wait"]`;
 const EDGE = "networks: { edge: { external: true } }";
 const BLOG = `
 services:
   web: { ${BOX}, networks: [edge], ports: ["8091:8080"], volumes: ["./uploads:/www"] }
-  cron: { ${BOX}, volumes: ["./uploads:/uploads", "rows:/rows"], ${SLOW_TO_STOP} }
-volumes: { rows: }
+  cron: { ${BOX}, volumes: ["./uploads:/uploads", "rows:/rows", "certs:/certs"], ${SLOW_TO_STOP} }
+volumes: { rows: , certs: { external: true } }
 ${EDGE}`;
 /** It starts last. JOB makes its rollout fail or last. */
 const PROXY = `
 services:
   job: { image: test/box:1, command: "\${JOB:-true}", stop_grace_period: 0s }
   front: { ${BOX}, networks: [edge], ports: ["80:80"], command: "nc -ll -p 80 -e nc my_blog-web-1 8080",
+    volumes: ["rows:/rows:ro"],
     depends_on: { job: { condition: service_completed_successfully } } }
+volumes: { rows: { external: true, name: my_blog_rows } }
 ${EDGE}`;
 const STATS = `
 services:
-  reader: { ${BOX}, profiles: [reports], volumes: ["../my_blog/uploads:/relative:ro", "\${UPLOADS}:/absolute:ro"] }`;
+  reader: { ${BOX}, profiles: [reports], volumes: ["../my_blog/uploads:/relative:ro", "\${UPLOADS}:/absolute:ro"] }
+  writer: { ${BOX}, volumes: ["certs:/certs"] }
+volumes: { certs: { external: true } }`;
 
 /** Starts a command, and returns once it has printed `pattern`. `log` is the file that it names for its outcome. */
 async function runUntil(
@@ -64,24 +69,39 @@ async function killGuardOf(log: string): Promise<void> {
   Deno.kill(Number(/\d+/.exec(new TextDecoder().decode(stdout))![0]), "SIGKILL");
 }
 
+async function succeeds(project: DockerProject, ...args: string[]): Promise<string> {
+  const { code, out, err } = await project.hypercore(args);
+  assert.equal(code, 0, out + err);
+  return err;
+}
+
+/** Asserts that Docker runs nothing after each of these commands of Compose. */
+async function assertBlocked({ docker, dir }: DockerProject, habits: readonly string[]): Promise<void> {
+  for (const habit of habits) {
+    const { stderr } = await docker.cli(["compose", "--project-directory", dir, ...habit.split(" ")]);
+    assert.equal(await docker.ok("ps", "--quiet"), "", `${habit}: ${stderr}`);
+  }
+}
+
 Deno.test("the projects of a machine move in together, or not at all", async (t) => {
   await using agent = await LiveAgent.start();
   await using docker = await TestDocker.start(agent.host);
   await docker.load(busyboxImage(), "test/box:1");
   await docker.ok("network", "create", "edge");
+  await docker.ok("volume", "create", "certs");
   const create = (name: string, files: Record<string, string>) =>
     DockerProject.create(name, { agent, docker, files });
   const blog = await create("my_blog", { "compose.yaml": BLOG, "uploads/index.html": "hello" });
   const proxy = await create("proxy", { "compose.yaml": PROXY });
   const stats = await create("stats", { "stack.yaml": STATS, "live.env": `UPLOADS=${blog.dir}/uploads` });
   for (const project of [blog, proxy]) await project.compose("up", "--detach");
-  await stats.compose(
+  const statsFlags = [
     `--file=${stats.dir}/stack.yaml`,
     `--env-file=${stats.dir}/live.env`,
     "--profile=reports",
-    "up",
-    "--detach",
-  );
+  ];
+  await stats.compose(...statsFlags, "up", "--detach");
+  await blog.compose("exec", "cron", "sh", "-c", "printf 1 | tee /rows/n /certs/n");
   const containers = () => Promise.all([blog, proxy, stats].map((project) => project.containers()));
   const before = await containers();
   const serves = (text: string, port = 80) =>
@@ -94,10 +114,16 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   };
 
   await t.step("--yes neither moves the other projects nor cuts them off", async () => {
+    assert.match(
+      (await blog.hypercore(ALONE)).err,
+      /--with stats moves it too[^]*writes to the volume certs too/,
+    );
+    await docker.ok("stop", "stats-writer-1");
     const { code, err } = await blog.hypercore(ALONE);
+    await docker.ok("start", "stats-writer-1");
     assert.match(
       err,
-      /proxy-front-1.* the network edge;.*stats-reader-1.*uploads; add --with proxy --with stats/,
+      /proxy-front-1.* the network edge,.* the volume my_blog_rows;.*stats-reader-1.*uploads; add --with proxy --with stats/,
     );
     assert.equal(code, 2);
     await assertInDocker(err);
@@ -176,15 +202,85 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     );
   });
 
-  await t.step("no habit of Compose starts a second writer on the live files", async () => {
-    for (const habit of ["up --detach", "up --detach --force-recreate", "start", "down", "up --detach"]) {
-      const { stderr } = await docker.cli(["compose", "--project-directory", blog.dir, ...habit.split(" ")]);
-      assert.equal(await docker.ok("ps", "--quiet"), "", `${habit}: ${stderr}`);
-    }
+  await t.step("volumes stay shared, also after another up, and after a down of their owner", async () => {
+    await agent.ok("exec", "my-blog/cron", "sh", "-c", "printf 2 >>/rows/n");
+    await agent.ok("exec", "stats/writer", "sh", "-c", "printf 3 >>/certs/n");
+    await agent.ok("down", "my-blog", "--volumes");
+    for (const project of [blog, proxy]) await succeeds(project, "up");
+    assert.equal(await agent.ok("exec", "proxy/front", "cat", "/rows/n"), "12");
+    assert.equal(await agent.ok("exec", "my-blog/cron", "cat", "/certs/n"), "13");
+    assert.match((await agent.cli(["exec", "proxy/front", "touch", "/rows/n"])).err, /Read-only/);
+    assert.equal(Deno.statSync(`${agent.dataDir}-shared`).mode! & 0o777, 0o700);
   });
 
+  await t.step("no habit of Compose starts a second writer on the live files", async () => {
+    await assertBlocked(blog, [
+      "up --detach",
+      "up --detach --force-recreate",
+      "start",
+      "down",
+      "up --detach",
+    ]);
+  });
+
+  await t.step("a volume that is no longer in place is not replaced by an empty one", async () => {
+    assert.match(
+      (await blog.hypercore(["up", "--no-in-place", "--yes"])).err,
+      /first run "hypercore stop (proxy|stats)"/,
+    );
+    for (const name of ["proxy", "stats"]) await agent.ok("stop", name);
+    await succeeds(blog, "up", "--no-in-place", "--yes");
+    assert.match(
+      (await proxy.hypercore(["up", "--yes"])).err,
+      /first run "hypercore up --in-place" for my-blog/,
+    );
+    await succeeds(blog, "up", "--in-place", "--yes");
+    await succeeds(proxy, "up");
+    assert.equal(await agent.ok("exec", "proxy/front", "cat", "/rows/n"), "12");
+  });
+
+  await t.step("--in-place blocks a project without containers, and a prune changes nothing", async () => {
+    await docker.ok("system", "prune", "--force");
+    await docker.ok("network", "create", "edge");
+    await assertBlocked(blog, ["up --detach", "run --detach cron", "down", "up --detach"]);
+    await assert.rejects(blog.compose("up", "--detach"), /moved to Hypercore/);
+  });
+
+  await t.step("the owner of shared volumes returns to Docker first, and only it writes them", async () => {
+    assert.match((await proxy.hypercore(BACK)).err, /"hypercore stop proxy", and this command for my-blog/);
+    assert.match((await blog.hypercore(BACK)).err, /first run "hypercore stop proxy"/);
+    await agent.ok("stop", "proxy");
+    await succeeds(blog, ...BACK);
+    await blog.compose("up", "--detach");
+    await blog.compose("exec", "cron", "sh", "-c", "printf 4 | tee -a /rows/n /certs/n");
+    assert.match((await proxy.hypercore(["up", "--yes"])).err, /has returned to Docker; follow it/);
+    await succeeds(proxy, ...BACK);
+    await succeeds(stats, ...statsFlags, ...BACK);
+    await proxy.compose("up", "--detach");
+    assert.equal(await proxy.compose("exec", "front", "cat", "/rows/n"), "124");
+    assert.equal(await blog.compose("exec", "cron", "cat", "/certs/n"), "134");
+    assert.deepEqual([...Deno.readDirSync(`${agent.dataDir}-shared`)], []);
+    for (const project of [proxy, blog]) await project.compose("down", "--timeout=0");
+  });
+
+  await t.step(
+    "the containers that a move has blocked find each other again after the way back",
+    async () => {
+      const notes = await create("notes", {
+        "compose.yaml": `services: { web: { ${BOX}, volumes: ["./www:/www"] }, client: { ${BOX} } }`,
+        "www/index.html": "note",
+      });
+      await notes.compose("up", "--detach");
+      await succeeds(notes, ...ALONE);
+      await assert.rejects(notes.compose("run", "--detach", "web"), /moved to Hypercore/);
+      await assertBlocked(notes, ["start"]);
+      await succeeds(notes, ...BACK);
+      await notes.compose("up", "--detach", "--wait");
+      assert.equal(await notes.compose("exec", "client", "wget", "-qO-", "web:8080"), "note");
+    },
+  );
+
   await t.step("a project with only Traefik stops, and the node serves its routes", async () => {
-    await agent.ok("down", "proxy");
     await docker.ok("tag", "test/box:1", "traefik");
     const labels = JSON.stringify([
       "traefik.http.routers.shop.rule=Host(`shop.test`)",
@@ -231,11 +327,6 @@ services:
   last: { ${BOX}, depends_on: { job: { condition: service_completed_successfully } } }
 volumes: { rows: }`;
   const hub = await create("hub", { "compose.yaml": HOSTED, "data/a": "old" });
-  const succeeds = async (project: DockerProject, ...args: string[]) => {
-    const { code, err } = await project.hypercore(args);
-    assert.equal(code, 0, err);
-    return err;
-  };
 
   await t.step(
     "with the host's network, a failed move keeps its volumes, and a killed one completes",

@@ -18,7 +18,7 @@ export const ORIGIN_FIELDS: FieldRules = [
     },
     subpath: "free",
     locations: "nested",
-    ...all("refused", "dockerVolume isIncomplete"),
+    ...all("refused", "dockerVolume isIncomplete isShared"),
   }),
   rules(origin.LocalMountSchema, { ...all("free", "service target isInPlace"), location: "nested" }),
   rules(origin.LocationSchema, {

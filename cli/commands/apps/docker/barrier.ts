@@ -1,63 +1,53 @@
 /**
  * Keeps a habitual `docker compose up` from starting a second database on a folder in place, also where Docker can bind an unbindable mount.
  * The stopped containers stay, for the way back. They join a network that does not exist, so they cannot start, and placeholders take the
- * names that Compose needs to replace them.
+ * names that Compose needs to replace them. network_barrier.ts holds once they are pruned.
  */
 
-import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
-import type { FolderInPlace } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { DeployTask } from "../deployment.ts";
-import type { Changes } from "../journal/changes.ts";
-import { type DockerContainer, DockerEngine } from "./engine.ts";
-import { labelOf, nameOf, writtenPaths } from "./project.ts";
+import type { Deployment } from "../deployment.ts";
+import type { Barrier } from "../journal/changes.ts";
+import { DockerEngine, type DockerState } from "./engine.ts";
+import {
+  blockNetwork,
+  LABEL,
+  networksToBlock,
+  reachesLiveFiles,
+  unblockNetworks,
+} from "./network_barrier.ts";
+import { type DockerProject, labelOf, nameOf, writtenPaths } from "./project.ts";
 
 /** Docker's error shows this name. */
 const NETWORK = "moved-to-hypercore";
 const SUFFIX = "-moved";
-/** Label of a placeholder, with the name of the application. */
-const LABEL = "hypercore.moved";
 
-/** Blocks the containers that write to folders in place, once the move has succeeded. Can be repeated, and reports what it cannot do. */
-export async function raiseBarriers({ places }: Pick<Changes, "places">, io: Io): Promise<void> {
-  for (const { application, writers } of places) {
-    for (const { id, name } of writers) {
-      await block(id, { name, application, engine: DockerEngine.find(io)! }).catch((error) =>
-        io.err(
-          formatLines([`warning: Docker may be able to start ${name} on the live files: ${error.message}`]),
-        )
-      );
-    }
-  }
-}
-
-/** Returns the task that blocks the stopped containers of a project whose folders go in place only after its move. */
-export function planLateBarrier(
-  folders: readonly FolderInPlace[],
-  { engine, io }: { engine: DockerEngine; io: Io },
-): DeployTask {
-  const [{ application }] = folders, paths = folders.map(({ path }) => path);
+/** Returns what to block, lest Docker write to the `live` folders. `project` is what it has of the application. */
+export async function barrierOf(
+  deployment: Deployment,
+  { live, project, docker }: { live: readonly string[]; project?: DockerProject; docker: DockerState },
+): Promise<Barrier> {
+  const writers = (project?.containers ?? []).filter((each) =>
+    !each.NetworkSettings?.Networks?.[NETWORK] &&
+    writtenPaths([each]).some((path) => reachesLiveFiles(path, live))
+  );
   return {
-    async rolledOut() {
-      const { containers } = await engine.state().catch(() => ({ containers: [] })); // Docker may be disabled by now
-      const stopped = ofProject(application, containers).filter((each) =>
-        !each.State.Running && !nameOf(each).endsWith(SUFFIX)
-      );
-      await raiseBarriers({ places: [{ application, paths, writers: writersOf(paths, stopped) }] }, io);
-    },
+    application: deployment.project.application.name,
+    writers: writers.map((each) => ({ id: each.Id, name: nameOf(each) })),
+    networks: await networksToBlock(deployment, { live, containers: docker.containers }),
   };
 }
 
-/** Returns those containers that can write at, in or around these real paths. */
-export function writersOf(
-  paths: readonly string[],
-  containers: readonly DockerContainer[],
-): { id: string; name: string }[] {
-  return containers.filter((each) => commonFolder(writtenPaths([each]).map(realPath), paths))
-    .map((each) => ({ id: each.Id, name: nameOf(each) }));
+/** Blocks projects once their applications serve. Can be repeated, and reports what it cannot do. */
+export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<void> {
+  const warn = (name: string) => (error: Error) =>
+    io.err(formatLines([`warning: Docker may be able to start ${name} on the live files: ${error.message}`]));
+  for (const { application, writers, networks } of barriers) {
+    const owner = { application, engine: DockerEngine.find(io)! };
+    for (const { id, name } of writers) await block(id, { ...owner, name }).catch(warn(name));
+    for (const name of networks) await blockNetwork(name, owner).catch(warn(application));
+  }
 }
 
 async function block(
@@ -86,31 +76,38 @@ export async function withoutBarrier(
   create: () => Promise<unknown>,
   { application, engine }: { application: string; engine: DockerEngine },
 ): Promise<void> {
-  const names = await liftBarrier(application, engine);
+  const { names, networks } = await liftBarrier(application, engine);
   try {
     await create();
   } finally {
     for (const each of await engine.inspect("container", names)) {
       await block(each.Id, { name: nameOf(each), application, engine });
     }
+    for (const name of networks) await blockNetwork(name, { application, engine });
   }
 }
 
-/** Lets Docker run the project of an application again, and returns the names that were taken. Can be repeated. Throws `CommandError`. */
-export async function liftBarrier(application: string, engine: DockerEngine): Promise<string[]> {
+/** Lets Docker run the project of an application again, and returns the names of the containers and networks that were taken. Can be repeated. Throws `CommandError`. */
+export async function liftBarrier(
+  application: string,
+  engine: DockerEngine,
+): Promise<{ names: string[]; networks: string[] }> {
   const { containers } = await engine.state();
   const placeholders = containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
   if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
-  for (const container of ofProject(application, containers)) {
+  for (
+    const container of containers.filter((each) =>
+      normalizedName(labelOf(each, "project") ?? "") === application
+    )
+  ) {
     const { Id, NetworkSettings } = container, name = nameOf(container);
     if (name.endsWith(SUFFIX)) await engine.change(["rename", Id, name.slice(0, -SUFFIX.length)]);
     if (NetworkSettings?.Networks?.[NETWORK]) {
       await engine.change(["network", "disconnect", "--force", NETWORK, Id]);
     }
   }
-  return placeholders.map(nameOf);
-}
-
-function ofProject(application: string, containers: readonly DockerContainer[]): DockerContainer[] {
-  return containers.filter((each) => normalizedName(labelOf(each, "project") ?? "") === application);
+  return {
+    names: placeholders.map(nameOf),
+    networks: await unblockNetworks(containers, { application, engine }),
+  };
 }

@@ -33,7 +33,7 @@ export interface DockerContainer {
     Env?: string[] | null;
     Cmd?: string[] | null;
   };
-  NetworkSettings?: { Networks: Record<string, { Aliases?: string[] | null }> | null };
+  NetworkSettings?: { Networks: Record<string, DockerEndpoint> | null };
   HostConfig: {
     RestartPolicy: { Name: string; MaximumRetryCount: number };
     UsernsMode: string;
@@ -42,6 +42,13 @@ export interface DockerContainer {
     PortBindings: Record<string, { HostPort: string }[] | null> | null;
   };
   Mounts: { Type: string; Name?: string; Source: string; Destination: string; RW: boolean }[];
+}
+
+/** The settings of a container in a network. */
+interface DockerEndpoint {
+  Aliases?: string[] | null;
+  Links?: string[] | null;
+  IPAMConfig?: { IPv4Address?: string; IPv6Address?: string } | null;
 }
 
 /** The part of `docker volume inspect` that a move needs. */
@@ -89,6 +96,17 @@ export class DockerEngine {
 
   async info(): Promise<DockerInfo> {
     return parse(await this.#run(["info", "--format={{json .}}"]));
+  }
+
+  /** Reports whether the engine runs, and lets this user in. */
+  answers(): Promise<boolean> {
+    return this.info().then(() => true, () => false);
+  }
+
+  /** Returns the names of the networks with a label, which is `KEY` or `KEY=VALUE`. */
+  async networks(label: string): Promise<string[]> {
+    const names = await this.#run(["network", "ls", `--filter=label=${label}`, "--format={{.Name}}"]);
+    return names.split("\n").filter(Boolean);
   }
 
   async state(): Promise<DockerState> {

@@ -24,6 +24,12 @@ import {
 } from "./places.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf, serviceOf } from "./project.ts";
+import {
+  checkSharedVolumes,
+  plannedSharedVolumes,
+  planSharedVolumes,
+  volumesToShare,
+} from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type JointMove } from "./survey.ts";
 
 /** How `deploy` reads and plans one project. */
@@ -46,12 +52,17 @@ export async function planJointMove(
   const all = await chooseProjects(found, command);
   const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
   const moving = inStartOrder(all.filter((each) => !proxies.includes(each))), last = moving.at(-1)!;
-  checkVolumes(moving, { ...command, docker: found.docker });
   const plans: PlannedMove[] = [];
-  for (const project of moving) {
+  for (const [at, project] of moving.entries()) {
     const { options, io } = project === found.project ? own : sourceOf(project, command);
     const deployment = await read({ options: { ...options, plannedInPlace: plans.flatMap(placesOf) }, io });
     deployment.known.shared.push(...await plannedSharedFolders(deployment));
+    deployment.known.sharedVolumes.push(...plans.flatMap(plannedSharedVolumes));
+    deployment.options.sharedVolumes = volumesToShare(deployment, {
+      ...found,
+      project,
+      later: moving.slice(at + 1),
+    });
     const tasks = await plan(deployment, {
       ...found,
       project,
@@ -61,7 +72,10 @@ export async function planJointMove(
     plans.push({ ...deployment, tasks, replaced: project });
   }
   checkSharedFolders(plans, command.action);
-  for (const each of plans) each.tasks.push(planPlaceRecord(each, plans));
+  checkSharedVolumes(plans, { ...command, docker: found.docker });
+  for (const each of plans) {
+    each.tasks.push(planPlaceRecord(each, { ...found, all: plans }), planSharedVolumes(each));
+  }
   plans.at(-1)!.tasks.push(
     ...proxies.map((project) => planStop(project, { ...command, engine: found.engine })),
     planCuts(plans, { ...command, all, docker: found.docker }),
@@ -134,26 +148,6 @@ function sourceOf(project: DockerProject, { options, action, io }: Deployment): 
     },
     io: { ...io, cwd: () => cwd, env: (name) => env[name], environment: () => env },
   };
-}
-
-/** Throws if projects share a volume, which only one application can have. One with options stands for a folder. */
-function checkVolumes(
-  projects: readonly DockerProject[],
-  { action, docker }: { action: string; docker: DockerState },
-): void {
-  for (const { Name } of docker.volumes.filter(({ Options }) => Options?.device === undefined)) {
-    const users = projects.filter(({ containers }) =>
-      containers.flatMap(({ Mounts }) => Mounts).some((each) => each.Name === Name)
-    );
-    if (users.length < 2) continue;
-    throw new CommandError(printable(
-      `${action}: ${
-        users.map(({ name }) => name).join(" and ")
-      } share the volume ${Name}, which only one application can have; ` +
-        "first put the services that mount it into one project, or its files into a folder",
-      Infinity,
-    ));
-  }
 }
 
 function isOnlyTraefik({ containers }: DockerProject): boolean {

@@ -6,11 +6,7 @@
 
 import { create } from "@bufbuild/protobuf";
 import { TakeOverSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import {
-  GuardedMountSchema,
-  type MountSources,
-  VolumeOriginSchema,
-} from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { GuardedMountSchema, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
@@ -51,8 +47,8 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
   project.builds = project.builds.filter(({ image }) =>
     !plan.images.some(({ imageRef }) => imageRef === image)
   );
-  reportCopies(project.application.sources!, plan.copies);
-  await io.err(planWarnings(plan));
+  reportCopies(plan.copies, deployment);
+  await io.err(planWarnings(plan, deployment.known.sharedVolumes.map(({ dockerVolume }) => dockerVolume)));
   const takeOver = create(TakeOverSchema, {
     hostnames: hostnamesOf(plan),
     imageDigests: pulledDigests(plan.images),
@@ -82,13 +78,15 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
 }
 
 /** Tells the agent which of Docker's volumes are copied. */
-function reportCopies(sources: MountSources, copies: readonly VolumeCopy[]): void {
+function reportCopies(copies: readonly VolumeCopy[], { project, options }: Deployment): void {
+  const sources = project.application.sources!;
   for (const { volume, source: { Name, Mountpoint }, service, target } of copies) {
     sources.copies.push(
       create(VolumeOriginSchema, {
         volume,
         kind: "docker",
         dockerVolume: Name,
+        isShared: options.sharedVolumes?.includes(volume),
         locations: [locationOf(Mountpoint)],
       }),
     );

@@ -1,18 +1,22 @@
-/** What a move from Docker does about the folders that stay in place. */
+/** What a deployment does about Docker when folders stay in place. */
 
 import { create } from "@bufbuild/protobuf";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { type SharedFolder, SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
+import { foldersInPlace } from "../../../compose/in_place.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask, Planned } from "../deployment.ts";
-import { writersOf } from "./barrier.ts";
+import { barrierOf, raiseBarriers } from "./barrier.ts";
+import type { DockerState } from "./engine.ts";
 import { tiesOf } from "./neighbors.ts";
-import type { DockerProject } from "./project.ts";
+import { projectFolders } from "./notice.ts";
+import { type DockerProject, projectsNamed, projectsOf } from "./project.ts";
+import { localEngine } from "./survey.ts";
 
 /** A planned deployment, and the project of Docker that it replaces. */
 export interface PlannedMove extends Planned {
@@ -41,12 +45,32 @@ export function copiedPaths({ project: { application, keptFiles } }: Planned): s
   ) => path);
 }
 
-/** Returns the task that notes a project's folders in place in the journal, with its containers that write to any of `all`. */
-export function planPlaceRecord(move: PlannedMove, all: readonly PlannedMove[]): DeployTask {
-  const { project, replaced, journal } = move, live = all.flatMap(placesOf).map(({ path }) => path);
-  const writers = writersOf(live, replaced.containers);
-  const paths = placesOf(move).map(({ path }) => path);
-  return { record: () => journal.add("places", { application: project.application.name, paths, writers }) };
+/** Returns the task that notes a project's folders in place in the journal, with what keeps it from writing to any of `all`. */
+export function planPlaceRecord(
+  move: PlannedMove,
+  { all, docker }: { all: readonly PlannedMove[]; docker: DockerState },
+): DeployTask {
+  const live = [...move.project.inPlace, ...all.flatMap(placesOf)].map(({ path }) => path);
+  return {
+    async record() {
+      const barrier = await barrierOf(move, { live, project: move.replaced, docker });
+      await move.journal.add("places", { ...barrier, paths: placesOf(move).map(({ path }) => path) });
+    },
+  };
+}
+
+/** Keeps Docker, if it runs on this machine, from starting a project whose folders have gone in place without a move. */
+export async function blockProject(deployment: Deployment): Promise<void> {
+  const { project: { application }, io } = deployment;
+  const { docker } = await localEngine(io).catch(() => undefined) ?? {};
+  if (docker === undefined) return;
+  const [project] = projectsNamed(application.name, {
+    projects: projectsOf(docker),
+    folders: projectFolders(deployment),
+  });
+  const live = foldersInPlace().map(({ path }) => path);
+  if (project) project.containers = project.containers.filter(({ State }) => !State.Running);
+  await raiseBarriers([await barrierOf(deployment, { live, project, docker })], io);
 }
 
 /** Throws {@linkcode CommandError} if two projects would no longer see the same files. `moves` are in the order of their rollouts. */

@@ -69,8 +69,8 @@ function imageLine({ imageRef, image, services, version, isBuilt }: TakenImage):
     : `! copies Docker's image ${imageRef}, under that name for all applications (${users}; ${size})`;
 }
 
-/** Returns whole lines about data that does not move. */
-export function planWarnings(plan: MovePlan): string {
+/** Returns whole lines about data that does not move. Other applications bring Docker's `shared` volumes. */
+export function planWarnings(plan: MovePlan, shared: readonly string[]): string {
   const { application, project, copies, kept, images } = plan;
   const declared = images.flatMap(({ image, services }) =>
     services.filter((service) => containersOf(service, project).length === 0).flatMap(({ name, template }) =>
@@ -89,7 +89,7 @@ export function planWarnings(plan: MovePlan): string {
   );
   return formatLines([
     ...kept.map(({ volume }) => `the external volume ${volume} is here already, so Docker's is not copied`),
-    ...volumesLeft(plan, [...copies, ...kept]).map((name) =>
+    ...volumesLeft(plan, [...copies, ...kept]).filter((name) => !shared.includes(name)).map((name) =>
       `Docker's volume ${shortName(name)} is not copied, because no service here mounts it`
     ),
     ...declared,

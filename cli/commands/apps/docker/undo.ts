@@ -32,7 +32,7 @@ export async function returnToDocker(
     await undoing.io.err(
       `warning: "${takeOver.application}" serves already and may have new data, so nothing returns to Docker\n`,
     );
-    await raiseBarriers(changes, undoing.io);
+    await raiseBarriers(changes.places, undoing.io);
     return false;
   }
   for (const { application, paths } of changes.places.filter(({ paths }) => paths.length > 0)) {

@@ -28,6 +28,8 @@ export interface Candidate extends PathMount {
   realPath: string;
   /** All mounts of it, and of paths in it. */
   mounts: PathMount[];
+  /** Set if it is no folder of the user, but shows this volume to other applications. */
+  sharedVolume?: string;
 }
 
 /**
@@ -92,7 +94,8 @@ export function obstacleOf(
   return mounts.map((each) => serviceObstacle(each, { node, isSent })).find(Boolean);
 }
 
-function serviceObstacle(
+/** Returns why the service of a mount rules out its folder. `isSent` means that the folder would otherwise travel with the application. */
+export function serviceObstacle(
   { service, isReadOnly }: PathMount,
   { node, isSent }: { node: readonly string[]; isSent: boolean },
 ): string | undefined {

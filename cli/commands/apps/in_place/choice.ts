@@ -9,7 +9,8 @@ import { type Bind, isDeployed, type Wanted } from "../node_folders/binds.ts";
 import type { Conversion } from "../node_folders/conversions.ts";
 import { sendableBinds } from "../node_folders/sent_paths.ts";
 import { survey, type Surveyor } from "../node_folders/survey.ts";
-import { type Candidate, candidatesOf, obstacleOf } from "./candidates.ts";
+import { type Candidate, candidatesOf, obstacleOf, serviceObstacle } from "./candidates.ts";
+import { sharedCandidates } from "./shared_volumes.ts";
 
 /** Matches the folders whose files the machine's own programs use. An application that only reads one must not come to own it. */
 const MACHINE_FOLDER = /^\/(etc|usr|var\/(?!www\b)[^/]+)(\/|$)|\/\./;
@@ -63,6 +64,26 @@ export async function chooseFolders(planning: Planning): Promise<Choice> {
     else if (takesAll) choice.declined.push({ path: each.path, obstacle });
   }
   return { ...choice, node };
+}
+
+/** Returns the volumes that go in place for other applications. Throws {@linkcode CommandError} if one cannot. */
+export async function chooseSharedVolumes(deployment: Surveyor & { root: RootAccess }): Promise<Candidate[]> {
+  const candidates = sharedCandidates(deployment);
+  if (candidates.length === 0) return [];
+  const { node, nodeId } = (await survey([], deployment)).called;
+  for (const { path, mounts, sharedVolume } of candidates) {
+    const obstacle = mounts.map((each) =>
+      serviceObstacle(each, { node: [node, nodeId], isSent: false })
+    ).find(Boolean) ??
+      await deployment.root.placeObstacle(path);
+    if (obstacle === undefined) continue;
+    throw new CommandError(printable(
+      `${deployment.action}: other projects cannot share its volume ${sharedVolume} at ${path}: ${obstacle}; ` +
+        "change that, or put the services that mount it into one project",
+      Infinity,
+    ));
+  }
+  return candidates;
 }
 
 /** Throws if the project's folders are in place for another cluster. They are not sent, so this one would start without them. */

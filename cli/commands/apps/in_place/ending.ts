@@ -8,7 +8,10 @@ import { UsageError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { DeployTask } from "../deployment.ts";
+import { liftBarrier } from "../docker/barrier.ts";
+import { DockerEngine } from "../docker/engine.ts";
 import type { Surveyor } from "../node_folders/survey.ts";
+import { requireNoSharers } from "./shared_volumes.ts";
 
 /**
  * Returns the task of `--no-in-place`; none if this node has no folder of the application. A folder of the project that services only read
@@ -24,6 +27,7 @@ export async function planEnding({ project, known, root, api, action, io }: Surv
     );
   }
   const { nodeName } = await api.client(NodeService).info({}).catch(api.failure(action));
+  if (known.home?.node === nodeName) await requireNoSharers(places, { known, api, action });
   const ends = places.filter(({ isPlaced }) => isPlaced).map((stored) => {
     const place = { ...stored, path: stored.movedTo ?? stored.path };
     const mounts = project.localMounts.filter(({ path }) => enteredFolder(path, [place]));
@@ -70,6 +74,8 @@ export async function planEnding({ project, known, root, api, action, io }: Surv
       await io.err(
         formatLines(ends.filter(({ original = "" }) => existsSync(original)).flatMap(originalText)),
       );
+      const engine = DockerEngine.find(io);
+      if (await engine?.answers()) await liftBarrier(application, engine!);
     },
   }];
 }

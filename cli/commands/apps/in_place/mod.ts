@@ -18,15 +18,15 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
-import { planLateBarrier } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { knownFolders } from "../node_folders/known_folders.ts";
 import { rootAccess, type Surveyor } from "../node_folders/survey.ts";
 import type { Paragraph } from "../question.ts";
 import { type Candidate, presentPart } from "./candidates.ts";
-import type { Choice } from "./choice.ts";
+import { type Choice, chooseSharedVolumes } from "./choice.ts";
 import { planEnding } from "./ending.ts";
 import { requireSendableEdits } from "./hidden_edits.ts";
+import { createSharedParent } from "./shared_volumes.ts";
 
 /** Time for which the command waits until volumes come from other nodes, milliseconds. They also come afterwards. */
 const ARRIVAL_MS = 60_000;
@@ -37,18 +37,18 @@ type Plan = Choice & { older: readonly Candidate[] };
 
 /** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. Throws if edits would be lost. */
 export async function planInPlace(choice: Choice, { root, ...deployment }: Surveyor): Promise<DeployTask[]> {
-  const { project, options, io } = deployment, { chosen, declined } = choice;
+  const { project, options } = deployment, { declined } = choice;
   if (options.inPlace === false) return await planEnding({ ...deployment, root });
-  if (root === undefined || (chosen.length + declined.length === 0 && !options.inPlace)) return [];
+  if (root === undefined) return [];
+  const chosen = [...choice.chosen, ...await chooseSharedVolumes({ ...deployment, root })];
+  if (chosen.length + declined.length === 0 && !options.inPlace) return [];
   for (const local of project.application.sources!.localMounts) {
     local.isInPlace = chosen.some(({ realPath }) => realPath === local.location!.path);
     if (local.isInPlace) local.location!.node = choice.node;
   }
   const older = await withData(chosen, deployment);
   for (const { path } of older) await requireSendableEdits(path, deployment);
-  const placing = new Placing({ ...choice, older }, { ...deployment, root });
-  const engine = options.fromDocker || chosen.length === 0 ? undefined : DockerEngine.find(io);
-  return [...engine ? [planLateBarrier(placing.inPlace, { engine, io })] : [], placing];
+  return [new Placing({ ...choice, chosen, older }, { ...deployment, root })];
 }
 
 /** Reads a project. If an interrupted command has left folders for the agent to cover, lets it do that, and reads the project again. */
@@ -115,6 +115,7 @@ class Placing implements DeployTask {
 
   /** Stores the consent for new volumes, so that the agent covers their folders even if this command dies. */
   async accept(): Promise<void> {
+    for (const { path, sharedVolume } of this.#chosen) if (sharedVolume) await createSharedParent(path);
     const fresh = this.#chosen.filter((each) => !this.#older.includes(each));
     if (fresh.length > 0) this.#withdraw = await this.#deployment.root.allowInPlace(this.#foldersOf(fresh));
   }
@@ -219,10 +220,12 @@ function paragraphOf({ chosen, declined, older }: Plan, { project, io }: Deploym
   if (chosen.length === 0) return { text: formatLines(left), needsConsent: false };
   const unsent = older.filter(({ path, isOfProject }) => !isOfProject && statOf(path));
   const lines = [
-    ...chosen.map(({ path, realPath }) =>
-      `! keeps the live files at ${path}${
-        realPath === path ? "" : ` -> ${realPath}`
-      }, and sets the original aside`
+    ...chosen.map(({ path, realPath, sharedVolume }) =>
+      sharedVolume
+        ? `! shows the volume ${sharedVolume} to other applications at ${path}`
+        : `! keeps the live files at ${path}${
+          realPath === path ? "" : ` -> ${realPath}`
+        }, and sets the original aside`
     ),
     ...unsent.map(({ path }) =>
       `    what was changed in ${path} since it was copied stays in the original only`
@@ -231,7 +234,8 @@ function paragraphOf({ chosen, declined, older }: Plan, { project, io }: Deploym
     `    it is a mount, which "rsync -x" and "--one-file-system" skip; while another node has the data, every access fails`,
     ...older.length > 0 ? ["    its services restart once"] : [],
     ...DockerEngine.find(io) === undefined ? [] : [
-      `    where the kernel allows, Docker cannot mount it, lest a second database start on it; "hypercore node allow docker-mounts" lifts that`,
+      `    placeholders in Docker make "docker compose up" fail if it would write there, lest a second database start`,
+      `    where the kernel allows, Docker cannot mount it at all; "hypercore node allow docker-mounts" lifts that`,
     ],
   ];
   return {

@@ -16,8 +16,8 @@ export interface Changes {
   copies: JsonValue[];
   /** Names of the images that it has brought from Docker. */
   images: string[];
-  /** For each project of Docker, the folders that its move puts in place, and its containers that write to such folders. */
-  places: { application: string; paths: string[]; writers: { id: string; name: string }[] }[];
+  /** For each project of Docker, the folders that its move puts in place. */
+  places: (Barrier & { paths: string[] })[];
   stoppedServices: { application: string; services: string[] }[];
   /** In the order in which they stop. */
   stoppedProjects: StoppedProject[];
@@ -36,6 +36,13 @@ export interface BegunTakeOver {
   isDiscarded?: boolean;
   /** Its folders that were in place when the undoing began. */
   covered?: PlacedFolder[];
+}
+
+/** What is blocked of a project in Docker: its containers that write to folders in place, and its networks by their names. */
+export interface Barrier {
+  application: string;
+  writers: { id: string; name: string }[];
+  networks: string[];
 }
 
 /** How a project of Docker ran before it was stopped. */

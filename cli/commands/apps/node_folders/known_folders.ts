@@ -8,6 +8,7 @@ import type { ComposeApplication } from "../../../compose/types.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import type { Deployment } from "../deployment.ts";
 import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
+import { useSharedVolumes } from "../in_place/shared_volumes.ts";
 import { describeSources } from "../mount_sources.ts";
 import { useKnownLayout } from "../volume_layout.ts";
 import { bindsOf } from "./binds.ts";
@@ -40,6 +41,7 @@ export async function useDeployedFolders(
   options: Pick<Deployment, "api" | "action" | "options" | "io">,
 ): Promise<void> {
   const known = await knownFolders(project, options);
+  useSharedVolumes({ ...options, project, known });
   useKnownFolders(project, { ...options, known });
   useSharedFolders(project, known);
   keepSentPaths(bindsOf(project.application.services), known);

@@ -24,6 +24,7 @@ import { takeFirstBackup } from "../first_backup.ts";
 import { type Choice, chooseFolders } from "../in_place/choice.ts";
 import { planInPlace } from "../in_place/mod.ts";
 import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
+import { useSharedVolumes } from "../in_place/shared_volumes.ts";
 import { locationOf } from "../mount_sources.ts";
 import { protectionOf } from "../protection.ts";
 import { shareVolumes } from "../volume_layout.ts";
@@ -50,6 +51,7 @@ import { belongsToNode } from "./system_paths.ts";
 
 /** Replaces the folders in the project's application by their volumes or contents, and returns the tasks that lead there. */
 export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> {
+  useSharedVolumes(given);
   const { project, project: { application } } = given, mounted = bindsOf(application.services);
   useKnownFolders(project, given);
   const { known } = given, before = known.folders ?? create(AppFoldersSchema);
@@ -60,7 +62,7 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
   });
   const sharing = useSharedFolders(project, known);
   const hasPaths = mounted.length + sharing.length + project.localMounts.length > 0 ||
-    given.options.inPlace !== undefined;
+    given.options.inPlace !== undefined || Boolean(given.options.sharedVolumes?.length);
   if (!hasPaths && !given.isDryRun) return [];
   const wanted = await protectionOf(application, given);
   const deployment = {

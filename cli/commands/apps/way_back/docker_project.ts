@@ -3,7 +3,7 @@
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
-import { composeInput } from "../../project.ts";
+import { composeFlags } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../docker/choices.ts";
 import { DockerEngine, type DockerState } from "../docker/engine.ts";
@@ -38,7 +38,7 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
   ) {
     await engine.change(["volume", "create", name]);
   }
-  await withoutBarrier(() => engine.compose([...composeFlags(leaving), "create"], signal), {
+  await withoutBarrier(() => engine.compose([...composeFlags(leaving.options, io), "create"], signal), {
     application,
     engine,
   });
@@ -87,10 +87,10 @@ export async function restorePolicies(leaving: Leaving, signal: AbortSignal): Pr
   const docker = await stateOf(leaving),
     project = projectOf(docker, leaving),
     engine = DockerEngine.find(leaving.io)!;
-  if (docker.containers.length > 0) await liftBarrier(leaving.project.application.name, engine);
+  if (await engine?.answers()) await liftBarrier(leaving.project.application.name, engine);
   if (project === undefined) return;
   const { services } = JSON.parse(
-    await engine.compose([...composeFlags(leaving), "config", "--format=json"], signal),
+    await engine.compose([...composeFlags(leaving.options, leaving.io), "config", "--format=json"], signal),
   );
   for (const container of project.containers) {
     const service = services[labelOf(container, "service")!];
@@ -122,15 +122,4 @@ function projectOf(docker: DockerState, leaving: Leaving): DockerProject | undef
     projects: projectsOf(docker),
     folders: projectFolders(leaving),
   }).at(0);
-}
-
-function composeFlags({ options, io }: Leaving): string[] {
-  const { files, projectName, profiles, envFiles } = composeInput(options, io);
-  const flags = {
-    file: files,
-    "project-name": projectName ? [projectName] : [],
-    profile: profiles,
-    "env-file": envFiles,
-  };
-  return Object.entries(flags).flatMap(([flag, values]) => values.map((value) => `--${flag}=${value}`));
 }

@@ -9,6 +9,7 @@ import { enteredFolder } from "../../../compose/in_place.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import { FILE_NAMES, OVERRIDE_NAMES } from "../../../compose/model/default_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
+import { ownSharedVolumes } from "../in_place/shared_volumes.ts";
 import type { Bind } from "../node_folders/binds.ts";
 import { belongsToNode } from "../node_folders/system_paths.ts";
 import type { Leaving } from "./leaving.ts";
@@ -16,7 +17,9 @@ import type { Leaving } from "./leaving.ts";
 /** `binds` are the mounts of nodes' paths in the Compose files. Throws an Error with a reason. */
 export async function folderDestinations(binds: readonly Bind[], leaving: Leaving): Promise<Destination[]> {
   const { project, known: { folders }, root } = leaving;
-  const placed = (await root.places()).filter(({ isPlaced }) => isPlaced).map(destinationOf);
+  const placed = (await root.places()).filter(({ isPlaced, volume }) =>
+    isPlaced && !ownSharedVolumes(leaving).includes(volume)
+  ).map(destinationOf);
   const lacking = folders?.sent.find(({ path }) =>
     binds.some((each) => each.path === path) && !enteredFolder(path, placed) && !existsSync(path)
   );

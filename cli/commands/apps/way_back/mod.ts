@@ -27,6 +27,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { TargetOptions } from "../../lifecycle/targets.ts";
 import { readProject } from "../read_project.ts";
 import { mountedVolumes, selectedVolumes } from "../docker/present.ts";
+import { mountsOfOthers, requireNoSharers } from "../in_place/shared_volumes.ts";
 import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
 import { bindsOf } from "../node_folders/binds.ts";
@@ -85,6 +86,7 @@ async function plan(
     throw new Error(`its folders are in place on ${known.home.node}; run this command there`);
   }
   useKnownFolders(project, { ...command, known });
+  const returned = returnedByOthers({ ...command, known });
   // Docker runs one replica of a global service, which gets the data of this node's.
   application.services = application.services.map((each) =>
     each.isGlobal ? onNode(each, { id: nodeId }) : each
@@ -96,7 +98,10 @@ async function plan(
     known,
     node,
     nodeId,
-    volumes: await selectedVolumes({ names: [...names, ...placed], slots }, api),
+    volumes: await selectedVolumes({
+      names: [...names.filter((name) => !returned.includes(name)), ...placed],
+      slots,
+    }, api),
   };
   await requireWholeProject(leaving);
   await requireOwnVolumes(leaving);
@@ -104,6 +109,17 @@ async function plan(
   await requireStopped(folders, leaving);
   await confirm(folders, leaving);
   return { leaving, folders };
+}
+
+/** Returns the names of the mounted volumes that other applications have returned to Docker. Throws if one still has to. */
+function returnedByOthers(leaving: Pick<Leaving, "project" | "known" | "action">): string[] {
+  const mounts = mountsOfOthers(leaving);
+  const waiting = mounts.find(({ shared }) => !shared.isOutdated)?.shared;
+  if (waiting === undefined) return mounts.map(({ mount }) => mount.source);
+  throw new Error(
+    `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} has returned; first run ` +
+      `"hypercore stop ${leaving.project.application.name}", and this command for ${waiting.application}`,
+  );
 }
 
 async function requireWholeProject(
@@ -130,7 +146,9 @@ async function requireWholeProject(
 }
 
 /** Throws if a volume cannot be read, is no longer where it was, or is used by anything but the application's services. */
-async function requireOwnVolumes({ project: { application }, volumes, api }: Leaving): Promise<void> {
+async function requireOwnVolumes(leaving: Leaving): Promise<void> {
+  const { project: { application }, volumes, root, api } = leaving;
+  await requireNoSharers(await root.places(), leaving);
   const names = volumes.map(({ name }) => name);
   for (const { name, node, problem } of await selectedVolumes({ names, slots: [] }, api)) {
     if (problem !== "") throw new Error(`the volume ${name} cannot be read now: ${problem}`);

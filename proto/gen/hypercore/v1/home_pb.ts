@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJIpEBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISJwoGZ3JvdXBzGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJ0CgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg8KB3N1YnBhdGgYAyABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIUCgxsYXRlX2NoYW5nZXMYBiADKAkijwEKCUhvbWVHcm91cBIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJrCgxTaGFyZWRGb2xkZXISEwoLYXBwbGljYXRpb24YASABKAkSDAoEbm9kZRgCIAEoCRIMCgRwYXRoGAMgASgJEioKBm1vdW50cxgEIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQyqQEKC0hvbWVTZXJ2aWNlEkkKCFNlbmRIb21lEh0uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVxdWVzdBoeLmh5cGVyY29yZS52MS5TZW5kSG9tZVJlc3BvbnNlEk8KClNlbmRVbnVzZWQSHy5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VuZFVudXNlZFJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_origin]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIjAKEVNlbmRVbnVzZWRSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkSCgoCdG8YAiABKAkiFAoSU2VuZFVudXNlZFJlc3BvbnNlIiEKD1NlbmRIb21lUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkiIwoQU2VuZEhvbWVSZXNwb25zZRIPCgdhd2FpdGVkGAEgASgJIpEBCgpIb21lUmVjb3JkEgwKBG5vZGUYASABKAkSEwoLYXNrZWRfYXRfbXMYAiABKAESDAoEcmFuaxgDIAEoARIpCgdmb2xkZXJzGAQgAygLMhguaHlwZXJjb3JlLnYxLkhvbWVGb2xkZXISJwoGZ3JvdXBzGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJ0CgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg8KB3N1YnBhdGgYAyABKAkSEAoIb3JpZ2luYWwYBCABKAkSDwoHcHJvYmxlbRgFIAEoCRIUCgxsYXRlX2NoYW5nZXMYBiADKAkijwEKCUhvbWVHcm91cBIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJ+CgxTaGFyZWRWb2x1bWUSEwoLYXBwbGljYXRpb24YASABKAkSDgoGdm9sdW1lGAIgASgJEhUKDWRvY2tlcl92b2x1bWUYAyABKAkSDAoEcGF0aBgEIAEoCRIPCgdpc191c2VkGAUgASgIEhMKC2lzX291dGRhdGVkGAYgASgIImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDKpAQoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2USTwoKU2VuZFVudXNlZBIfLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
 
 /**
  * @generated from message hypercore.v1.SendUnusedRequest
@@ -315,6 +315,56 @@ export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 8);
 
 /**
+ * A volume of another application that several projects have mounted in Docker.
+ *
+ * @generated from message hypercore.v1.SharedVolume
+ */
+export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * @generated from field: string volume = 2;
+   */
+  volume: string;
+
+  /**
+   * @generated from field: string docker_volume = 3;
+   */
+  dockerVolume: string;
+
+  /**
+   * That of its SharedFolder; empty while it is not in place.
+   *
+   * @generated from field: string path = 4;
+   */
+  path: string;
+
+  /**
+   * Whether that application mounts it.
+   *
+   * @generated from field: bool is_used = 5;
+   */
+  isUsed: boolean;
+
+  /**
+   * Whether its data has returned to Docker.
+   *
+   * @generated from field: bool is_outdated = 6;
+   */
+  isOutdated: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.SharedVolume.
+ * Use `create(SharedVolumeSchema)` to create a new message.
+ */
+export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 9);
+
+/**
  * A folder that another application has in place.
  *
  * @generated from message hypercore.v1.SharedFolder
@@ -348,7 +398,7 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
  * Use `create(SharedFolderSchema)` to create a new message.
  */
 export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 9);
+  messageDesc(file_hypercore_v1_home, 10);
 
 /**
  * Members only. Implemented in agent/scheduling/moves/home_service.ts.

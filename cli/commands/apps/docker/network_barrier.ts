@@ -1,0 +1,98 @@
+/**
+ * The part of barrier.ts that outlasts `docker system prune`, and needs no container. Config-only networks take the names of a project's own
+ * networks. Compose refuses them for their label, no container can join them, and no prune removes them.
+ */
+
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { isSystemPath } from "../../../../agent/spec/mounts.ts";
+import { enteredFolder } from "../../../compose/in_place.ts";
+import { composeFlags } from "../../project.ts";
+import type { ProjectSource } from "../deployment.ts";
+import { type DockerContainer, DockerEngine } from "./engine.ts";
+import { labelOf } from "./project.ts";
+
+/** Label of a placeholder, with the name of the application. */
+export const LABEL = "hypercore.moved";
+/** Compose's error shows this. */
+const HINT = "moved to Hypercore: use hypercore up, or hypercore down --to-docker";
+/** Time for Compose to read a project, milliseconds. */
+const CONFIG_MS = 30_000;
+
+/** The part of `docker compose config` that a barrier needs. */
+interface ComposeConfig {
+  name: string;
+  services: Record<string, { volumes?: { type: string; source: string; read_only?: boolean }[] }>;
+  networks?: Record<string, { name: string; external?: boolean }>;
+}
+
+/** Reports whether a mount of `source` has files of one of the `live` folders. Opens none of them. */
+export function reachesLiveFiles(source: string, live: readonly string[]): boolean {
+  if (enteredFolder(source, live.map((path) => ({ path }))) !== undefined) return true;
+  return !isSystemPath(source) && commonFolder([source], live) !== undefined;
+}
+
+/**
+ * Returns the names of a project's own networks that none of the other `containers` has joined. Returns none unless Compose can read the
+ * project, and it writes to one of the `live` folders.
+ */
+export async function networksToBlock(
+  source: ProjectSource,
+  { live, containers }: { live: readonly string[]; containers: readonly DockerContainer[] },
+): Promise<string[]> {
+  if (live.length === 0) return [];
+  const args = [...composeFlags(source.options, source.io), "--profile=*", "config", "--format=json"];
+  const config: ComposeConfig | undefined = await DockerEngine.find(source.io)!
+    .compose(args, AbortSignal.timeout(CONFIG_MS)).then(JSON.parse).catch(() => undefined);
+  if (config === undefined) return [];
+  const writes = Object.values(config.services).flatMap(({ volumes = [] }) => volumes)
+    .some((each) => each.type === "bind" && !each.read_only && reachesLiveFiles(each.source, live));
+  if (!writes) return [];
+  const joined = containers.filter((each) => labelOf(each, "project") !== config.name)
+    .flatMap(({ NetworkSettings }) => Object.keys(NetworkSettings?.Networks ?? {}));
+  return Object.values(config.networks ?? {}).filter(({ name, external }) =>
+    !external && !joined.includes(name)
+  )
+    .map(({ name }) => name);
+}
+
+/** Replaces a network of Compose, if it exists, by a placeholder. Can be repeated. Throws `CommandError`. */
+export async function blockNetwork(
+  name: string,
+  { application, engine }: { application: string; engine: DockerEngine },
+): Promise<void> {
+  if ((await engine.networks("com.docker.compose.network")).includes(name)) {
+    await engine.change(["network", "rm", "--", name]);
+  }
+  const labels = [`--label=${LABEL}=${application}`, `--label=com.docker.compose.network=${HINT}`];
+  await engine.change(["network", "create", "--config-only", ...labels, "--", name]);
+}
+
+/** Removes the placeholders of an application, and returns their names. Throws `CommandError`. */
+export async function unblockNetworks(
+  containers: readonly DockerContainer[],
+  { application, engine }: { application: string; engine: DockerEngine },
+): Promise<string[]> {
+  const names = await engine.networks(`${LABEL}=${application}`);
+  for (const name of names) {
+    await engine.change(["network", "rm", "--", name]);
+    for (const container of containers) await rejoin(container, { name, engine });
+  }
+  return names;
+}
+
+/** Makes a stopped container forget the id of a removed network, so that it starts in the next one of that name. */
+async function rejoin(
+  { Id, NetworkSettings }: DockerContainer,
+  { name, engine }: { name: string; engine: DockerEngine },
+): Promise<void> {
+  const endpoint = NetworkSettings?.Networks?.[name];
+  if (endpoint === undefined) return;
+  const { Aliases, Links, IPAMConfig } = endpoint;
+  const flags = [
+    ...(Aliases ?? []).map((alias) => `--alias=${alias}`),
+    ...(Links ?? []).map((link) => `--link=${link}`),
+    ...IPAMConfig?.IPv4Address ? [`--ip=${IPAMConfig.IPv4Address}`] : [],
+    ...IPAMConfig?.IPv6Address ? [`--ip6=${IPAMConfig.IPv6Address}`] : [],
+  ];
+  await engine.change(["network", "connect", ...flags, "--", name, Id]);
+}
