@@ -85,7 +85,9 @@ export async function projectSteps(
   await t.step("down -v leaves no replica, job, volume or log, and down can be repeated", async () => {
     await ok("down", "-v", "-t", "0", "--remove-orphans");
     // Those of the project's own paths stay, as the paths would with Docker.
-    await agent.ok("volume", "rm", "diary.db--files");
+    for (const name of new Set((await agent.ok("volume", "ls")).match(/^diary\.db--files\S*/gm))) {
+      await agent.ok("volume", "rm", name);
+    }
     assert.doesNotMatch(await agent.ok("ps") + await agent.ok("volume", "ls"), /diary/);
     await until(
       "no log is kept",
