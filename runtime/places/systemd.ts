@@ -73,6 +73,7 @@ async function leftJobs(): Promise<number[]> {
 }
 
 async function dueMounts(): Promise<DueMount[]> {
+  if (!await exists("/run/systemd/system")) return [];
   const shown = await output("systemctl", ["show", "--all", "--property=Id,Where,Job,After", "*.mount"]);
   return shown.split("\n\n").filter((unit) => /^Job=[1-9]/m.test(unit)).map((unit) => ({
     unit: /^Id=(.*)/m.exec(unit)![1],

@@ -31,8 +31,6 @@ export class Machine implements AsyncDisposable {
     const { index, office } = options, name = `n${index + 1}`;
     const words = invocation([]).flat().map((word) => `'${word}'`).join(" ");
     await Deno.writeTextFile(`${office}/hypercore`, `#!/bin/sh\nexec ${words} "$@"\n`, { mode: 0o755 });
-    // It knows of no disk that is still to be mounted.
-    await Deno.writeTextFile(`${office}/systemctl`, "#!/bin/sh\n", { mode: 0o755 });
     const searchPath = `${office}:${await downloadDocker()}:${Deno.env.get("PATH")}`;
     const node = await DiskNode.create({
       name,
