@@ -70,7 +70,7 @@ export class AppHomes {
           volume,
           dockerVolume,
           path: homes.ofVolumes([volume])?.folders.find((each) => each.volume === volume)?.path,
-          isUsed: store.servesWith(application, volume),
+          isUsed: store.servesWith(application, { volume, subpath: "" }),
           isOutdated: Object.hasOwn(outdated, volume),
         })
       );
