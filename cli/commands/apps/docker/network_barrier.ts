@@ -5,6 +5,7 @@
 
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
+import { AbortScope } from "../../../../runtime/lib/async.ts";
 import { enteredFolder } from "../../../compose/in_place.ts";
 import { composeFlags } from "../../project.ts";
 import type { ProjectSource } from "../deployment.ts";
@@ -41,8 +42,9 @@ export async function networksToBlock(
 ): Promise<string[]> {
   if (live.length === 0) return [];
   const args = [...composeFlags(source.options, source.io), "--profile=*", "config", "--format=json"];
+  using scope = new AbortScope([], { timeoutMs: CONFIG_MS });
   const config: ComposeConfig | undefined = await DockerEngine.find(source.io)!
-    .compose(args, AbortSignal.timeout(CONFIG_MS)).then(JSON.parse).catch(() => undefined);
+    .compose(args, scope.signal).then(JSON.parse).catch(() => undefined);
   if (config === undefined) return [];
   const writes = Object.values(config.services).flatMap(({ volumes = [] }) => volumes)
     .some((each) => each.type === "bind" && !each.read_only && reachesLiveFiles(each.source, live));
