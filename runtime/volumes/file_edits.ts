@@ -7,7 +7,7 @@ import { FileHelper } from "./file_helper.ts";
 const STAGE = "./.hypercore-update";
 
 const ENTER = /* sh */ `if [ -L "$0" ]; then echo "its folder is a symbolic link" >&2; exit 1; fi
-[ -e "$0" ] || mkdir -p "$0"; cd "$0"`;
+[ -e "$0" ] || mkdir -p "$0"; cd "$0" || exit`;
 
 /** Returns a script that runs `find` on those paths of the standard input that exist. */
 const find = (actions: string, options = "") =>
