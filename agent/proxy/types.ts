@@ -66,6 +66,11 @@ export interface Destination {
   ownsPort?: boolean;
   /** Whether the workload has no host names of its own, so that only the {@linkcode Service.rules} lead to it. */
   isHidden?: boolean;
+  /**
+   * Whether the workload or service was serving and is expected back. Requests that cannot be delivered then wait for it. A service
+   * also counts as switching if the outage of one of its replicas does.
+   */
+  isSwitching?: boolean;
 }
 
 /** A workload's host names on a host port, and the upstreams that serve it. */
