@@ -32,6 +32,8 @@ export interface PortTable {
 /** A published port with the workloads that are ready for its connections. */
 export interface ServedPort extends PublishedMapping {
   targets: readonly (RelayTarget & { nodeId: string; isLocal: boolean })[];
+  /** Whether new connections wait while there is no target, because its service has served and is expected back. */
+  isSwitching?: boolean;
 }
 
 /** A workload of this node that has published ports and an address, whether it is ready or not. */
