@@ -12,7 +12,6 @@ import {
   type Plan,
   PlanSchema,
   type Service,
-  type ServiceChange,
   type ServiceRelease,
   type TakeOver,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -25,7 +24,6 @@ import type { GetProjectResponse, Project } from "../../../proto/gen/hypercore/v
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
-import type { FolderUse } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
@@ -34,7 +32,6 @@ import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
 import { withFolderVolumes } from "../../spec/folder_volumes.ts";
-import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { choiceProblem } from "../../spec/mount_sources.ts";
@@ -67,16 +64,16 @@ import {
   changesTemplate,
   type ReleaseOptions,
   releasesOf,
-  replicaCount,
   startsReplicas,
   survivorsOf,
   withDependencies,
 } from "./core/releases.ts";
-import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+import { isSameBackups, joinProblem, withBackups } from "./core/service_groups.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
+import { dataNotes } from "./data_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import { withLiveFolders } from "./origins/live_folders.ts";
@@ -100,7 +97,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep">;
-  leftVolumes: Pick<LeftVolumes, "find" | "bring">;
+  leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
   newId: () => string;
@@ -516,6 +513,7 @@ export class AppChanges {
         changes,
         uses: folders.uses().filter(({ owner }) => owner === name),
         isReachable: (id) => core.unreachable([id]).length === 0,
+        isInPlace: (path, node) => leftVolumes.isInPlace(path, node),
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
       const copies = new AppCopies(name, this.#options).explain(revision, {
@@ -852,101 +850,4 @@ export function withKeyedNames(
       return { ...service, template: { ...template, files } };
     }),
   };
-}
-
-interface DataNotesOptions {
-  changes: readonly ServiceChange[];
-  /** Nodes on which the application has used pinned folders. */
-  uses: readonly FolderUse[];
-  isReachable: (nodeId: string) => boolean;
-}
-
-/** Returns what a change means for the data of the services that it starts replicas of, as sentences for its plan. */
-function dataNotes(
-  services: readonly Service[],
-  options: DataNotesOptions,
-): Pick<Plan, "details" | "notes" | "warnings"> {
-  const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
-  const changed = services.filter((service) =>
-    replicaCount(service) > 0 && !service.isGlobal &&
-    !["keep", "configure"].includes(actions.get(service.name)!)
-  );
-  const folders = changed.flatMap((service) =>
-    folderNote(service, { ...options, action: actions.get(service.name)! })
-  );
-  const textsOf = (isRisk: boolean) =>
-    folders.filter((each) => each.isRisk === isRisk).map(({ text }) => text);
-  return {
-    details: textsOf(false),
-    notes: changed.length > 0 ? tiedGroups(services) : [],
-    warnings: [
-      ...textsOf(true),
-      ...changed.flatMap((service) => [
-        ...sharingWarning(service),
-        ...partingWarnings(service, { services, uses: options.uses }),
-      ]),
-    ],
-  };
-}
-
-/** Says on which node a service finds its folders. `isRisk` means that its data is on another node, or on an unreachable one. */
-function folderNote(
-  { name, template }: Service,
-  { uses, isReachable, action }: DataNotesOptions & { action: string },
-): { text: string; isRisk: boolean }[] {
-  const paths = pinnedFolders(template!);
-  if (paths.length === 0) return [];
-  const own = uses.filter(({ service }) => service === name);
-  const known = own.length > 0 ? own : uses.filter((use) => commonFolder(paths, use.paths) !== undefined);
-  const nodes = new Set(
-    known.map(({ nodeId, nodeName }) => isReachable(nodeId) ? nodeName : `${nodeName} (unreachable)`),
-  );
-  const folders = paths.join(", ");
-  const named = namedNode(template!);
-  const left = known.find(({ nodeId, nodeName }) => nodeId !== named && nodeName !== named);
-  const place = named !== undefined
-    ? `uses ${folders} of ${named}${
-      left === undefined ? "" : `; what it wrote on ${left.nodeName} is not copied`
-    }`
-    : nodes.size === 0
-    ? `will stay on the node on which it first uses ${folders}`
-    : `stays on ${[...nodes].join(" and ")}, where its data in ${folders} is`;
-  const stopsFirst = ["update", "recreate"].includes(action) && writtenFolders(template!).length > 0;
-  const isRisk = named === undefined ? known.some(({ nodeId }) => !isReachable(nodeId)) : left !== undefined;
-  return [{
-    text: `${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`,
-    isRisk,
-  }];
-}
-
-function sharingWarning(service: Service): string[] {
-  const template = service.template!;
-  const volume = template.mounts.find(({ type, readOnly }) => type === "volume" && !readOnly);
-  const [folder] = template.onePerNode ? [] : writtenFolders(template);
-  const data = folder !== undefined ? `folder ${folder}` : volume && `volume ${volume.source}`;
-  const count = replicaCount(service);
-  if (count < 2 || data === undefined) return [];
-  return [
-    `the ${count} replicas of ${service.name} run on one node and write to the same ${data}, ` +
-    "which corrupts the data of a database; give such a service 1 replica",
-  ];
-}
-
-/** Warns of services that stay on their node, while one with the same folder names another. */
-function partingWarnings(
-  { name, template }: Service,
-  { services, uses }: { services: readonly Service[]; uses: readonly FolderUse[] },
-): string[] {
-  const named = namedNode(template!);
-  if (named === undefined) return [];
-  return services.flatMap((other) => {
-    const folder = commonFolder(pinnedFolders(other.template!), pinnedFolders(template!));
-    const homes = uses.filter(({ service }) => service === other.name);
-    const isApart = homes.length > 0 &&
-      !homes.some(({ nodeId, nodeName }) => [nodeId, nodeName].includes(named));
-    if (folder === undefined || !isApart || namedNode(other.template!) !== undefined) return [];
-    return `${other.name} stays on ${
-      homes[0].nodeName
-    }, so its ${folder} is not that of ${name}; give both the same node`;
-  });
 }

@@ -7,7 +7,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { commonFolder, namedNode, pinnedFolders } from "../../spec/folders.ts";
-import { requestedVolumes } from "../../spec/mounts.ts";
+import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { refusal } from "./check_application.ts";
@@ -72,16 +72,21 @@ export class LeftVolumes {
     { action, signal = new AbortController().signal }: { action: string; signal?: AbortSignal },
   ): Promise<void> {
     const { nodeId, network, recordSync, sendUnused } = this.options;
+    const call = { signal, timeoutMs: NO_TIMEOUT };
     try {
       if (from === nodeId) await sendUnused(volumes, { to, signal });
-      else {await network.client(HomeService, from).sendUnused({ volumes, to }, {
-          signal,
-          timeoutMs: NO_TIMEOUT,
-        });}
+      else await network.client(HomeService, from).sendUnused({ volumes, to }, call);
     } catch (error) {
       throw refusal(action, "unavailable", `${volumes.join(" and ")} cannot move: ${reasonOf(error)}`);
     }
     if (to !== nodeId) await recordSync.catchUpAll(to);
+  }
+
+  /** Reports whether a path is in a folder that is in place on the node of this name. */
+  isInPlace(path: string, node: string): boolean {
+    return this.options.volumeRecords.homes.all().some((home) =>
+      !home.isLost && home.node === node && home.folders.some((each) => isWithin(path, each.path))
+    );
   }
 
   #followedHome({ template }: Service) {
