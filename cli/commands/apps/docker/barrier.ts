@@ -32,22 +32,29 @@ export async function barrierOf(
     !each.NetworkSettings?.Networks?.[NETWORK] &&
     writtenPaths([each]).some((path) => reachesLiveFiles(path, live))
   );
+  const application = deployment.project.application.name;
+  const networks = await networksToBlock(deployment, { live, containers: docker.containers })
+    .catch(warnUnblocked(application, deployment.io));
   return {
-    application: deployment.project.application.name,
+    application,
     writers: writers.map((each) => ({ id: each.Id, name: nameOf(each) })),
-    networks: await networksToBlock(deployment, { live, containers: docker.containers }),
+    networks: networks ?? [],
   };
 }
 
 /** Blocks projects once their applications serve. Can be repeated, and reports what it cannot do. */
 export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<void> {
-  const warn = (name: string) => (error: Error) =>
-    io.err(formatLines([`warning: Docker may be able to start ${name} on the live files: ${error.message}`]));
   for (const { application, writers, networks } of barriers) {
     const owner = { application, engine: DockerEngine.find(io)! };
-    for (const { id, name } of writers) await block(id, { ...owner, name }).catch(warn(name));
-    for (const name of networks) await blockNetwork(name, owner).catch(warn(application));
+    for (const { id, name } of writers) await block(id, { ...owner, name }).catch(warnUnblocked(name, io));
+    for (const name of networks) await blockNetwork(name, owner).catch(warnUnblocked(application, io));
   }
+}
+
+/** Returns a handler for the error that leaves a project or container without its barrier. */
+export function warnUnblocked(name: string, io: Io): (error: Error) => Promise<void> {
+  return ({ message }) =>
+    io.err(formatLines([`warning: Docker may be able to start ${name} on the live files: ${message}`]));
 }
 
 async function block(

@@ -183,6 +183,11 @@ export class DockerEngine {
   }
 }
 
+/** Reports whether a call of {@linkcode DockerEngine} has failed because no engine runs. */
+export function isEngineStopped({ message }: Error): boolean {
+  return /(cannot|failed to) connect to the docker/i.test(message);
+}
+
 function parse<T>(json: string): T {
   try {
     return JSON.parse(json);

@@ -33,8 +33,8 @@ export function reachesLiveFiles(source: string, live: readonly string[]): boole
 }
 
 /**
- * Returns the names of a project's own networks that none of the other `containers` has joined. Returns none unless Compose can read the
- * project, and it writes to one of the `live` folders.
+ * Returns the names of a project's own networks that none of the other `containers` has joined. Returns none unless it writes to one of
+ * the `live` folders. Throws if Compose cannot read the project.
  */
 export async function networksToBlock(
   source: ProjectSource,
@@ -43,9 +43,7 @@ export async function networksToBlock(
   if (live.length === 0) return [];
   const args = [...composeFlags(source.options, source.io), "--profile=*", "config", "--format=json"];
   using scope = new AbortScope([], { timeoutMs: CONFIG_MS });
-  const config: ComposeConfig | undefined = await DockerEngine.find(source.io)!
-    .compose(args, scope.signal).then(JSON.parse).catch(() => undefined);
-  if (config === undefined) return [];
+  const config: ComposeConfig = JSON.parse(await DockerEngine.find(source.io)!.compose(args, scope.signal));
   const writes = Object.values(config.services).flatMap(({ volumes = [] }) => volumes)
     .some((each) => each.type === "bind" && !each.read_only && reachesLiveFiles(each.source, live));
   if (!writes) return [];

@@ -11,8 +11,8 @@ import type { FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask, Planned } from "../deployment.ts";
-import { barrierOf, raiseBarriers } from "./barrier.ts";
-import type { DockerState } from "./engine.ts";
+import { barrierOf, raiseBarriers, warnUnblocked } from "./barrier.ts";
+import { DockerEngine, type DockerState } from "./engine.ts";
 import { tiesOf } from "./neighbors.ts";
 import { projectFolders } from "./notice.ts";
 import { type DockerProject, projectsNamed, projectsOf } from "./project.ts";
@@ -62,7 +62,8 @@ export function planPlaceRecord(
 /** Keeps Docker, if it runs on this machine, from starting a project whose folders have gone in place without a move. */
 export async function blockProject(deployment: Deployment): Promise<void> {
   const { project: { application }, io } = deployment;
-  const { docker } = await localEngine(io).catch(() => undefined) ?? {};
+  if (DockerEngine.find(io) === undefined) return;
+  const { docker } = await localEngine(io).catch(warnUnblocked(application.name, io)) ?? {};
   if (docker === undefined) return;
   const [project] = projectsNamed(application.name, {
     projects: projectsOf(docker),

@@ -6,7 +6,7 @@ import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
 import { composeFlags } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../docker/choices.ts";
-import { DockerEngine, type DockerState } from "../docker/engine.ts";
+import { DockerEngine, type DockerState, isEngineStopped } from "../docker/engine.ts";
 import { projectFolders } from "../docker/notice.ts";
 import {
   type DockerProject,
@@ -113,8 +113,11 @@ function policyOf(
 }
 
 async function stateOf({ io }: Leaving): Promise<DockerState> {
-  // Folders need no engine.
-  return await DockerEngine.find(io)?.state().catch(() => undefined) ?? { containers: [], volumes: [] };
+  const state = await DockerEngine.find(io)?.state().catch((error) => {
+    // Folders need no engine, but one that runs may be using them.
+    if (!isEngineStopped(error)) throw error;
+  });
+  return state ?? { containers: [], volumes: [] };
 }
 
 function projectOf(docker: DockerState, leaving: Leaving): DockerProject | undefined {
