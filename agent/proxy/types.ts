@@ -67,11 +67,6 @@ export interface Destination {
   /** Whether the workload has no host names of its own, so that only the {@linkcode Service.rules} lead to it. */
   isHidden?: boolean;
   /**
-   * Whether requests wait while an {@linkcode Outage} or a {@linkcode Service} has no route, because it has served and is expected back.
-   * A service has it while it serves too, and that of its replicas does not count.
-   */
-  isSwitching?: boolean;
-  /**
    * Whether the workload or service was serving and is expected back. Requests that cannot be delivered then wait for it. A service
    * also counts as switching if the outage of one of its replicas does.
    */
