@@ -1,5 +1,6 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { conditionRefusal, startsNothing } from "../cluster/state/core/liveness/conditions.ts";
+import { STOPPED_ON_REQUEST } from "../cluster/state/core/workload_change.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
@@ -13,7 +14,6 @@ import type { Workload } from "./workload.ts";
 
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
-const SUSPENDED = "stopped on request";
 /** Poll interval while the new process starts, milliseconds. */
 const POLL_MS = 50;
 
@@ -80,7 +80,7 @@ export function suspendWorkload(
     requireSuspendable(workload);
     const wasRunning = workload.phase === "running";
     try {
-      await endRun(context, workload, { reason: SUSPENDED, graceMs });
+      await endRun(context, workload, { reason: STOPPED_ON_REQUEST, graceMs });
       const record = { ...workload.record, isSuspended: true, isHeld: false, isAsleep: false };
       await context.options.engine.setLabels(workload.id, encodeState(record));
       workload.record = record;
@@ -90,14 +90,14 @@ export function suspendWorkload(
     }
     if (workload.phase === "stopping") return;
     enterStopped(context, workload);
-    if (wasRunning) context.emit("exited", workload.id, SUSPENDED);
+    if (wasRunning) context.emit("exited", workload.id, STOPPED_ON_REQUEST);
     await context.syncRoutes();
   });
 }
 
 /** Enters the phase "stopped", and releases the workload's CPU and memory. */
 export function enterStopped({ ledger }: WorkloadContext, workload: Workload): void {
-  workload.enter("stopped", SUSPENDED);
+  workload.enter("stopped", STOPPED_ON_REQUEST);
   ledger.adopt(workload.id, allocationOf(workload));
 }
 

@@ -72,9 +72,10 @@ export class ClusterRoutes {
     // A replica from before a service got its rules loses its own host name too.
     const hidden = <T extends Destination>(all: T[]) =>
       all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
+    const routes = this.#routes(planned.routes, this.#own.get(key) ?? []);
     return {
-      routes: hidden(this.#routes(planned.routes, this.#own.get(key) ?? [])),
-      outages: hidden(planned.outages.map(outage)),
+      routes: hidden(routes),
+      outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]),
       services,
     };
   }
@@ -174,6 +175,24 @@ export class ClusterRoutes {
   }
 }
 
+/** Returns outages for the routes that this node's workloads have withdrawn before the plan knows why, so that their ports stay open. */
+function justWithdrawn(planned: readonly PlannedRoute[], routes: readonly Route[]): Outage[] {
+  const routed = new Set(routes.map(key));
+  return planned.filter((route) => route.target.kind === "local" && !routed.has(key(route))).map((
+    { id, aliases, domains, createdAtMs, hostPort, ownsPort, isHidden },
+  ) => ({
+    id,
+    aliases,
+    domains,
+    createdAtMs,
+    hostPort,
+    ownsPort,
+    isHidden,
+    reason: "does not run",
+    isSwitching: true,
+  }));
+}
+
 /** Converts an outage to the proxy's format. The reason is a generic text, because the proxy shows it to all clients. */
 function outage(
   { status, health, isReachable, exitCode, restartAtMs, ...destination }: PlannedOutage,
@@ -194,6 +213,7 @@ function outageReason(
 ) {
   if (!isReachable) return "is on a node that cannot be reached";
   if (status === "starting") return "is starting";
+  if (status === "stopping") return "is being replaced";
   if (health === "starting") return "has not passed its health check yet";
   if (health === "unhealthy") return "is unhealthy";
   if (status !== "backing-off") return "does not run";

@@ -88,8 +88,8 @@ export class AppWatcher {
   /** Sends the application's requests to the replicas that its rollout names, by the rules in its revisions. */
   #route(application: string): void {
     const { store, core, driver } = this.#options;
-    const rollout = store.rollout(application)?.value;
-    driver.input((nowMs) => core.serve(nowMs, application, rollout));
+    const rollout = store.rollout(application)?.value, isRemoving = store.record(application)?.isRemoving;
+    driver.input((nowMs) => core.serve(nowMs, application, rollout && { ...rollout, isRemoving }));
     const hadRules = this.#ruled.delete(application);
     const { revisions, isIncomplete } = store.rulesOf(application);
     if (isIncomplete || revisions.some(({ length }) => length > 0)) this.#ruled.add(application);

@@ -33,6 +33,7 @@ import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
 import { Serving, type ServingRevision } from "./service_plan.ts";
 import type { NodeView } from "./state_table.ts";
 import { StateTracker } from "./state_tracker.ts";
+import { Switching } from "./switching.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./witnesses.ts";
@@ -56,6 +57,7 @@ export class ClusterCore {
   readonly #names: NameWatch;
   readonly #failover: Failover;
   readonly #serving = new Serving();
+  readonly #switching: Switching;
   readonly #routes: RoutePlan;
   readonly #networks: NetworkPlan;
   readonly #originals: OriginalStates;
@@ -101,14 +103,21 @@ export class ClusterCore {
       quorum: options.respawnQuorum,
       bury: (id, generation) => this.#stopped.stop(id, generation),
     });
+    const switching = this.#switching = new Switching({
+      instances,
+      serving: this.#serving,
+      isStopped: (id) => this.isStopped(id),
+      failsOverSoon: (id) => this.#failover.isImminent(id),
+    });
     this.#routes = new RoutePlan({
       selfId,
       instances,
       serving: this.#serving,
+      switching,
       presumed: (id) => context.absent.presumed(id),
       onInvalid: (id, error) => context.emit({ kind: "message-refused", name: `workload ${id}`, error }),
     });
-    this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving });
+    this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving, switching });
     this.#originals = new OriginalStates(context, node.name);
     this.#reads = new Reads(context, node);
     if (options.tombstones !== undefined) {
@@ -302,6 +311,7 @@ export class ClusterCore {
   serve(nowMs: number, application: string, revision: ServingRevision | undefined): ClusterEffect[] {
     return this.#input(nowMs, () => {
       if (!this.#serving.set(application, revision)) return;
+      this.#switching.reconsider();
       this.#routes.servingChanged(application);
       this.#networks.servingChanged(application);
     });
@@ -334,6 +344,7 @@ export class ClusterCore {
       this.#duplicates.nextMs(),
       this.#names.nextMs(),
       this.#failover.nextMs(),
+      this.#switching.nextMs(),
       this.#originals.nextMs(),
       this.#context.rank.nextMs(),
       this.#context.own.quietDueMs ?? Infinity,
@@ -549,6 +560,10 @@ export class ClusterCore {
     this.#context.emit(...this.#announcer.tick(nowMs));
     this.#heartbeats.tick();
     if (touched.size > 0) this.#checkTouched();
+    for (const id of this.#switching.update(nowMs)) {
+      this.#routes.touch(id);
+      this.#networks.touch(id);
+    }
     if (this.#routes.update()) this.#context.emit({ kind: "routes" });
     if (this.#networks.update()) this.#context.emit({ kind: "networks" });
     for (const name of this.#context.replicas.takeChanged()) {
@@ -563,6 +578,7 @@ export class ClusterCore {
       this.#names.check(id, nowMs);
       this.#stopped.check(id);
       this.#failover.check(id);
+      this.#switching.touch(id);
       this.#routes.touch(id);
       this.#networks.touch(id);
       this.#context.replicas.touch(id);
@@ -597,6 +613,7 @@ export class ClusterCore {
     const count = this.#context.headcount();
     const change = rank.counted(count, nowMs);
     if (change === undefined) return;
+    this.#switching.reconsider();
     if (change === "lost") this.#failover.majorityLost(count);
     else this.#context.absent.restartTimers();
     this.#updateOwn();

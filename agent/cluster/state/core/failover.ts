@@ -8,7 +8,7 @@ import { type Absence, type FailoverDecision, failoverOf } from "../../../spec/f
 import { EXPIRED, msUntilExpiry } from "../../../spec/ttl.ts";
 import type { CoreContext } from "./context.ts";
 import { hasEnded, type Instance } from "./instances.ts";
-import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
+import { MAX_SWITCH_MS, QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
 import { type Headcount, isMajority } from "./rank.ts";
 import type { Rendezvous } from "./rendezvous.ts";
@@ -160,6 +160,12 @@ export class Failover implements RescheduleView {
   get #needsMajority(): boolean {
     const { respawn, replicas } = this.#context;
     return (respawn || replicas.size > 0) && this.#quorum === "majority";
+  }
+
+  /** Reports whether a workload of an unreachable node can start elsewhere before clients stop waiting for it. */
+  isImminent(id: string): boolean {
+    if (this.#quorum === "majority" && !this.#context.rank.hasMajority) return false;
+    return (this.lost(id)?.waitMs ?? Infinity) < MAX_SWITCH_MS && this.ranking(id).size > 0;
   }
 
   /** Shortens the backoff of failed reschedulings, because resources may have become available. */

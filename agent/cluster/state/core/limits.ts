@@ -244,3 +244,6 @@ export const MAX_LOCKS = 4_096;
  * next holder must fetch this state, because gossip may not have delivered the change yet.
  */
 export const RELEASED_LOCK_MS = 30_000;
+
+/** Time after which a service that is still switching counts as down, so that new clients no longer wait for it; milliseconds. */
+export const MAX_SWITCH_MS = 120_000;

@@ -2,6 +2,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Instance, type InstanceIndex, isHealthy, isRunning } from "./instances.ts";
 import type { Serving } from "./service_plan.ts";
+import type { SwitchingView } from "./switching.ts";
 
 /** A workload that belongs to at least one private network. It is plain JSON. */
 export interface NetworkMember {
@@ -57,6 +58,7 @@ export class NetworkPlan {
   readonly #selfId: string;
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
+  readonly #switching?: SwitchingView;
   readonly #members = new Map<string, PlannedMember>();
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
   /** Members with an instance on this node, by network. */
@@ -66,7 +68,10 @@ export class NetworkPlan {
   readonly #touched = new Set<string>();
   #isChanged = false;
 
-  constructor(options: { selfId: string; instances: InstanceIndex; serving: Serving }) {
+  constructor(
+    options: { selfId: string; instances: InstanceIndex; serving: Serving; switching?: SwitchingView },
+  ) {
+    this.#switching = options.switching;
     this.#selfId = options.selfId;
     this.#instances = options.instances;
     this.#serving = options.serving;
@@ -139,7 +144,7 @@ export class NetworkPlan {
 
   #plan(id: string): PlannedMember | undefined {
     const instances = this.#instances.ranked(this.#instances.of(id));
-    const state = (this.#instances.live(id)[0] ?? instances[0])?.state;
+    const state = (this.#instances.live(id)[0] ?? instances[0] ?? this.#switching?.lastServed(id))?.state;
     const request = state?.sourceRequest;
     if (request === undefined || request.networks.length === 0) return undefined;
     const { name, networks, replica } = request;
@@ -155,6 +160,7 @@ export class NetworkPlan {
       owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
       slot,
       createdAtMs: Number(state.createdAtMs),
+      ...this.#switching?.availabilityOf(id) === "switching" && { isSwitching: true },
       copies: instances.map(({ nodeId, state }) => (
         { nodeId, address: state.address, status: statusOf(state), isLive: this.#instances.isLive(nodeId) }
       )),

@@ -6,6 +6,7 @@ import { httpPortsOf } from "../../../spec/routing.ts";
 import type { ServedPort } from "../route_set.ts";
 import { type Instance, type InstanceIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
 import { type PlannedReplica, planServices, type ServicePlan, type Serving } from "./service_plan.ts";
+import type { SwitchingView } from "./switching.ts";
 
 /** Target of requests: the container on this node, or another node that runs the workload. */
 export type RouteTarget = { kind: "local" } | { kind: "node"; nodeId: string };
@@ -61,6 +62,8 @@ export interface PlannedOutage extends PlannedDestination {
   exitCode: number | undefined;
   /** Time of the workload's next restart, milliseconds since the epoch; 0 if unknown. */
   restartAtMs: number;
+  /** Whether requests wait for it; see `Availability`. */
+  isSwitching: boolean;
 }
 
 /** A published port of one workload. */
@@ -71,6 +74,8 @@ interface PlannedPort {
   mapping: PublishedMapping;
   /** Healthy instances, in order of preference: that of this node first, then by rank. */
   targets: ServedPort["targets"];
+  /** Whether its service serves or is switching. */
+  isAwaited: boolean;
 }
 
 /** The plan for a workload: routes while it is running, outages while it is not, and published ports in both cases. */
@@ -100,6 +105,7 @@ export class RoutePlan {
   readonly #selfId: string;
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
+  readonly #switching?: SwitchingView;
   readonly #presumed?: (id: string) => Instance | undefined;
   readonly #onInvalid?: (id: string, error: unknown) => void;
   /** Ids of the workloads that were reported to it. */
@@ -124,10 +130,12 @@ export class RoutePlan {
       selfId: string;
       instances: InstanceIndex;
       serving: Serving;
+      switching?: SwitchingView;
       presumed?: (id: string) => Instance | undefined;
       onInvalid?: (id: string, error: unknown) => void;
     },
   ) {
+    this.#switching = options.switching;
     this.#presumed = options.presumed;
     this.#onInvalid = options.onInvalid;
     this.#selfId = options.selfId;
@@ -250,9 +258,10 @@ export class RoutePlan {
       const replicas of Map.groupBy(ranked, ({ id, mapping }) => JSON.stringify([owner(id), mapping]))
         .values()
     ) {
-      const { mapping } = replicas[0];
+      const { mapping, isAwaited } = replicas[0];
       if (served.some((other) => overlap(mapping, other))) continue;
-      served.push({ ...mapping, targets: replicas.flatMap(({ targets }) => targets) });
+      const targets = replicas.flatMap(({ targets }) => targets);
+      served.push({ ...mapping, targets, ...isAwaited && { isSwitching: true } });
     }
     this.#publishingGroups = new Set(this.#publishers.values().map((id) => this.groupOf(id)!));
     return this.#published = served;
@@ -265,7 +274,7 @@ export class RoutePlan {
     if (running.length > 0) return this.#route(id, running);
     const best = live[0] ??
       this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0] ??
-      this.#presumed?.(id);
+      this.#presumed?.(id) ?? asReplaced(this.#switching?.lastServed(id));
     if (best === undefined) this.#invalid.delete(id);
     if (best?.state.sourceRequest === undefined) return NOTHING;
     const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
@@ -273,11 +282,16 @@ export class RoutePlan {
       ...destination,
       status,
       health,
-      isReachable: live.length > 0,
+      isReachable: live.length > 0 || status === "stopping",
+      isSwitching: this.#switching?.availabilityOf(id) === "switching",
       exitCode,
       restartAtMs: Number(restartAtMs),
     }));
-    const replica = replicaOf(id, best.state, { isRunning: false, isHealthy: false });
+    const replica = replicaOf(id, best.state, {
+      isRunning: false,
+      isHealthy: false,
+      isAwaited: this.#isAwaited(id),
+    });
     // The kernel of a node whose agent is away still forwards.
     const published = this.#ports(best, isServing(best.state) ? [best] : []);
     return whole({ outages, routes: [], published, replica });
@@ -305,6 +319,7 @@ export class RoutePlan {
     const replica = replicaOf(id, ordered[0].state, {
       isRunning: true,
       isHealthy: isHealthy(ordered[0].state),
+      isAwaited: this.#isAwaited(id),
     });
     return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
   }
@@ -331,11 +346,16 @@ export class RoutePlan {
         createdAtMs: Number(createdAtMs),
         mapping,
         targets,
+        isAwaited: this.#isAwaited(id),
       }));
     } catch (error) {
       this.#report(id, error);
       return [];
     }
+  }
+
+  #isAwaited(id: string): boolean {
+    return (this.#switching?.availabilityOf(id) ?? "down") !== "down";
   }
 
   #report(id: string, error: unknown): void {
@@ -350,6 +370,11 @@ export class RoutePlan {
 function whole(plan: Plan): Plan {
   const { routes, outages, published, replica } = plan;
   return replica === undefined && routes.length + outages.length + published.length === 0 ? NOTHING : plan;
+}
+
+/** Returns an instance that no node has any more as one that is being stopped, so that nothing leads to its address. */
+function asReplaced(instance: Instance | undefined): Instance | undefined {
+  return instance && { ...instance, state: { ...instance.state, status: "stopping" } };
 }
 
 /** Returns the key of an application's group. No workload has such an id. */
@@ -371,14 +396,14 @@ function ownerOf(id: string, replica: PlannedReplica | undefined): string {
 function replicaOf(
   id: string,
   { sourceRequest, createdAtMs }: Instance["state"],
-  { isRunning, isHealthy }: Pick<PlannedReplica, "isRunning" | "isHealthy">,
+  status: Pick<PlannedReplica, "isRunning" | "isHealthy" | "isAwaited">,
 ): PlannedReplica | undefined {
   if (sourceRequest?.replica === undefined) return undefined;
   const { application, service, revision, slot, sticky: isSticky } = sourceRequest.replica;
   const { ownPorts, routing } = sourceRequest, ports = httpPortsOf(sourceRequest);
   const domains = publishedDomains(sourceRequest);
   return {
-    ...{ id, application, service, revision, slot, isSticky, isRunning, isHealthy },
+    ...{ id, application, service, revision, slot, isSticky, ...status },
     ...{ createdAtMs: Number(createdAtMs), domains, hostPorts: Object.keys(ports).map(Number), ownPorts },
     ...(routing !== undefined && { hasRules: true }),
   };

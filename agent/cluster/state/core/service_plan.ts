@@ -1,4 +1,4 @@
-import type { AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRecord, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "./revision_key.ts";
 
 /** A replica of an application's service, with the service's settings from the replica's spawn request. */
@@ -16,6 +16,8 @@ export interface PlannedReplica extends ServiceReplica {
   ownPorts: readonly number[];
   /** Set if its request has routes. */
   hasRules?: boolean;
+  /** Set unless its service is down; see `Availability`. */
+  isAwaited?: boolean;
 }
 
 /** Route from a service's host names on one host port to the replicas that receive the requests. */
@@ -40,6 +42,8 @@ export interface PlannedService {
   replicas: readonly { id: string; slot: number }[];
   /** Ids of those replicas that have routes, of the newest revision first; absent if there are none. */
   ruledIds?: readonly string[];
+  /** Set if requests wait whenever none of the replicas has a route. */
+  isSwitching?: boolean;
 }
 
 /** The services of all applications. */
@@ -110,12 +114,13 @@ function planService(
 ): PlannedService[] {
   const hostPorts = [...new Set(replicas.flatMap((replica) => replica.hostPorts))].sort((a, b) => a - b);
   const createdAtMs = Math.min(...replicas.map((replica) => replica.createdAtMs));
-  const { application, service, isSticky } = replicas[0];
+  const { application, service, isSticky, isAwaited } = replicas[0];
   const domains = [...new Set(replicas.flatMap((replica) => replica.domains))];
   const ruledIds = replicas.filter(({ hasRules }) => hasRules)
     .sort((a, b) => numberOf(b.revision) - numberOf(a.revision)).map(({ id }) => id);
   return hostPorts.map((hostPort) => ({
     ...(ruledIds.length > 0 && { ruledIds }),
+    ...(isAwaited && { isSwitching: true }),
     id: `${application}/${service}`,
     aliases,
     domains,
@@ -143,7 +148,8 @@ export interface ServiceReplica {
 /** The part of a rollout that determines which replicas of the application receive requests. */
 export type ServingRevision =
   & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
-  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith">>;
+  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith">>
+  & Partial<Pick<AppRecord, "isRemoving">>;
 
 /** Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count. */
 export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: ServingRevision): Set<string> {
@@ -155,6 +161,7 @@ interface Selection {
   /** Whether no replica receives requests yet; see `AppRollout.is_withheld`. */
   isWithheld: boolean;
   opensWith: string;
+  isRemoving: boolean;
   ids: ReadonlySet<string>;
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
@@ -177,14 +184,21 @@ export class Serving {
     const after = {
       isWithheld: (revision.isWithheld === true && serving === "") || Boolean(revision.opensWith),
       opensWith: revision.opensWith ?? "",
+      isRemoving: revision.isRemoving === true,
       ids: receiverIds(revision),
       services: new Set(servingServices),
       revision: numberOf(serving),
     };
     this.#selections.set(application, after);
     return before === undefined || before.revision !== after.revision ||
-      before.isWithheld !== after.isWithheld ||
+      before.isWithheld !== after.isWithheld || before.isRemoving !== after.isRemoving ||
       before.ids.symmetricDifference(after.ids).size > 0;
+  }
+
+  /** Reports whether the serving revision has replicas of a service, and its application is not being removed. */
+  isWanted({ application, service }: { application: string; service: string }): boolean {
+    const selection = this.#selections.get(application);
+    return selection !== undefined && !selection.isRemoving && selection.services.has(service);
   }
 
   /** Reports whether an application is moving in, and that can still be undone. */

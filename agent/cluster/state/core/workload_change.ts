@@ -2,6 +2,8 @@ import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/c
 
 /** Prefix of a sleeping workload's `reason` after a failed attempt to wake it. */
 export const CANNOT_WAKE = "it cannot wake";
+/** The `reason` of a workload that an operator has stopped, also while its process is still ending. */
+export const STOPPED_ON_REQUEST = "stopped on request";
 
 /** A workload event, derived from two successive states of the workload's node. `hypercore.v1.WorkloadEvent` lists the types. */
 export interface WorkloadChange {
