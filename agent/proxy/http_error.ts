@@ -1,3 +1,5 @@
+import type { Header } from "./rules/header_rules.ts";
+
 /** Reason phrases of the proxy's own responses (RFC 9110 §15). Loading them from `node:http` would delay the start of workers. */
 export const REASON_PHRASES = {
   200: "OK",
@@ -51,12 +53,20 @@ export class HttpError extends Error {
   readonly hop?: HopRefusal;
   readonly retryAfterSeconds: number;
   readonly location?: string;
+  /** Fields that the request's rule adds to the response. */
+  headers: readonly Header[] = [];
 
   constructor(readonly status: OwnStatus, reason: string, options: HttpErrorOptions = {}) {
     super(reason, options);
     this.retryAfterSeconds = options.retryAfterSeconds ?? 1;
     this.location = options.location;
     this.hop = options.hop;
+  }
+
+  /** Sets {@linkcode headers}, and returns this error. */
+  with(headers: readonly Header[]): this {
+    this.headers = headers;
+    return this;
   }
 }
 

@@ -146,7 +146,7 @@ export interface ProxyLimits {
 export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxConnections: 16_384,
   maxTotal: 131_072,
-  maxRequestLineBytes: 8 * 1024,
+  maxRequestLineBytes: 24 * 1024,
   maxHeadBytes: 32 * 1024,
   maxHeaders: 100,
   maxTrailerBytes: 8 * 1024,

@@ -1,6 +1,7 @@
 import type { Hono } from "hono/tiny";
 import { type HttpError, REASON_PHRASES } from "./http_error.ts";
 import { joinBytes, latin1Bytes } from "./http1/bytes.ts";
+import { headerLines } from "./rules/header_rules.ts";
 
 /** Length of the Accept field that is considered, characters. It bounds the work that a refused request can cause. */
 const MAX_ACCEPT_CHARS = 256;
@@ -26,6 +27,7 @@ export async function ownResponse(reason: HttpError, accept: string): Promise<Ow
   const request = new Request("http://proxy/", { headers: { accept: accept.slice(0, MAX_ACCEPT_CHARS) } });
   const response = await (await (app ??= createApp())).fetch(request, reason);
   const body = await response.bytes();
+  for (const { name, value } of reason.headers) response.headers.set(name, value);
   response.headers.set("Content-Length", String(body.length));
   return { status: reason.status, headers: response.headers, body };
 }
@@ -62,10 +64,7 @@ export function encodeResponse(
   { status, headers, body }: OwnResponse,
   { isHead }: { isHead: boolean },
 ): Uint8Array {
-  let head = `HTTP/1.1 ${status} ${REASON_PHRASES[status]}\r\n`;
-  for (const [name, value] of headers) {
-    head += `${name.replace(/\b[a-z]/g, (letter) => letter.toUpperCase())}: ${value}\r\n`;
-  }
-  const bytes = latin1Bytes(`${head}\r\n`);
+  const lines = headerLines(Array.from(headers, ([name, value]) => ({ name, value })));
+  const bytes = latin1Bytes(`HTTP/1.1 ${status} ${REASON_PHRASES[status]}\r\n${lines}\r\n`);
   return isHead ? bytes : joinBytes([bytes, body]);
 }

@@ -28,7 +28,7 @@ Deno.test("a request through another node reaches the workload unchanged", async
   );
   assert.equal(
     answer.slice(answer.indexOf("\r\n\r\n") + 4),
-    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nX-A: 1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
+    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nX-A: 1\r\nX-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
       `X-Forwarded-Host: app.test:81\r\nX-Forwarded-Port: ${nodes.port}\r\nX-Forwarded-Proto: http\r\n` +
       'Forwarded: for=127.0.0.1;host="app.test:81";proto=http\r\nTE: trailers\r\nConnection: TE\r\n\r\n',
   );

@@ -1,6 +1,7 @@
 import { nodeModule } from "../../../runtime/deno/modules.ts";
 import type { Origin } from "../http1/rewrite.ts";
 import { HttpError } from "../http_error.ts";
+import { type Header, headerLines } from "../rules/header_rules.ts";
 
 /**
  * ALPN protocol of connections between proxies (RFC 7301). Its version covers the handshake and the multiplexed session
@@ -46,17 +47,23 @@ export interface HopField extends Origin {
 
 /**
  * Encodes the properties of a forwarded request as header lines: `Hypercore-Hop`, and `X-Forwarded-*` for a host or port that a
- * trusted proxy supplied, and for a stripped prefix.
+ * trusted proxy supplied, and `X-Forwarded-Set-*` for the overrides.
  */
 export function hopLine(
-  { id, hostPort, clientAddress, scheme, host, port, prefix, isTunnel }: HopField,
+  { id, hostPort, clientAddress, scheme, host, port, overrides = [], isTunnel }: HopField,
 ): string {
   return `Hypercore-Hop: ${id.toLowerCase()} ${hostPort} ${clientAddress} ${scheme}${
     isTunnel ? " tunnel" : ""
   }\r\n` +
     (host === undefined ? "" : `X-Forwarded-Host: ${host}\r\n`) +
-    (prefix === undefined ? "" : `X-Forwarded-Prefix: ${prefix}\r\n`) +
+    headerLines(overrides).replace(/^x-forwarded-/gim, "$&Set-") +
     (port === hostPort ? "" : `X-Forwarded-Port: ${port}\r\n`);
+}
+
+/** Returns the overrides that {@linkcode hopLine} has encoded. `fields` are those of a request from another node, by lower-case name. */
+export function parseOverrides(fields: ReadonlyMap<string, string>): Header[] {
+  return [...fields].filter(([name]) => name.startsWith("x-forwarded-set-"))
+    .map(([name, value]) => ({ name: name.replace("set-", ""), value }));
 }
 
 /** Parses the `Hypercore-Hop` header of a request from another node. Throws {@linkcode HttpError} 400 if it is malformed. */

@@ -321,7 +321,8 @@ export class Http1Connection implements Connection, Watched {
     const rechunk = framing.kind === "until-close" && !isOld;
     // If a final response to `Expect: 100-continue` precedes the body, the next bytes can be the body or another request.
     const close = isOld || request.close || this.#draining || (request.expectsContinue && !exchange.sent);
-    const most = headEnd - source.start + REWRITE_SLACK_BYTES;
+    const fields = this.#router.editResponse(exchange.route, response, source.buffer);
+    const most = headEnd - source.start + fields.length + REWRITE_SLACK_BYTES;
     const sink = new ConnectionSink(this.conn, this.#context.buffers, most);
     this.#phase = "body";
     this.#touch();
@@ -330,7 +331,7 @@ export class Http1Connection implements Connection, Watched {
       sink.filled = rewriteResponse(sink.buffer, source.buffer, response, {
         framing: rechunk ? "chunk" : (isOld && response.chunked) || response.status === 204 ? "none" : "keep",
         connection: close ? "close" : "",
-        fields: this.#router.responseLines(exchange.route),
+        fields,
       });
       this.#tally.sent(sink.filled);
       source.start = headEnd;

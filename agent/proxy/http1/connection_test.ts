@@ -69,7 +69,7 @@ const RAW: [what: string, request: string, answer: RegExp][] = [
     "GET / HTTP/1.0\r\nHost: app\r\n\r\n",
     /^HTTP\/1\.1 200 [^]*Connection: close/,
   ],
-  ["a long target gets 414", `GET /${"a".repeat(9000)} HTTP/1.1\r\nHost: app\r\n\r\n`, /^HTTP\/1\.1 414 /],
+  ["a long target gets 414", `GET /${"a".repeat(25_000)} HTTP/1.1\r\nHost: app\r\n\r\n`, /^HTTP\/1\.1 414 /],
   [
     "a long head gets 431",
     `GET / HTTP/1.1\r\nHost: app\r\nX: ${"a".repeat(40_000)}\r\n\r\n`,
@@ -102,7 +102,7 @@ Deno.test("forwarding fields are replaced, hop-by-hop fields dropped, all others
   const body = seen.slice(seen.indexOf("\r\n\r\n") + 4);
   assert.equal(
     body,
-    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nAccept-Encoding: gzip\r\ncOOkie: a\r\ncOOkie: b\r\nX-Forwarded-For: 127.0.0.1\r\n" +
+    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nAccept-Encoding: gzip\r\ncOOkie: a\r\ncOOkie: b\r\nX-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
       `X-Forwarded-Host: app.test:81\r\nX-Forwarded-Port: ${proxied.port}\r\nX-Forwarded-Proto: http\r\n` +
       'Forwarded: for=127.0.0.1;host="app.test:81";proto=http\r\nTE: trailers\r\nConnection: TE\r\n\r\n',
   );

@@ -1,4 +1,4 @@
-import { COLON, COMMA, CR, equalsIgnoreCase, FIELD_VALUE, LF, SPACE, TAB, TOKEN } from "./bytes.ts";
+import { COLON, COMMA, CR, equalsIgnoreCase, FIELD_VALUE, latin1, LF, SPACE, TAB, TOKEN } from "./bytes.ts";
 import { HttpError } from "../http_error.ts";
 
 /** Kinds of header fields, by how the proxy handles them. */
@@ -172,6 +172,13 @@ export class Fields {
     this.words[i * WORDS_PER_FIELD] = Field.HopByHop;
   }
 
+  /** Excludes the fields whose names pass a test from forwarding. */
+  omitNamed(buffer: Uint8Array, test: (name: string) => boolean): void {
+    for (let i = 0; i < this.count; i++) {
+      if (test(latin1(buffer, this.nameStart(i), this.nameEnd(i)))) this.omit(i);
+    }
+  }
+
   /** Excludes the fields of a kind from forwarding, except for the first `kept` ones. */
   protected drop(kind: number, kept: number): void {
     for (let i = 0; i < this.count; i++) {
@@ -302,7 +309,8 @@ function lower(code: number): number {
   return code >= 65 && code <= 90 ? code | 32 : code;
 }
 
-function classify(buffer: Uint8Array, start: number, end: number): number {
+/** Returns the {@linkcode Field} of the name in `buffer[start, end)`. */
+export function classify(buffer: Uint8Array, start: number, end: number): number {
   const is = (word: string) => equalsIgnoreCase(buffer, start, end, word);
   switch (buffer[start] | 32) {
     case 99: // c

@@ -1,3 +1,4 @@
+import { editLines, type Header, replacing } from "../rules/header_rules.ts";
 import { COLON, latin1, putBytes, putText } from "./bytes.ts";
 import { Field, type RequestHead, type ResponseHead, type Trailers } from "./head.ts";
 
@@ -15,21 +16,23 @@ export interface Origin {
   port: number;
   /** Host that the client requested, as reported by a trusted proxy. If absent, the Host field applies. */
   host?: string;
-  /** What a rule has removed from the start of the path. */
-  prefix?: string;
+  /** `X-Forwarded-*` fields that a rule sets, or with an empty value removes. Only the workload sees them: no proxy acts on them. */
+  overrides?: readonly Header[];
 }
 
 /**
- * Returns the `X-Forwarded-*` and `Forwarded` (RFC 7239) lines that describe a client. Their values need no escaping: the host was
+ * Returns the `X-Forwarded-*`, `X-Real-IP` and `Forwarded` (RFC 7239) lines that describe a client. Their values need no escaping: the host was
  * validated and contains no quotes or control characters.
  */
 export function forwardingFields(origin: Origin, host: string): string {
-  const { clientAddress, scheme, port, prefix } = origin;
+  const { clientAddress, scheme, port, overrides = [] } = origin;
   const asked = origin.host ?? host;
   const node = clientAddress.includes(":") ? `"[${clientAddress}]"` : clientAddress;
-  return `X-Forwarded-For: ${clientAddress}\r\nX-Forwarded-Host: ${asked}\r\nX-Forwarded-Port: ${port}\r\n` +
-    `X-Forwarded-Proto: ${scheme}\r\nForwarded: for=${node};host="${asked}";proto=${scheme}\r\n` +
-    (prefix === undefined ? "" : `X-Forwarded-Prefix: ${prefix}\r\n`);
+  const lines = `X-Real-IP: ${clientAddress}\r\n` +
+    `X-Forwarded-For: ${clientAddress}\r\nX-Forwarded-Host: ${asked}\r\nX-Forwarded-Port: ${port}\r\n` +
+    `X-Forwarded-Proto: ${scheme}\r\nForwarded: for=${node};host="${asked}";proto=${scheme}\r\n`;
+  if (overrides.length === 0) return lines;
+  return editLines(lines, replacing(overrides));
 }
 
 /** Writes the request head for the upstream into `out`, which must be large enough. Returns its length. `target` replaces that of `head`. */

@@ -1,14 +1,15 @@
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { forwardedOrigin } from "../routing/forwarded.ts";
-import { type HopField, hopLine, parseHopField } from "../hop/protocol.ts";
+import { type HopField, hopLine, parseHopField, parseOverrides } from "../hop/protocol.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "./bytes.ts";
-import { Field, type RequestHead } from "./head.ts";
+import { Field, type RequestHead, type ResponseHead } from "./head.ts";
 import { forwardingFields } from "./rewrite.ts";
 import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, newCookie, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
 import { type Admission, admit } from "../rules/admission.ts";
+import { type HeaderEdits, headerLines } from "../rules/header_rules.ts";
 import type { Upstream } from "../types.ts";
 
 const NOTHING = new Uint8Array(0);
@@ -23,8 +24,8 @@ export class Http1Router {
   #host = "";
   #authority: Authority = { hostname: "", label: "" };
   #forwarding = NOTHING;
-  /** Host field to add to the last request; empty unless that is an HTTP/1.0 request without one. */
-  #ownHost = "";
+  /** Lines to add to the last request for any upstream: those of its rule, and Host if it is an HTTP/1.0 request without one. */
+  #ownLines = "";
   /** Value of the `Hypercore-Hop` header in the last request. */
   #hop = "";
   /** Forwarding fields of the last request from a trusted proxy or another node, one per line. */
@@ -33,6 +34,7 @@ export class Http1Router {
   #hopLine = NOTHING;
   /** Cookies of the last request for a sticky service. */
   #cookies = "";
+  #responseEdits?: HeaderEdits;
 
   constructor(private readonly context: WorkerContext, private readonly client: ClientInfo) {
     this.#origin = connectionOrigin(client);
@@ -43,6 +45,7 @@ export class Http1Router {
    * Throws {@linkcode HttpError}: 400, 404, 421, 503.
    */
   route(head: RequestHead, buffer: Uint8Array): ChosenRoute | undefined {
+    this.#responseEdits = undefined;
     const route = this.#route(head, buffer);
     if (route) this.client.place?.assign(this.#origin.clientAddress, workloadOf(route));
     return route;
@@ -59,14 +62,15 @@ export class Http1Router {
       host,
       target: latin1(buffer, head.targetStart, head.targetEnd),
       clients: context.clients.of(fieldsOf(this.#fields), client),
-      authorization: valuesOf(head, buffer, "authorization").join(),
+      header: (name) => valuesOf(head, buffer, name).join(),
     }, context);
-    if (admission.removesAuthorization) {
-      for (const i of indexesOf(head, buffer, "authorization")) head.omit(i);
-    }
-    if (admission.prefix !== undefined) {
-      this.#origin = { ...origin, id: "", prefix: admission.prefix };
-      this.#forwarding = latin1Bytes(this.#ownHost + forwardingFields(this.#origin, host));
+    this.#responseEdits = admission.responseEdits;
+    if (admission.requestEdits) {
+      const { removes, added, overrides } = admission.requestEdits;
+      head.omitNamed(buffer, removes);
+      this.#ownLines += headerLines(added);
+      this.#origin = { ...origin, id: "", overrides };
+      this.#forwarding = latin1Bytes(this.#ownLines + forwardingFields(this.#origin, host));
       this.#fields = NOT_CACHED;
     }
     client.place?.assign(origin.clientAddress, workloadOf(admission.route));
@@ -88,8 +92,8 @@ export class Http1Router {
       this.#origin = this.#originOf(fields, host);
       this.#fields = fields;
       this.#host = host;
-      this.#ownHost = hasHost ? "" : `Host: ${host}\r\n`;
-      this.#forwarding = latin1Bytes(this.#ownHost + forwardingFields(this.#origin, host));
+      this.#ownLines = hasHost ? "" : `Host: ${host}\r\n`;
+      this.#forwarding = latin1Bytes(this.#ownLines + forwardingFields(this.#origin, host));
     }
     if (this.#host === "") throw new HttpError(400, "empty Host");
     if (isHop) return this.#localRoute();
@@ -113,14 +117,16 @@ export class Http1Router {
   }
 
   /**
-   * Returns the header lines that the proxy adds to a response: the cookie of a sticky service, and Strict-Transport-Security. If
-   * the workload sends its own Strict-Transport-Security, that takes precedence, because it comes first (RFC 6797 §8.1).
+   * Omits the fields of a response that its rule replaces. Returns the lines to add: those of the rule, the cookie of a sticky service, and
+   * Strict-Transport-Security. If the workload or the rule has its own, that takes precedence, because it comes first (RFC 6797 §8.1).
    */
-  responseLines(route: ChosenRoute): string {
+  editResponse(route: ChosenRoute, head: ResponseHead, buffer: Uint8Array): string {
     if (this.client.hop) return "";
     const cookie = route.replica?.service.isSticky ? newCookie(route, this.#cookies) : undefined;
     const security = this.context.sites.transportSecurity(this.#origin.scheme, this.#authority.hostname);
-    return (cookie ? `Set-Cookie: ${cookie}\r\n` : "") +
+    const edits = this.#responseEdits;
+    if (edits) head.omitNamed(buffer, edits.removes);
+    return (edits ? headerLines(edits.added) : "") + (cookie ? `Set-Cookie: ${cookie}\r\n` : "") +
       (security ? `Strict-Transport-Security: ${security}\r\n` : "");
   }
 
@@ -136,7 +142,7 @@ export class Http1Router {
     if (upstream.kind === "tcp") return this.#forwarding;
     if (this.#origin.id !== id) {
       this.#origin = { ...this.#origin, id };
-      this.#hopLine = latin1Bytes(this.#ownHost + hopLine(this.#origin));
+      this.#hopLine = latin1Bytes(this.#ownLines + hopLine(this.#origin));
     }
     return this.#hopLine;
   }
@@ -148,15 +154,15 @@ export class Http1Router {
 
   /** Maximum length of the header lines that `forwarding` returns, in bytes. */
   get mostForwarding(): number {
-    return this.#forwarding.length;
+    return this.#forwarding.length + (this.#origin.overrides ? hopLine(this.#origin).length : 0);
   }
 
   #originOf(lines: string, host: string): HopField {
     const { client, context } = this;
     const direct = client.hop ? parseHopField(this.#hop) : connectionOrigin(client);
     if (lines === "") return direct;
-    const fields = fieldsOf(lines), prefix = client.hop && fields.get("x-forwarded-prefix");
-    return { ...direct, prefix, ...forwardedOrigin(fields, { ...direct, host }, context.isTrustedProxy) };
+    const fields = fieldsOf(lines), overrides = client.hop && parseOverrides(fields);
+    return { ...direct, overrides, ...forwardedOrigin(fields, { ...direct, host }, context.isTrustedProxy) };
   }
 
   /**

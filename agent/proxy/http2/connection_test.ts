@@ -30,7 +30,7 @@ Deno.test("200 concurrent HTTP/2 requests on one connection reach an HTTP/1.1 wo
       assert.equal(
         body,
         `GET /${n}?q=%2f/../x HTTP/1.1\r\nHost: app.test\r\ncookie: a=1; b=2\r\nx-a: b\r\n` +
-          `X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Host: app.test\r\nX-Forwarded-Port: ${proxied.port}\r\n` +
+          `X-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Host: app.test\r\nX-Forwarded-Port: ${proxied.port}\r\n` +
           `X-Forwarded-Proto: http\r\nForwarded: for=127.0.0.1;host="app.test";proto=http\r\n\r\n`,
       );
     }

@@ -12,6 +12,7 @@ import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
 import { type Admission, admit } from "../rules/admission.ts";
+import { editLines, type HeaderEdits } from "../rules/header_rules.ts";
 import type { Upstream } from "../types.ts";
 
 /**
@@ -45,6 +46,7 @@ export interface RoutedRequest {
   contentLength: number;
   /** Strict-Transport-Security value for the response; undefined to add none. A value that the workload sends takes precedence. */
   transportSecurity?: string;
+  responseEdits?: HeaderEdits;
   /**
    * Returns the HTTP/1.1 request head for an upstream of a route. `body` is the body's length in bytes, or `chunked`; undefined if
    * there is no body.
@@ -106,11 +108,9 @@ async function admitted(request: Request, checked: Checked): Promise<RoutedReque
   const admission = await admit({
     ...{ hostPort: client.hostPort, authority, method, scheme: origin.scheme, host, target: path },
     clients: context.clients.of(new Map(client.isTrusted ? headers : []), client),
-    authorization: headers.get("authorization") ?? "",
+    header: (name) => headers.get(name) ?? "",
   }, context);
-  const fields = admission.removesAuthorization
-    ? checked.fields.replace(/^authorization: .*\r\n/gm, "")
-    : checked.fields;
+  const fields = admission.requestEdits ? editLines(checked.fields, admission.requestEdits) : checked.fields;
   return routed(request, { ...checked, path: admission.target, fields, admission }, admission.route);
 }
 
@@ -133,7 +133,7 @@ function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedR
     path === "/*" && method === "OPTIONS" && !admission ? "*" : path
   } HTTP/1.1\r\nHost: ${host}\r\n`;
   const origin = requestOrigin(headers, host, { context, client });
-  if (admission) origin.prefix = admission.prefix;
+  if (admission) origin.overrides = admission.requestEdits?.overrides;
   client.place?.assign(origin.clientAddress, workloadOf(route));
   return {
     route,
@@ -141,6 +141,7 @@ function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedR
     currentRoute: admission?.currentRoute ?? (() => context.routes.lookup(client.hostPort, authority)),
     contentLength,
     transportSecurity: context.sites.transportSecurity(origin.scheme, authority.hostname),
+    responseEdits: admission?.responseEdits,
     head(upstream, { id }, body) {
       const forwarding = upstream.kind === "peer"
         ? hopLine({ ...origin, id })
@@ -158,15 +159,16 @@ function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedR
  * Returns the end-to-end fields of a parsed response whose head is in `buffer`. Omits the Trailer field, because trailers are not
  * forwarded.
  */
-export function responseHeaders(response: ResponseHead, buffer: Uint8Array): Headers {
+export function responseHeaders(response: ResponseHead, buffer: Uint8Array, edits?: HeaderEdits): Headers {
   const headers = new Headers();
   for (let i = 0; i < response.count; i++) {
     const kind = response.kind(i);
     if (kind !== Field.Other && kind !== Field.Forwarding) continue;
     const name = latin1(buffer, response.nameStart(i), response.nameEnd(i), true);
-    if (name === "trailer") continue; // trailers are not forwarded
+    if (name === "trailer" || edits?.removes(name)) continue;
     headers.append(name, latin1(buffer, response.valueStart(i), response.valueEnd(i)));
   }
+  for (const { name, value } of edits?.added ?? []) headers.append(name, value);
   if (response.contentLength >= 0 && response.status !== 204) {
     headers.set("content-length", String(response.contentLength));
   }

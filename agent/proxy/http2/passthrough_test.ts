@@ -54,6 +54,7 @@ Deno.test("workloads with HTTP/2 and with HTTP/1.1 share a port", async () => {
         "x-forwarded-host": "app",
         "x-forwarded-port": String(port),
         "x-forwarded-proto": "http",
+        "x-real-ip": "127.0.0.1",
         "forwarded": 'for=127.0.0.1;host="app";proto=http',
       });
     }

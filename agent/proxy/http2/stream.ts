@@ -145,12 +145,12 @@ export class Http2Stream implements Watched {
   async #forwardResponse(
     exchange: Exchange,
     headEnd: number,
-    { transportSecurity }: Pick<RoutedRequest, "transportSecurity">,
+    { transportSecurity, responseEdits }: RoutedRequest,
   ): Promise<Response> {
     const { source } = exchange.connection!;
     const { status } = this.#response;
     if (status > 599) throw new HttpError(502, `the workload answered with status ${status}`);
-    const headers = responseHeaders(this.#response, source.buffer);
+    const headers = responseHeaders(this.#response, source.buffer, responseEdits);
     const cookie = newCookie(exchange.route, this.request.headers.get("cookie") ?? "");
     if (cookie) headers.append("set-cookie", cookie);
     if (transportSecurity && !headers.has(HSTS)) headers.set(HSTS, transportSecurity);

@@ -1,4 +1,4 @@
-import type { PathRule } from "../rules/path_rule.ts";
+import type { PathRule, StickyCookie } from "../rules/path_rule.ts";
 import type { Destination, Outage, Route, Service } from "../types.ts";
 import type { Balancer, Load } from "./balancer.ts";
 
@@ -29,6 +29,7 @@ export class ReplicaSet implements Destination {
   readonly hostPort: number;
   readonly ownsPort?: boolean;
   readonly isSticky: boolean;
+  readonly stickyCookie?: StickyCookie;
   readonly isStandby: boolean;
   readonly rules?: readonly PathRule[];
   readonly replicas: readonly RoutedReplica[];
@@ -49,6 +50,7 @@ export class ReplicaSet implements Destination {
     this.hostPort = hostPort;
     this.ownsPort = ownsPort;
     this.isSticky = isSticky;
+    this.stickyCookie = service.rules?.find(({ stickyCookie }) => stickyCookie)?.stickyCookie;
     this.isStandby = service.isStandby ?? false;
     this.rules = service.rules;
     const found = replicas.map(({ id, slot }) => ({ slot, target: find(id) }));
@@ -105,7 +107,8 @@ export function stick(route: ChosenRoute, cookies: string): ChosenRoute {
  */
 export function newCookie({ replica }: ChosenRoute, cookies: string): string | undefined {
   if (!replica?.service.isSticky || slotIn(cookies, replica.service) === replica.slot) return undefined;
-  return `${nameOf(replica.service)}=${replica.slot}; Path=/; HttpOnly; SameSite=Lax`;
+  const attributes = replica.service.stickyCookie?.attributes ?? "Path=/; HttpOnly; SameSite=Lax";
+  return `${nameOf(replica.service)}=${replica.slot}; ${attributes}`;
 }
 
 function slotIn(cookies: string, service: ReplicaSet): number | undefined {
@@ -114,7 +117,7 @@ function slotIn(cookies: string, service: ReplicaSet): number | undefined {
   return found === undefined ? undefined : Number(found.slice(prefix.length));
 }
 
-/** Returns the name of a service's cookie. Contains the service's id, because browsers send a host's cookies to all its ports. */
-function nameOf({ id }: ReplicaSet): string {
-  return `hypercore-${id.replace("/", "-")}`;
+/** Returns the name of a service's cookie. The default contains the service's id, because browsers send a host's cookies to all its ports. */
+function nameOf({ id, stickyCookie }: ReplicaSet): string {
+  return stickyCookie?.name || `hypercore-${id.replace("/", "-")}`;
 }

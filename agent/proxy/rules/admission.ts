@@ -4,6 +4,8 @@ import type { Authority } from "../routing/authority.ts";
 import { type ChosenRoute, ReplicaSet } from "../routing/replica_set.ts";
 import { routeOf, type Target, unavailable } from "../routing/route_table.ts";
 import { containsNetwork, type PossibleClient } from "./clients.ts";
+import { corsHeaders } from "./cors.ts";
+import { type HeaderEdits, type RequestEdits, requestEdits, responseEdits } from "./header_rules.ts";
 import type { RuleMatch } from "./host_rules.ts";
 import { normalPath } from "./path.ts";
 import { stripPrefix } from "./path_rule.ts";
@@ -21,8 +23,8 @@ export interface RuledRequest {
   target: string;
   /** The client, followed by any other from which the request may come. */
   clients: readonly PossibleClient[];
-  /** Authorization field, repeated ones joined by commas; empty if absent. */
-  authorization: string;
+  /** Returns the field with a lower-case name, repeated ones joined by commas; empty if absent. */
+  header(name: string): string;
 }
 
 /** How to forward a request that has passed the rules of its host name. */
@@ -30,18 +32,17 @@ export interface Admission {
   route: ChosenRoute;
   /** Returns the route for another attempt; undefined if there is none under the rules that the request has passed. */
   currentRoute(): ChosenRoute | undefined;
-  /** The path that was matched, without `prefix`, and the query. */
+  /** The path that was matched, without a stripped prefix, and the query. */
   target: string;
-  /** What was removed from the start of the path. */
-  prefix?: string;
-  removesAuthorization: boolean;
+  requestEdits?: RequestEdits;
+  responseEdits?: HeaderEdits;
 }
 
 type Context = Pick<WorkerContext, "routes" | "passwords">;
 
 /**
  * Applies the rules of a host name to a request. This is the only way to a service with rules, because `RouteTable.lookup` returns none.
- * Throws {@linkcode HttpError}: a redirect, 400, 401, 403, 404, 421, 429, 503.
+ * Throws {@linkcode HttpError}: the answer to a preflight request, a redirect, 400, 401, 403, 404, 421, 429, 503.
  */
 export async function admit(request: RuledRequest, context: Context): Promise<Admission> {
   const { hostPort, authority, target } = request;
@@ -53,10 +54,9 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   if (match === undefined) {
     throw new HttpError(404, `no service answers at this path of "${authority.hostname}"`);
   }
-  await checkClient(request, match, context);
-  const { rule } = match.chosen;
+  const { rule } = match.chosen, response = await checkClient(request, match, context);
   const redirect = await redirectOf(rule, { ...request, path, query });
-  if (redirect !== undefined) throw redirect;
+  if (redirect !== undefined) throw redirect.with(response?.added ?? []);
   if (match.guards.some((guard) => guard.rule.isRefused)) throw new HttpError(403, "this path is not served");
   const { rest, prefix } = stripPrefix(rule, path);
   // A prefix can end within a segment, and leave a dot segment.
@@ -73,17 +73,34 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
     route,
     currentRoute,
     target: rest + query,
-    prefix,
-    removesAuthorization: rule.removesAuthorization,
+    requestEdits: requestEdits(rule, prefix),
+    responseEdits: response,
   };
 }
 
-/** Throws unless the client has an allowed address and a password. The addresses come first, because they cost less. */
+/**
+ * Throws unless the client has an allowed address and a password, and for a preflight request. The addresses come first, because they cost
+ * less. Returns the changes of the response, which may contain secrets.
+ */
 async function checkClient(
-  { clients, authorization }: RuledRequest,
-  { guards, chosen }: RuleMatch<Target>,
+  { clients, method, scheme, header }: RuledRequest,
+  { guards, chosen: { rule, target } }: RuleMatch<Target>,
   { passwords }: Context,
-): Promise<void> {
+): Promise<HeaderEdits | undefined> {
+  checkAddresses(clients, guards);
+  const origin = rule.cors ? header("origin") : "";
+  const isPreflight = method === "OPTIONS" && origin !== "" && header("access-control-request-method") !== "";
+  const cors = rule.cors ? await corsHeaders(rule.cors, { origin, isPreflight }) : [];
+  if (isPreflight) throw new HttpError(200, "").with(cors);
+  for (const { rule: { users } } of guards) {
+    const holder = { client: clients[0].address, workload: target.id };
+    if (users.length === 0 || await passwords.accepts(header("authorization"), { users, holder })) continue;
+    throw new HttpError(401, "a user name and a password are needed").with(cors);
+  }
+  return responseEdits(rule.responseHeaders ?? [], { scheme, cors });
+}
+
+function checkAddresses(clients: RuledRequest["clients"], guards: RuleMatch<Target>["guards"]): void {
   for (const { rule: { allow }, allows } of guards) {
     for (const { address, subnets } of allow.length > 0 ? clients : []) {
       const refusal = `the address ${address} is not allowed here`;
@@ -95,11 +112,6 @@ async function checkClient(
         `${refusal}, because workloads share it; the route would have to allow ${missing} too`,
       );
     }
-  }
-  for (const { rule: { users } } of guards) {
-    const holder = { client: clients[0].address, workload: chosen.target.id };
-    if (users.length === 0 || await passwords.accepts(authorization, { users, holder })) continue;
-    throw new HttpError(401, "a user name and a password are needed");
   }
 }
 

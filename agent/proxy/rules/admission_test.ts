@@ -8,6 +8,7 @@ import { ANN, basic, BOB } from "../testing/users.ts";
 import type { Route, Service, Upstream } from "../types.ts";
 import { openRule, type PathRule } from "./path_rule.ts";
 
+const LARGE = "x".repeat(8_000);
 const RULES: Partial<PathRule>[] = [
   { path: "/open" },
   { path: "/api", match: "prefix", stripPrefixes: ["/api"] },
@@ -17,6 +18,33 @@ const RULES: Partial<PathRule>[] = [
   { path: "/far", allow: ["198.51.100.0/24"] },
   { path: "/old", redirects: [{ pattern: "^(.*)/old", location: "$1/open", isPermanent: true }] },
   { path: "/closed", isRefused: true },
+  { path: "/part", excluded: [{ path: "/part/rest", match: "prefix" }] },
+  { domain: "c.test", excluded: [{ path: "/admin", match: "prefix" }] },
+  {
+    path: "/edit",
+    requestHeaders: Object.entries({
+      ...{ "x-user": "", "x-site": "a", "x-large": LARGE },
+      ...{ "x-forwarded-proto": "https", "x-forwarded-ssl": "on", "x-forwarded-port": "" },
+    }).map(([name, value]) => ({ name, value })),
+    responseHeaders: [
+      { name: "x-policy", value: LARGE, needsHttps: false },
+      { name: "x-secure", value: "1", needsHttps: true },
+    ],
+  },
+  {
+    path: "/shared",
+    users: [ANN],
+    responseHeaders: [{ name: "x-secret", value: "1", needsHttps: false }],
+    cors: {
+      ...{
+        origins: ["https://x.test"],
+        originPatterns: ["\\.y\\.test$"],
+        allowsCredentials: true,
+        addsVary: true,
+      },
+      ...{ allowedMethods: "PUT", allowedHeaders: "", exposedHeaders: "", maxAgeSeconds: 0 },
+    },
+  },
 ];
 const PASSWORD = { authorization: basic("ann:sesame") };
 
@@ -65,6 +93,21 @@ async function checkRules(ask: Ask): Promise<void> {
     ["/far", 403, undefined, { "hypercore-hop": "app 80 198.51.100.1 http" }],
     ["/old/x?y", 301, /location: http:\/\/a\.test\/open\/x\?y/i],
     ["/closed", 403],
+    ["/part/x", 200, /GET \/part\/x/],
+    ["/part/rest", 200, /^front$/m],
+    ["/part/Rest", 200, /GET \/part\/Rest/],
+    ["/x", 200, /X-Real-IP: 127\.0\.0\.1\r/, { host: "c.test" }],
+    ["/admin", 404, undefined, { host: "c.test" }],
+    ["/Admin;x", 404, undefined, { host: "c.test" }],
+    ["/edit", 200, /^(?![^]*forged)[^]*X-Site: a\r\nX-Large: x{8000}\r/, {
+      ...{ "x-user": "forged", "x_user": "forged", "x-site": "forged", "x-forwarded-set-for": "forged" },
+    }],
+    ["/edit", 200, /^(?![^]*(-Port|-Set|Proto: http\r))[^]*Proto: https\r\nX-Forwarded-Ssl: on\r/],
+    ["/edit", 200, /^(?![^]*x-secure)[^]*x-policy: x{8000}\s/i],
+    ["/open", 200, /^(?![^]*(x-site|x-policy|-ssl))/i],
+    ["/shared", 401, /^(?![^]*x-secret)[^]*allow-origin: https:\/\/x\.test/i, { origin: "https://x.test" }],
+    ["/shared", 200, /allow-origin: https:\/\/a\.y\.test/i, { origin: "https://a.y.test", ...PASSWORD }],
+    ["/shared", 200, /^(?![^]*allow-origin)[^]*vary: Origin/i, { origin: "https://z.test", ...PASSWORD }],
     ...["app", "web", "shop--web", "app.example.com", "127.0.0.1"].map((
       host,
     ): [string, number, RegExp, Fields] => [

@@ -1,8 +1,14 @@
 import { trustedProxies } from "../routing/forwarded.ts";
 import { lenientReadings } from "./path.ts";
-import { compareRules, isProtected, matchesPath, type PathRule, stripPrefix } from "./path_rule.ts";
-
-type Paths = Pick<PathRule, "path" | "match">;
+import {
+  appliesTo,
+  compareRules,
+  isProtected,
+  matchesPath,
+  type PathRule,
+  type Paths,
+  stripPrefix,
+} from "./path_rule.ts";
 
 /** A rule, prepared for requests, with the workload or service to which it leads. */
 export interface BoundRule<Target> {
@@ -45,9 +51,10 @@ export class HostRules<Target> {
 
   /** Returns the rules for a path in its normal form; undefined if there is none. Throws like {@linkcode lenientReadings}. */
   match(path: string): RuleMatch<Target> | undefined {
-    const index = this.#rules.findIndex(({ rule }) => matchesPath(rule, path));
+    const index = this.#rules.findIndex(({ rule }) => appliesTo(rule, path));
     if (index < 0) return undefined;
     const chosen = this.#rules[index];
+    if (this.#mayBeWithheld(chosen.rule, path)) return undefined;
     if (!this.#hasProtections) return { chosen, guards: [] };
     const { rest } = stripPrefix(chosen.rule, path);
     const mayBeRequested = matcherOf(path), mayBeForwarded = rest === path ? mayBeRequested : matcherOf(rest);
@@ -58,6 +65,16 @@ export class HostRules<Target> {
           mayBeForwarded(forwarded)))
     );
     return { chosen, guards };
+  }
+
+  /** Reports whether a lenient application may take a path for one that a rule excludes, and that no other rule serves to everybody. */
+  #mayBeWithheld({ excluded }: PathRule, path: string): boolean {
+    if (excluded === undefined) return false;
+    const mayBe = matcherOf(path);
+    return excluded.filter((each) => mayBe(lenient(each))).some((each) => {
+      const other = this.#rules.find(({ rule }) => appliesTo(rule, each.path));
+      return other === undefined || isProtected(other.rule);
+    });
   }
 }
 

@@ -6,8 +6,12 @@ export interface PathRule {
   path: string;
   /** `segments` matches `/api` and `/api/x`; `prefix` also matches `/api-docs`, as in Traefik; `exact` only `/api`. */
   match: "segments" | "prefix" | "exact";
+  /** Paths below `path` that the rule leaves to others. */
+  excluded?: readonly Paths[];
   /** Networks of the clients that are admitted, in CIDR notation; empty for all. */
   allow: readonly string[];
+  /** If present, the proxy answers preflight requests. They need no password, because browsers send none. */
+  cors?: Cors;
   /** Lines of an htpasswd file, `NAME:HASH`; empty if no password is needed. */
   users: readonly string[];
   /** The first one that applies answers the request. */
@@ -18,6 +22,44 @@ export interface PathRule {
   stripPrefixes: readonly string[];
   /** Whether the service does not get the Authorization field. */
   removesAuthorization: boolean;
+  requestHeaders?: readonly Omit<HeaderRule, "needsHttps">[];
+  /** They apply to the service's responses and to redirects. */
+  responseHeaders?: readonly HeaderRule[];
+  /** Replaces the default cookie of a sticky service. The first one in its rules counts for all. */
+  stickyCookie?: StickyCookie;
+}
+
+/** A path, alone or with those that begin with it. */
+export type Paths = Pick<PathRule, "path" | "match">;
+
+/** Replaces the header fields with a name. An empty value only removes them. */
+export interface HeaderRule {
+  name: string;
+  value: string;
+  /** Whether it applies only if the client uses HTTPS. */
+  needsHttps: boolean;
+}
+
+/** Settings of cross-origin resource sharing. Methods and headers are lists with commas, which may be empty. */
+export interface Cors {
+  /** Origins such as `https://example.org`, or `*` for all. */
+  origins: readonly string[];
+  /** Regular expressions (RE2) for further origins. */
+  originPatterns: readonly string[];
+  allowsCredentials: boolean;
+  allowedMethods: string;
+  allowedHeaders: string;
+  exposedHeaders: string;
+  maxAgeSeconds: number;
+  /** Whether responses get `Vary: Origin`. */
+  addsVary: boolean;
+}
+
+export interface StickyCookie {
+  /** Empty for the default name. */
+  name: string;
+  /** What follows the value in Set-Cookie, such as `Path=/; Secure`. */
+  attributes: string;
 }
 
 export interface Redirect {
@@ -42,7 +84,12 @@ export function isProtected(
 }
 
 /** Reports whether a rule applies to a path in its normal form. */
-export function matchesPath({ path: own, match }: Pick<PathRule, "path" | "match">, path: string): boolean {
+export function appliesTo(rule: PathRule, path: string): boolean {
+  return matchesPath(rule, path) && !rule.excluded?.some((each) => matchesPath(each, path));
+}
+
+/** Reports whether a path in its normal form is among some paths. */
+export function matchesPath({ path: own, match }: Paths, path: string): boolean {
   if (path === own) return true;
   if (match === "exact" || !path.startsWith(own)) return false;
   return match === "prefix" || own.endsWith("/") || path[own.length] === "/";
@@ -57,7 +104,7 @@ export function stripPrefix({ stripPrefixes }: PathRule, path: string): { rest: 
 }
 
 /** Orders the rules of a host name by precedence: longer paths first, and an exact one before a prefix. */
-export function compareRules(...[a, b]: Pick<PathRule, "path" | "match">[]): number {
+export function compareRules(...[a, b]: Paths[]): number {
   return b.path.length - a.path.length || Number(b.match === "exact") - Number(a.match === "exact");
 }
 

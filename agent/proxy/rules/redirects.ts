@@ -12,10 +12,10 @@ interface Requested {
 }
 
 /**
- * Maximum length of a URL to which a pattern is applied, bytes. It bounds the time for which a request occupies the worker. A
- * longer URL gets 414.
+ * Maximum product of a URL's bytes and a pattern's instructions. It bounds the time for which a request occupies the worker. A longer URL
+ * gets 414, which takes a pattern with large repetitions.
  */
-export const MAX_MATCHED_URL_BYTES = 4_096;
+const MAX_MATCH_STEPS = 8_000_000;
 /** Maximum number of matches that are replaced in a URL. Each search can read the whole URL. */
 const MAX_REPLACEMENTS = 4;
 
@@ -51,15 +51,14 @@ async function replaced(
   { scheme, host, path, query }: Requested,
 ): Promise<string | undefined> {
   const url = `${scheme}://${host.toLowerCase().replace(/\.?(:(80|443)?)?$/, "")}${path}${query}`;
-  if (url.length > MAX_MATCHED_URL_BYTES) {
-    throw new HttpError(414, `the URL is longer than ${MAX_MATCHED_URL_BYTES} bytes`);
-  }
   if (!expressions.has(redirect)) {
     // Loaded late, because most workers never need it.
     const { compileRegExp } = await import("../../../gossip/regexp.ts");
     expressions.set(redirect, compileRegExp(redirect.pattern));
   }
   const expression = expressions.get(redirect)!, matcher = expression.matcher(url);
+  const maxBytes = Math.floor(MAX_MATCH_STEPS / expression.programSize());
+  if (url.length > maxBytes) throw new HttpError(414, `the URL is longer than ${maxBytes} bytes`);
   const group = (name: string) => {
     const index = /^\d+$/.test(name) ? Number(name) : expression.namedGroups()[name];
     return index <= expression.groupCount() ? matcher.group(index) ?? "" : "";

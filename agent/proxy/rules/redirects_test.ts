@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { DEFAULT_LIMITS } from "../limits.ts";
 import { openRule } from "./path_rule.ts";
-import { MAX_MATCHED_URL_BYTES, redirectOf } from "./redirects.ts";
+import { redirectOf } from "./redirects.ts";
 
 async function answer(
   url: string,
@@ -42,6 +43,7 @@ Deno.test("a redirect with a pattern replaces its matches in the URL", async () 
   for (const [url, pattern, location, expected] of cases) {
     assert.equal(await answer(url, { pattern, location }), expected);
   }
-  const long = `http://a.test/${"x".repeat(MAX_MATCHED_URL_BYTES)}`;
-  await assert.rejects(answer(long, { pattern: "y", location: "z" }), { status: 414 });
+  const long = `http://a.test/${"x".repeat(DEFAULT_LIMITS.maxRequestLineBytes)}`;
+  assert.equal(await answer(long, { pattern: "^https?://www\\.(.*)", location: "z" }), undefined);
+  await assert.rejects(answer(long, { pattern: "y{999}", location: "z" }), { status: 414 });
 });
