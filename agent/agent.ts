@@ -11,6 +11,7 @@ import type { Log } from "../runtime/lib/log.ts";
 import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
 import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
+import { parseSubnet } from "../runtime/network/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
@@ -20,7 +21,7 @@ import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
 import type { AgentConfig } from "./config.ts";
-import { NameServer } from "./network/discovery/name_server.ts";
+import { followResolvers } from "./network/discovery/node_resolvers.ts";
 import { checkEntry, newEntry } from "./network/entry/first_use.ts";
 import type { Images } from "./storage/images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
@@ -153,14 +154,13 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const ownSubnet = await OwnSubnet.open(config, { ...routes, assigned: keys.enrolment?.subnet });
   const { cidr: subnet, virtualNetwork } = ownSubnet;
   await leaveFormerSubnet(config, { ...options, ownSubnet });
-  // Opened early to shorten the DNS outage of running containers while the agent restarts.
-  const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
   const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
   const [proxy, { engine, images, networks, check: runtimeCheck, processes, adopted, watchResolvers }] =
     await openTogether(stack, [
       openProxy({
         bindHosts: config.proxyBindHosts,
+        nameServer: parseSubnet(subnet).gateway,
         workers: config.proxyWorkers,
         tls: config.proxyTls,
         baseDomain: config.baseUrl,
@@ -185,6 +185,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         ...options.openImages && { openImages: options.openImages },
       }, signal),
     ]);
+  stack.use(followResolvers(proxy, { dns: config.dns, log }));
   runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new FirewallPorts({ networks, agentPorts: agentPorts(config), log });
   stack.use(access.follow(new Allowlist({ dataDir })));
@@ -206,7 +207,6 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         proxy,
         networks,
         tunnel,
-        nameServer,
         sleepGates: networks.sleepGates,
         ballast,
         identity,

@@ -30,6 +30,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "gossip/net/unauthenticated_connections.ts",
     "gossip/regexp.ts",
+    "runtime/network/private_address.ts",
+    "runtime/network/subnet.ts",
   ],
   "agent/api/dashboard": ["proto"],
   "agent/cluster/peer/handshake": ["runtime/deno/tls_connect.ts"],

@@ -42,9 +42,9 @@ export function openHostPorts({ config }: NodeContext, options: HostPortsOptions
 /** Restores the private networks of the adopted workloads, so that they find each other before the cluster is there. */
 export async function openPrivateNetworks(
   { config, stack, log }: NodeContext,
-  { networks, nameServer, manager }: Pick<DiscoveryOptions, "networks" | "nameServer" | "manager">,
+  { networks, proxy, manager }: Pick<DiscoveryOptions, "networks" | "proxy" | "manager">,
 ): Promise<PrivateNetworks> {
-  return stack.use(await openDiscovery({ config, networks, nameServer, manager, log }));
+  return stack.use(await openDiscovery({ config, networks, proxy, manager, log }));
 }
 
 export interface NetworkOptions {

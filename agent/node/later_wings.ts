@@ -5,6 +5,7 @@ import type { Api } from "../api/mod.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/state/route_set.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
+import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { NetworkWing } from "../network/mod.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
 import type { SchedulingWing } from "../scheduling/mod.ts";
@@ -31,7 +32,12 @@ interface ClusterWings {
  * in {@linkcode opened} as it goes.
  */
 export class LaterWings {
-  readonly opened: { manager?: WorkloadManager; wings?: ClusterWings; api?: Promise<Api> } = {};
+  readonly opened: {
+    manager?: WorkloadManager;
+    discovery?: PrivateNetworks;
+    wings?: ClusterWings;
+    api?: Promise<Api>;
+  } = {};
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
   isServing = false;
   /** Resolved once the node has joined, and knows the claims of the other nodes. */
@@ -48,8 +54,11 @@ export class LaterWings {
 
   // Workloads run before the cluster is there, so these have an answer without it.
 
-  /** Publishes this node's state. */
-  readonly onChange = () => this.opened.wings?.scheduling.placement.local.changed();
+  /** Publishes this node's state, and tells the name server. */
+  readonly onChange = () => {
+    this.opened.discovery?.workloadsChanged();
+    this.opened.wings?.scheduling.placement.local.changed();
+  };
   readonly conditions = () => this.opened.wings?.cluster.core.barringConditions ?? [];
   readonly addressSupply = () => this.opened.wings?.cluster.subnets.supply;
   /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */

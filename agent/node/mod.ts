@@ -25,7 +25,6 @@ import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { OwnSubnet } from "../cluster/subnets/own_subnet.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import type { DomainNetwork } from "../network/certificates/domain_check.ts";
-import type { NameServer } from "../network/discovery/name_server.ts";
 import { openHostPorts, openNetwork, openPrivateNetworks } from "../network/mod.ts";
 import { openOperations } from "../operations/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
@@ -78,7 +77,6 @@ export interface NodeOptions {
   >;
   /** Absent for nodes that share one network, as in one process. */
   tunnel?: Tunnel;
-  nameServer: Pick<NameServer, "resolveBy" | "answerProbe">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
   ballast: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
@@ -160,7 +158,7 @@ export async function startNode(
   later.opened.manager = manager;
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });
-  const discovery = await openPrivateNetworks(node, { ...machine, manager });
+  const discovery = later.opened.discovery = await openPrivateNetworks(node, { ...machine, manager });
   resumeTrust(node, { localTrust, proofs, manager, later });
 
   // 2. Membership, the records and what they hold, and gossip.

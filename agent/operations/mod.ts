@@ -29,7 +29,7 @@ import { openRemoval } from "./removal/mod.ts";
 export interface OperationsOptions
   extends
     Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">,
-    Pick<OwnNetworkOptions, "networks" | "nameServer" | "ports"> {
+    Pick<OwnNetworkOptions, "networks" | "ports"> {
   engine: ContainerEngine;
   images: Images;
   proxy: Proxy;
@@ -38,7 +38,7 @@ export interface OperationsOptions
   domainNetwork: DomainNetwork;
   cluster: ClusterWing;
   manager: WorkloadManager;
-  network: Pick<NetworkWing, "tunnel" | "hasBypasses">;
+  network: Pick<NetworkWing, "discovery" | "tunnel" | "hasBypasses">;
   storage: StorageWing;
   scheduling: SchedulingWing;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
@@ -103,7 +103,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     stop,
     log,
   }));
-  const { networks, nameServer, ports } = options, { membership } = cluster;
+  const { networks, network: { discovery: nameServer }, ports } = options, { membership } = cluster;
   const { survey, prober } = stack.add(
     openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
   );

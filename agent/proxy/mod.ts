@@ -9,8 +9,11 @@ import { Mutex } from "async-mutex";
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
+import { DnsServer } from "./dns/dns_server.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
+import { NameResolver } from "./names/name_resolver.ts";
+import type { NameTable } from "./names/table.ts";
 import { PortChecks, portKey, portsOf, without } from "./ports.ts";
 import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
@@ -40,12 +43,14 @@ import { WorkerHandle } from "./workers/handle.ts";
 export { PORT_TAKEN, portKey } from "./ports.ts";
 export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
+export type { NameClient, NameTable } from "./names/table.ts";
 export { parseNetwork } from "./routing/forwarded.ts";
 export { AccessLogFile } from "./telemetry/access_log_file.ts";
 export { percentileMs } from "./telemetry/counters.ts";
 export type * from "./types.ts";
 
 const TLS_POLL_MS = 2_000;
+const DNS_PORT = 53;
 const MAX_WORKERS = 64;
 /**
  * Base delay of the exponential backoff before a crashed worker is restarted, milliseconds. The backoff is reset once a worker has
@@ -80,7 +85,7 @@ interface Slot {
 
 /**
  * The main thread's part of the proxy: distributes the route table, sums counters and restarts crashed
- * workers. It forwards no traffic itself.
+ * workers. It also runs the name server, but forwards no other traffic.
  */
 class Supervisor implements Proxy {
   readonly #slots: Slot[];
@@ -107,6 +112,8 @@ class Supervisor implements Proxy {
   /** Version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
   #version = 1;
   readonly #handOvers: HandOvers;
+  readonly #names = new NameResolver();
+  #dns?: DnsServer;
   readonly #passwords: PasswordThread;
   /** Summed counters of workers that have crashed. */
   #past: ProxyStats[] = [];
@@ -291,6 +298,17 @@ class Supervisor implements Proxy {
     });
   }
 
+  setNames(change: Partial<NameTable>): Promise<void> {
+    const { nameServer: hostname, log } = this.options;
+    this.#names.set(change);
+    if (hostname !== undefined && change.clients && !this.#dns && !this.#closed) {
+      const resolve = (container: string, name: string) => this.#names.resolve(container, name);
+      this.#dns = new DnsServer({ hostname, port: DNS_PORT, resolve, log });
+      this.#dns.start();
+    }
+    return Promise.resolve();
+  }
+
   async stats(): Promise<ProxyStats> {
     const live = await Promise.all(this.#running().map((handle) => handle.stats()));
     return sumStats([...this.#past, ...live.filter((one) => one !== undefined)]);
@@ -307,6 +325,7 @@ class Supervisor implements Proxy {
       await slot.handle?.stop(this.#limits.shutdownGraceMs);
     }));
     this.#passwords[Symbol.dispose]();
+    await this.#dns?.[Symbol.asyncDispose]();
   }
 
   async requests(): Promise<WorkloadRequests[]> {

@@ -1,11 +1,14 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ProxyLimits } from "./limits.ts";
+import type { NameTable } from "./names/table.ts";
 import type { PathRule } from "./rules/path_rule.ts";
 import type { AccessLogOptions } from "./telemetry/access_log.ts";
 
 export interface ProxyOptions {
   /** Addresses that each host port listens on; `::` includes IPv4. */
   bindHosts: readonly string[];
+  /** IPv4 address on which the name server of containers listens; absent for none. */
+  nameServer?: string;
   /** Number of worker threads, at most 64; 0 means one per CPU. */
   workers: number;
   /**
@@ -297,6 +300,8 @@ export interface Proxy extends AsyncDisposable {
    * are challenges. Resolves once all workers use the new responses. Returns the ports that could not be opened.
    */
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]>;
+  /** Replaces the given parts of the name server's table. Its port opens with the first `clients`. */
+  setNames(change: Partial<NameTable>): Promise<void>;
   /** Replaces the addresses by which allow lists recognize workloads. Resolves once all workers use them. */
   setClusterAddresses(addresses: ClusterAddresses): Promise<void>;
   /**

@@ -165,6 +165,10 @@ export class FakeProxy {
     return Promise.resolve();
   }
 
+  setNames(): Promise<void> {
+    return Promise.resolve();
+  }
+
   setClusterAddresses(): Promise<void> {
     return Promise.resolve();
   }

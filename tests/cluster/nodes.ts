@@ -283,7 +283,6 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),
     },
-    nameServer: { resolveBy() {}, answerProbe: () => new DisposableStack() },
     sleepGates: new FakeSleepGates(),
     ballast: {
       isFull: () => Promise.resolve(false),

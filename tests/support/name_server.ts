@@ -1,5 +1,5 @@
 /** Program that answers all DNS queries on port 53 of the given address with 192.0.2.7. */
-import { DnsServer } from "../../agent/network/discovery/dns/dns_server.ts";
+import { DnsServer } from "../../agent/proxy/dns/dns_server.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 
 const resolve = () => ({ type: "A", data: ["192.0.2.7"] } as const);

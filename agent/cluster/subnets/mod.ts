@@ -176,9 +176,9 @@ export class Subnets {
     });
   }
 
-  /** Reports whether an IPv4 address is in the subnet of any node. */
-  covers(address: string): boolean {
-    return this.#options.records.claims.covers(address);
+  /** The subnets of all nodes, IPv4 CIDR. */
+  get claimed(): string[] {
+    return this.#options.records.claims.claimed;
   }
 
   /** Calls `changed` whenever a subnet or the pool may have changed. Returns a function that removes the listener. */

@@ -1,21 +1,11 @@
 import type { DnatTarget, PrivateNetworkRules } from "../../../runtime/network/mod.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
-import type { AddressEntries } from "./address_book.ts";
-import { type NameRecords, reversedAddress } from "./dns/message.ts";
-import { type Client, Zone } from "./zone.ts";
+import type { AddressEntries } from "../../proxy/names/address_book.ts";
+import { localClients, zoneKey } from "../../proxy/names/member_names.ts";
+import type { DirectoryState } from "../../proxy/names/table.ts";
+import { type Client, Zone } from "../../proxy/names/zone.ts";
 
-/** All that a {@linkcode Directory} is made of. It is plain JSON. */
-export interface DirectoryState {
-  selfId: string;
-  /** Members of this node's networks. Their addresses are valid or empty. */
-  members: readonly NetworkMember[];
-  /** Network of the virtual addresses, IPv4 CIDR; the default one if absent. */
-  virtualNetwork?: string;
-  /** Virtual addresses that clients may have kept, by their networks, sorted and joined with commas. */
-  addresses: readonly (readonly [networks: string, entries: AddressEntries])[];
-}
-
-/** The private networks of this node's containers at one moment: their names, and the rules for the kernel. */
+/** The private networks of this node's containers at one moment: their virtual addresses, and the rules for the kernel. */
 export class Directory {
   /** The state from which this directory can be restored, including the addresses that it has assigned. */
   readonly state: DirectoryState;
@@ -33,9 +23,7 @@ export class Directory {
     },
     previous?: Directory,
   ) {
-    const clients = members.flatMap((member) =>
-      member.copies.filter(({ nodeId }) => nodeId === selfId).map(({ address }) => ({ member, address }))
-    );
+    const clients = localClients({ selfId, members });
     for (const network of clients.flatMap(({ member }) => member.networks)) this.#networks.set(network, []);
     for (const member of members) {
       for (const network of member.networks) this.#networks.get(network)?.push(member);
@@ -59,19 +47,6 @@ export class Directory {
   /** Returns the workload id of the local member with an address; undefined if there is none. */
   idAt(container: string): string | undefined {
     return this.#clients.get(container)?.member.id;
-  }
-
-  /** Reports whether an address is a virtual one that a local member may know. */
-  isVirtual(address: string): boolean {
-    return this.#clients.values().some(({ zone }) => zone.book.slotAt(address) !== undefined);
-  }
-
-  /** Resolves a lower-case name for the local member with the address `container`. Returns undefined if its networks lack the name. */
-  resolve(container: string, name: string): NameRecords | undefined {
-    const client = this.#clients.get(container), reversed = reversedAddress(name);
-    if (client === undefined) return undefined;
-    const data = reversed === undefined ? client.zone.addresses(client, name) : client.zone.names(reversed);
-    return data && { type: reversed === undefined ? "A" : "PTR", data };
   }
 
   /** Returns the rules for the kernel. They are sorted, so that the same networks give the same rules. */
@@ -110,8 +85,4 @@ export class Directory {
       targets: view.map(({ target }) => target),
     }));
   }
-}
-
-function zoneKey({ networks }: NetworkMember): string {
-  return networks.toSorted().join();
 }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/mod.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import { MemberNames } from "../../proxy/names/member_names.ts";
 import { Directory } from "./directory.ts";
 import { replica, SELF } from "./testing.ts";
 
@@ -20,7 +21,7 @@ class Node {
   }
 
   ask(name: string, client = CLIENT): readonly string[] | undefined {
-    return this.directory.resolve(client, name)?.data;
+    return new MemberNames(this.directory.state).resolve(client, name)?.data;
   }
 
   /** Returns the real addresses at which connections arrive. */
@@ -226,7 +227,9 @@ Deno.test("a directory that keeps unchanged zones is like a new one", () => {
     directory = new Directory(state, directory);
     const [kept, fresh] = [directory, new Directory(state)].map((each) => [
       each.rules(),
-      [...members.keys()].map((client) => ["web", "db.shop"].map((name) => each.resolve(client, name))),
+      [...members.keys()].map((client) =>
+        ["web", "db.shop"].map((name) => new MemberNames(each.state).resolve(client, name))
+      ),
     ]);
     assert.deepEqual(kept, fresh, `round ${round}`);
   }

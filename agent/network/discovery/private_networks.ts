@@ -1,6 +1,4 @@
-import { isIPv4 } from "node:net";
 import { isDeepStrictEqual } from "node:util";
-import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
@@ -9,31 +7,19 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import type { Workload } from "../../workloads/workload.ts";
+import type { NameClient, NameTable, Proxy } from "../../proxy/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import { Directory } from "./directory.ts";
 import { DirectoryFile } from "./directory_file.ts";
-import type { Resolution } from "./dns/dns_server.ts";
-import { reversedAddress } from "./dns/message.ts";
-import { NodeResolvers } from "./dns/node_resolvers.ts";
-import { isLocalName } from "./dns/public_names.ts";
 import { stillUnknown, withRemembered } from "./remembered_members.ts";
 
-/**
- * Timeout for DNS queries that wait until a newly started container is registered with the workload manager and the firewall, in
- * milliseconds.
- */
-const START_MS = 2_000;
-/** Poll interval while waiting for a newly started container (see {@linkcode START_MS}), milliseconds. */
-const START_POLL_MS = 10;
 /** Interval at which the previous agent's members are compared with what this one has learned, milliseconds. */
 const REMEMBERED_POLL_MS = 500;
 
 export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
   networks: Pick<ContainerNetworks, "setPrivateNetworks" | "virtualNetwork">;
-  manager: Pick<WorkloadManager, "find" | "at">;
-  /** DNS servers for workloads that specify none. If absent or empty, these workloads use the DNS servers of the node. */
-  dns?: readonly string[];
+  manager: Pick<WorkloadManager, "list">;
+  proxy: Pick<Proxy, "setNames">;
   log: Log;
 }
 
@@ -41,7 +27,7 @@ export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
 export interface NetworkCluster {
   selfId: string;
   core: Pick<ClusterCore, "networkMembers" | "root" | "isStopped">;
-  subnets: Pick<Subnets, "of" | "isAddressOf" | "covers" | "listen">;
+  subnets: Pick<Subnets, "of" | "isAddressOf" | "claimed" | "listen">;
   /** Resolves once this node has had the time to receive the states of all live nodes. Rejects if `signal` aborts. */
   joined: (signal: AbortSignal) => Promise<void>;
 }
@@ -53,13 +39,13 @@ export interface NetworkCluster {
 export class PrivateNetworks implements AsyncDisposable {
   readonly #options: PrivateNetworksOptions;
   readonly #file: DirectoryFile;
-  readonly #resolvers = new NodeResolvers();
   readonly #closing = new AbortController();
   #cluster?: NetworkCluster;
   /** The networks whose rules are in the kernel. */
   #directory: Directory;
-  /** Its virtual addresses that lead nowhere. */
-  #idle: ReadonlySet<string> = new Set();
+  /** The containers that the name server knows. */
+  #clients?: readonly NameClient[];
+  #areClientsStale = false;
   #remembered: readonly NetworkMember[];
   #rememberedPoll?: ReturnType<typeof setInterval>;
   #hasJoined = false;
@@ -76,7 +62,14 @@ export class PrivateNetworks implements AsyncDisposable {
   /** Restores the members and virtual addresses that an earlier run of the agent has stored. */
   static async open(options: PrivateNetworksOptions): Promise<PrivateNetworks> {
     const file = new DirectoryFile(options.stateDir);
-    return new PrivateNetworks(options, file, await file.read());
+    const networks = new PrivateNetworks(options, file, await file.read());
+    await networks.#setNames({
+      directory: networks.#directory.state,
+      isUpdating: false,
+      probes: [],
+      ...networks.#changedClients(),
+    });
+    return networks;
   }
 
   /**
@@ -96,8 +89,10 @@ export class PrivateNetworks implements AsyncDisposable {
 
   /** Updates rules and names after a change of the members. Calls during an update are coalesced. */
   changed(): void {
-    this.#isStale = this.#cluster !== undefined;
-    if (this.#isStale) this.#updating ??= this.#update();
+    if (this.#cluster === undefined || this.#isStale) return;
+    this.#isStale = true;
+    void this.#setNames({ isUpdating: true });
+    this.#updating ??= this.#update();
   }
 
   /** Resolves once all changes so far are applied. */
@@ -105,12 +100,21 @@ export class PrivateNetworks implements AsyncDisposable {
     await this.#updating;
   }
 
-  /**
-   * Resolves a name for the container with the IP address `container`. Returns the records if a member of the container's networks has the
-   * name, as a rule synchronously; otherwise the name servers to query. Returns undefined if there is no such container.
-   */
-  resolve(container: string, name: string): Resolution | Promise<Resolution> {
-    return this.#findUsable(container, name) ?? this.#resolveLater(container, name);
+  /** Tells the name server of this node's containers. That does not wait for the rules, because an address may have a new owner. */
+  workloadsChanged(): void {
+    if (this.#areClientsStale) return;
+    this.#areClientsStale = true;
+    queueMicrotask(() => {
+      this.#areClientsStale = false;
+      const change = this.#changedClients();
+      if (change && !this.#closing.signal.aborted) void this.#setNames(change);
+    });
+  }
+
+  /** Answers every query of a probe network with its virtual address, until disposal. */
+  answerProbe({ address, virtualAddress }: NameTable["probes"][number]): Disposable {
+    void this.#setNames({ probes: [{ address, virtualAddress }] });
+    return { [Symbol.dispose]: () => void this.#setNames({ probes: [] }) };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -120,69 +124,24 @@ export class PrivateNetworks implements AsyncDisposable {
     await this.#updating;
   }
 
-  async #resolveLater(container: string, name: string): Promise<Resolution> {
-    const workload = await this.#known(container);
-    if (workload === undefined) return undefined;
-    if (workload.spec.isInternetOnly) return await this.#resolvePublic(name);
-    const records = this.#findUsable(container, name) ?? (await this.#updating, this.#find(container, name));
-    if (records !== undefined) return records;
-    const { dns: own, isInternal } = workload.spec, { dns = [] } = this.#options;
-    const reversed = reversedAddress(name);
-    if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
-    // The agent reaches every container, and must not do so for a workload.
-    if (own.length > 0) return { type: "forward", servers: own.filter((server) => !this.#isInside(server)) };
-    return dns.length > 0 ? { type: "forward", servers: dns } : await this.#resolvers.resolve(name);
+  /** Returns this node's containers if they have changed since the last call. */
+  #changedClients(): Pick<NameTable, "clients"> | undefined {
+    const clients = this.#options.manager.list().flatMap(({ id, address, phase, spec }) => {
+      const isRunning = phase === "running" || phase === "stopping";
+      if (!address || !(isRunning || this.#directory.idAt(address) === id)) return [];
+      const { dns, isInternal, isInternetOnly } = spec;
+      return { id, address, hasNetworks: spec.networks.length > 0, dns, isInternal, isInternetOnly };
+    });
+    if (isDeepStrictEqual(clients, this.#clients)) return undefined;
+    this.#clients = clients;
+    return { clients };
   }
 
-  /** Resolves a name by the node's name servers, without the node's `hosts` and the names of its local networks. */
-  async #resolvePublic(name: string): Promise<Resolution> {
-    if (isLocalName(name)) return { type: "unknown" };
-    const { dns = [] } = this.#options;
-    return {
-      type: "forward",
-      servers: dns.length > 0 ? dns : await this.#resolvers.servers(),
-      isPublicOnly: true,
-    };
-  }
-
-  /** Reports whether an IP address may be that of a workload, real or virtual. */
-  #isInside(address: string): boolean {
-    if (!isIPv4(address)) return URL.parse(`http://[${address}]`)?.hostname.startsWith("[::ffff:") ?? false;
-    return this.#directory.isVirtual(address) ||
-      this.#options.manager.at(address) !== undefined ||
-      this.#cluster?.subnets.covers(address) === true;
-  }
-
-  #find(container: string, name: string): Resolution {
-    return this.#memberAt(container) && this.#directory.resolve(container, name);
-  }
-
-  /** Like `#find`, but without a name that leads nowhere during an update: its workload may already be reported as running. */
-  #findUsable(container: string, name: string): Resolution {
-    const found = this.#find(container, name);
-    const mayBeLate = this.#updating !== undefined && found?.type === "A" &&
-      found.data.every((address) => this.#idle.has(address));
-    return mayBeLate ? undefined : found;
-  }
-
-  /** Returns the workload with an address if the kernel has the rules of its networks. */
-  #memberAt(container: string): Workload | undefined {
-    const workload = this.#options.manager.find(this.#directory.idAt(container) ?? "");
-    return workload?.address === container ? workload : undefined;
-  }
-
-  /**
-   * Returns the workload whose container has the IP address `container`. If the container has just started, first waits until its
-   * firewall rules are installed, at most {@linkcode START_MS}.
-   */
-  async #known(container: string): Promise<Workload | undefined> {
-    const endMs = performance.now() + START_MS;
-    for (;;) {
-      const member = this.#memberAt(container), workload = member ?? this.#options.manager.at(container);
-      const isReady = member !== undefined || workload?.spec.networks.length === 0;
-      if (isReady || performance.now() > endMs) return workload;
-      await sleep(START_POLL_MS);
-    }
+  #setNames(change: Partial<NameTable>): Promise<void> {
+    const { proxy, log } = this.#options;
+    return proxy.setNames(change).catch((error) =>
+      log.error("cannot update the names of workloads", { error: reasonOf(error) })
+    );
   }
 
   async #update(): Promise<void> {
@@ -213,7 +172,14 @@ export class PrivateNetworks implements AsyncDisposable {
       log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
     );
     this.#directory = directory;
-    this.#idle = new Set(rules.idle);
+    // Not awaited, so that a proxy that hangs delays no rules. Queries wait for it.
+    void this.#setNames({
+      directory: directory.state,
+      idle: rules.idle,
+      isUpdating: this.#isStale,
+      subnets: cluster.subnets.claimed,
+      ...this.#changedClients(),
+    });
     await this.#file.write(directory).catch((error) =>
       log.error("cannot store the addresses of private networks", { error: reasonOf(error) })
     );

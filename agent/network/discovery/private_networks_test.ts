@@ -7,9 +7,9 @@ import { until } from "../../../tests/support/until.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import { overlaps } from "../../cluster/subnets/core/cidr.ts";
 import { Claims } from "../../cluster/subnets/core/claims.ts";
+import { NameResolver } from "../../proxy/names/name_resolver.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { DirectoryFile } from "./directory_file.ts";
-import { NodeResolvers } from "./dns/node_resolvers.ts";
 import { type NetworkCluster, PrivateNetworks } from "./private_networks.ts";
 import { replica, SELF } from "./testing.ts";
 
@@ -27,15 +27,19 @@ async function start(
   stateDir: string,
   { members, spec }: { members: NetworkMember[]; spec?: Partial<Workload["spec"]> },
 ) {
-  const workload = { address: LOCAL, spec: { networks: WEB.networks, dns: [], ...spec } } as Workload;
+  const workload = {
+    id: WEB.id,
+    phase: "running",
+    address: LOCAL,
+    spec: { networks: WEB.networks, dns: [], ...spec },
+  } as Workload;
   const applied: PrivateNetworkRules[] = [], known = new Set<string>(), claims = new Claims();
   for (const [i, id] of [SELF, "n2"].entries()) claims.set(id, { cidr: `10.48.${i}.0/24`, sinceMs: 1 });
+  const names = new NameResolver(), workloads = [workload];
   const networks = await PrivateNetworks.open({
     stateDir,
-    manager: {
-      find: (id) => id === WEB.id ? workload : undefined,
-      at: (address) => address === LOCAL && workload.spec.networks.length === 0 ? workload : undefined,
-    },
+    manager: { list: () => workloads },
+    proxy: { setNames: (change) => Promise.resolve(names.set(JSON.parse(JSON.stringify(change)))) },
     networks: {
       virtualNetwork: "10.127.0.0/16",
       setPrivateNetworks: (rules) => Promise.resolve(void applied.push(rules)),
@@ -53,12 +57,12 @@ async function start(
     subnets: {
       isAddressOf: (id, address) => isIPv4(address) && overlaps(`${address}/32`, claims.get(id)?.cidr ?? ""),
       of: (id) => claims.get(id)?.cidr,
-      covers: (address) => claims.covers(address),
+      claimed: claims.claimed,
       listen: () => () => {},
     },
     joined: () => Promise.resolve(),
   });
-  return Object.assign(networks, { applied, known });
+  return Object.assign(networks, { applied, known, names, workloads, resolve: names.resolve.bind(names) });
 }
 
 Deno.test("the node forwards no query of a workload to another container", async () => {
@@ -91,7 +95,8 @@ Deno.test("an internet-only workload resolves no name of the cluster or a local 
   for (const name of ["db", "db.shop.internal", "nas.lan", "nas.home.arpa", ...reversed]) {
     assert.deepEqual(await node.resolve(LOCAL, name), { type: "unknown" }, name);
   }
-  const servers = await new NodeResolvers().servers();
+  const servers = ["192.0.2.54"];
+  node.names.set({ servers, hosts: [["example.org", ["192.168.1.1"]]] });
   for (const name of ["example.org", "db.shop"]) {
     assert.deepEqual(await node.resolve(LOCAL, name), { type: "forward", servers, isPublicOnly: true });
   }
@@ -109,6 +114,32 @@ Deno.test("the name of a service that has just started resolves once its rules a
   const during = node.resolve(LOCAL, "db");
   assert.ok(during instanceof Promise);
   assert.deepEqual(await during, before);
+});
+
+Deno.test("names resolve although the agent has ended in the middle of an update", async () => {
+  using time = new FakeTime();
+  await using dir = await tempDir();
+  await using node = await start(dir.path, { members: [WEB, DB], spec: { dns: [OUTSIDE] } });
+  await node.settled();
+  node.names.set({ isUpdating: true });
+  assert.deepEqual(node.resolve(LOCAL, "tasks.db"), { type: "A", data: [REMOTE] });
+  const waiting = node.resolve(LOCAL, "example.org");
+  await time.tick(5_000);
+  assert.deepEqual(await waiting, { type: "forward", servers: [OUTSIDE] });
+  assert.deepEqual(node.resolve(LOCAL, "example.org"), await waiting);
+});
+
+Deno.test("a container sees none of the names of an earlier one with its address", async () => {
+  await using dir = await tempDir();
+  await using node = await start(dir.path, { members: [WEB, DB], spec: { dns: [OUTSIDE] } });
+  await node.settled();
+  const earlier = node.workloads.pop()!;
+  node.workloadsChanged();
+  await node.settled();
+  const early = node.resolve(LOCAL, "db");
+  node.workloads.push(Object.assign(earlier, { id: "next", spec: { ...earlier.spec, networks: [] } }));
+  node.workloadsChanged();
+  assert.deepEqual(await early, { type: "forward", servers: [OUTSIDE] });
 });
 
 Deno.test("an address counts only if it is valid and in the subnet of the node that publishes it", async () => {

@@ -1,17 +1,18 @@
 import assert from "node:assert/strict";
-import { serve, Site, SUBNET } from "../../../runtime/network/testing.ts";
+import { serve, Site } from "../../../runtime/network/testing.ts";
 import { until } from "../../../tests/support/until.ts";
+import { MemberNames } from "../../proxy/names/member_names.ts";
 import { Directory } from "./directory.ts";
-import { DirectoryFile } from "./directory_file.ts";
 import { replica, SELF } from "./testing.ts";
 
 /** Number of replicas whose addresses fit into no datagram, even with EDNS. */
 const MANY = 100;
 
 const NAME_SERVER = `
-  import { NameServer } from "${import.meta.resolve("./name_server.ts")}";
+  import { openProxy } from "${import.meta.resolve("../../proxy/mod.ts")}";
   import { silentLog } from "${import.meta.resolve("../../../runtime/lib/log.ts")}";
-  await NameServer.open({ stateDir: Deno.args[0], subnet: "${SUBNET}", log: silentLog });`;
+  const proxy = await openProxy({ bindHosts: [], workers: 1, nameServer: Deno.args[0], log: silentLog });
+  await proxy.setNames(JSON.parse(Deno.args[1]));`;
 
 /** Does with c-ares what tests/support/lookup.c does. */
 const ARES = `
@@ -61,7 +62,7 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
   const members = [own, ...absent("many", MANY - 1), web, ...absent("web", 2)];
   const directory = new Directory({ selfId: SELF, members, addresses: [] });
   await networks.setPrivateNetworks(directory.rules());
-  await new DirectoryFile(dir).write(directory);
+  const clients = [{ id: own.id, address: client.address, hasNetworks: true, dns: [], isInternal: true }];
 
   const start = ([program, ...args]: string[]) =>
     stack.adopt(host.spawn(program, args), async (child) => {
@@ -75,7 +76,13 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
   };
   const mount = `mount --bind ${dir}/resolv.conf /etc/resolv.conf && exec "$@"`;
   const inClient = ["nsenter", `--net=${client.netnsPath}`, "unshare", "--mount", "sh", "-c", mount, "sh"];
-  start([Deno.execPath(), "eval", NAME_SERVER, dir]);
+  start([
+    Deno.execPath(),
+    "eval",
+    NAME_SERVER,
+    networks.gateway,
+    JSON.stringify({ clients, directory: directory.state }),
+  ]);
   const source = new URL("../../../tests/support/lookup.c", import.meta.url).pathname;
   for (const compiler of ["gcc", "musl-gcc"]) await run([compiler, "-o", `${dir}/${compiler}`, source]);
   await until("the name server listens", async () => (await run(["ss", "-Hltn"])).join().includes(":53"));
@@ -92,7 +99,7 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
         await Deno.writeTextFile(`${dir}/resolv.conf`, `search internal\nnameserver ${server}\n`);
         assert.deepEqual(
           (await lookup("web")).sort(),
-          directory.resolve(client.address, "web")!.data.toSorted(),
+          new MemberNames(directory.state).resolve(client.address, "web")!.data.toSorted(),
         );
         const many = await lookup("many");
         assert.equal(many[0], client.address);

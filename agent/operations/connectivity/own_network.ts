@@ -20,7 +20,7 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { AgentConfig } from "../../config.ts";
-import { nameServers } from "../../network/discovery/dns/node_resolvers.ts";
+import { nameServers } from "../../network/discovery/node_resolvers.ts";
 import { mirrorHost } from "../../spec/agent_ports.ts";
 import { NodeProbes } from "./node_probes.ts";
 import { OpenTargets, type OpenTargetsOptions } from "./probe_targets.ts";

@@ -7,7 +7,7 @@ import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/probe_network.ts";
-import type { NameServer } from "../../network/discovery/name_server.ts";
+import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 
 /** Maximum number of a node's published ports to which one check sends packets. For further ones it only reads the firewall. */
@@ -18,7 +18,7 @@ const WORKLOAD_MS = 300;
 export interface OpenTargetsOptions {
   nodeId: string;
   networks: Pick<ContainerNetworks, "attachProbe">;
-  nameServer: Pick<NameServer, "answerProbe">;
+  nameServer: Pick<PrivateNetworks, "answerProbe">;
   ports: Pick<PublishedPorts, "ownTcpPorts">;
   prober: Pick<PortProber, "probe" | "within">;
   /** Returns the address on which this node's mirrors listen. */

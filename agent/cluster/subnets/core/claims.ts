@@ -1,6 +1,6 @@
 import type { Random } from "../../../../gossip/mod.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { ipv4Number, networkSize } from "../../../../runtime/lib/ipv4.ts";
+import { networkSize } from "../../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 import { type MachineRoutes, POOLS } from "./ranges.ts";
@@ -80,10 +80,9 @@ export class Claims {
     }
   }
 
-  /** Reports whether any node claims an IPv4 address. */
-  covers(address: string): boolean {
-    const at = ipv4Number(address);
-    return this.#sorted.some(({ start, end }) => start <= at && at < end);
+  /** The subnets of all nodes, IPv4 CIDR. */
+  get claimed(): string[] {
+    return this.#sorted.map(({ claim }) => claim.cidr);
   }
 
   /** Returns the id of a node whose claim wins over the first subnet of `nodeId`; undefined if there is none. */

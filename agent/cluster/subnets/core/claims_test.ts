@@ -49,7 +49,7 @@ Deno.test("a further subnet loses to any first one, and to an older further one"
   const rivals = (id: string) => [claims.rivalOf(id), ...claims.furtherOf(id).map(({ rival }) => rival)];
   assert.deepEqual([rivals("a"), rivals("b")], [[undefined, "b", undefined, undefined], [undefined, "a"]]);
   const needs = { pool: "10.48.0.0/22", prefix: 24, routes: [] };
-  assert.deepEqual([claims.countFree(needs), claims.covers("10.48.3.9")], [0, true]);
+  assert.deepEqual([claims.countFree(needs), claims.claimed.includes("10.48.3.0/24")], [0, true]);
   claims.set("a", undefined);
   assert.deepEqual([rivals("b"), claims.countFree(needs)], [[undefined, undefined], 2]);
 });

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { silentLog } from "../../../../runtime/lib/log.ts";
-import { FakeTime } from "../../../../tests/support/fake_time.ts";
-import { freePort } from "../../../../tests/support/free_port.ts";
-import { until } from "../../../../tests/support/until.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { freePort } from "../../../tests/support/free_port.ts";
+import { until } from "../../../tests/support/until.ts";
 import {
   DnsServer,
   type DnsServerOptions,
@@ -18,7 +18,6 @@ import {
   workloadNames,
   writeMessage,
 } from "./message.ts";
-import { hostAddresses, nameServers, NodeResolvers } from "./node_resolvers.ts";
 import { MAX_QUERY_BURST, MAX_QUERY_WAIT_MS } from "./query_pacer.ts";
 
 const HOST = "127.0.0.1";
@@ -236,21 +235,4 @@ Deno.test("a workload is named with its network, the search domain, both or neit
   assert.deepEqual(workloadNames("db.shop.internal"), inShop);
   assert.deepEqual(workloadNames(""), [{ name: "" }]);
   assert.deepEqual(workloadNames("a.b.c"), [{ name: "a.b.c" }, { name: "a.b", network: "c" }]);
-});
-
-Deno.test("a node's name servers are read from its resolv.conf", async () => {
-  const text =
-    "# nameserver 10.0.0.9\nnameserver 127.0.0.53\nnameserver ::1\nnameserver x\n nameserver 10.0.0.1\n";
-  assert.deepEqual(nameServers(text), ["127.0.0.53", "::1", "10.0.0.1"]);
-  assert.deepEqual(nameServers("nameserver fe80::1%br_lan # the router\n"), ["fe80::1%br_lan"]);
-  const resolvers = new NodeResolvers("/nonexistent"), local = { type: "forward", servers: ["127.0.0.1"] };
-  const both = await Promise.all([resolvers.resolve("a"), resolvers.resolve("b")]);
-  assert.deepEqual(both, [local, local], "also for the second of two queries at the start");
-});
-
-Deno.test("a node's hosts file counts without the addresses that are local to it", () => {
-  const text = `127.0.1.1 own\n::1 own\n0.0.0.0 blocked\nff02::1 all\nfe80::1%eth0 near\n::ffff:127.0.0.1 own
-    # 192.0.2.1 old\nx y\n192.0.2.9\tNAS nas.lan # own\n192.0.2.9 nas\n2001:DB8:0::9 nas`;
-  const expected = { nas: ["192.0.2.9", "2001:db8::9"], "nas.lan": ["192.0.2.9"] };
-  assert.deepEqual(Object.fromEntries(hostAddresses(text)), expected);
 });

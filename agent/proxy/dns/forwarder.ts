@@ -1,5 +1,5 @@
-import { AbortScope } from "../../../../runtime/lib/async.ts";
-import { connectTcp } from "../../../../runtime/lib/tcp.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { type Attempt, isFailure, NEXT_SERVER_MS, nextStep } from "./attempts.ts";
 import { readMessage, writeMessage } from "./message.ts";
 

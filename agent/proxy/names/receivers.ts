@@ -1,5 +1,4 @@
-import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
-import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import type { MemberInstance, NetworkMember } from "./member.ts";
 
 /** What determines the replicas that a workload reaches. */
 export type Caller = Pick<NetworkMember, "application" | "revision" | "role">;
@@ -17,7 +16,7 @@ export function receivers(replicas: readonly NetworkMember[], caller: Caller): N
   );
   const slots = new Set(fresh.map(({ slot }) => slot));
   const isReplacing = running.some(({ slot, revision }) =>
-    slots.has(slot) && numberOf(revision) < numberOf(caller.revision)
+    slots.has(slot) && (parseInt(revision) || 0) < parseInt(caller.revision)
   );
   const isTooEarly = caller.role === "selected" &&
     fresh.every((member) => member.role === "standby" && targetOf(member)?.status !== "ready");

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { FakeTime } from "../../../../tests/support/fake_time.ts";
-import { freePort } from "../../../../tests/support/free_port.ts";
-import { until } from "../../../../tests/support/until.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { freePort } from "../../../tests/support/free_port.ts";
+import { until } from "../../../tests/support/until.ts";
 import { type Attempt, GRACE_MS, NEXT_SERVER_MS, nextStep, PATIENCE_MS, type Step } from "./attempts.ts";
 import { Forwarder, MAX_SILENT_SERVERS, RESPONSE_MS } from "./forwarder.ts";
 

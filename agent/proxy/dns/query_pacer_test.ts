@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_QUERY_PACKETS } from "../../../../runtime/network/egress/packet_rates.ts";
+import { MAX_QUERY_PACKETS } from "../../../runtime/network/egress/packet_rates.ts";
 import { MAX_QUERY_BURST, MAX_QUERY_RATE, MAX_QUERY_WAIT_MS, QueryPacer } from "./query_pacer.ts";
 
 Deno.test("rule 8: the queries of a container pass, then wait, then are dropped", () => {

@@ -1,9 +1,9 @@
-import { setOptionsOnListeners, type SocketOption } from "../../../../runtime/deno/listeners.ts";
-import { nextTurn, sleep } from "../../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../../runtime/lib/errors.ts";
-import type { Log } from "../../../../runtime/lib/log.ts";
-import { accept } from "../../../proxy/io/accepting.ts";
-import { closeQuietly } from "../../../proxy/io/conn.ts";
+import { setOptionsOnListeners, type SocketOption } from "../../../runtime/deno/listeners.ts";
+import { nextTurn, sleep } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { accept } from "../io/accepting.ts";
+import { closeQuietly } from "../io/conn.ts";
 import { Forwarder } from "./forwarder.ts";
 import {
   addressRecords,
@@ -35,7 +35,7 @@ const MAX_QUERY_BYTES = 4_096;
 const COSTS = { udp: 1, tcp: 8, forwarding: 3 };
 /** Length of a query or forwarded response that costs as much as a further plain query, bytes. */
 const BYTES_PER_COST = 256;
-/** Number of datagrams after which the agent's other work gets a turn. Reads of a socket that is never empty would leave it none. */
+/** Number of datagrams after which the thread's other work gets a turn. Reads of a socket that is never empty would leave it none. */
 const MAX_QUERIES_PER_TURN = 32;
 /** Shortest interval between two warnings about delayed queries, milliseconds. */
 const WARN_MS = 60_000;

@@ -1,11 +1,16 @@
-import type { DnatTarget } from "../../../runtime/network/mod.ts";
-import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { NetworkMember } from "./member.ts";
 import { AddressBook, type BookOptions, type Slot } from "./address_book.ts";
-import { SEARCH_DOMAIN, workloadNames } from "./dns/message.ts";
+import { SEARCH_DOMAIN, workloadNames } from "../dns/message.ts";
 import { type Caller, prefer, readiest, receivers, targetOf } from "./receivers.ts";
 
 /** Prefix with which a name stands for the real addresses of its replicas, as in Docker Swarm. */
 const TASKS = "tasks.";
+
+/** A virtual address, and that of the container to which it leads. */
+interface DnatTarget {
+  address: string;
+  container: string;
+}
 
 /** A member's container on this node. */
 export interface Client {

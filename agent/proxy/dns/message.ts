@@ -2,7 +2,7 @@
 import { Buffer } from "node:buffer";
 import { isIPv4 } from "node:net";
 import dnsPacket from "dns-packet";
-import { writeAll } from "../../../../runtime/lib/streams.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 
 /** Search domain for names of workloads. This top-level domain is reserved for private use. */
 export const SEARCH_DOMAIN = "internal";

@@ -1,0 +1,67 @@
+import { statSync } from "node:fs";
+import { isIP } from "node:net";
+import ipaddr from "ipaddr.js";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { parseResolvConf } from "../../../runtime/oci/resolv_conf.ts";
+import type { Proxy } from "../../proxy/mod.ts";
+
+/** Interval at which the node's files are checked for changes, milliseconds. */
+const POLL_MS = 1_000;
+/** Kinds of addresses that would lead a container to itself or to its own link, in the words of ipaddr.js. */
+const LOCAL_RANGES: readonly string[] = ["unspecified", "loopback", "linkLocal", "multicast", "broadcast"];
+
+export interface ResolverOptions {
+  /** IP addresses of name servers that are used in place of the node's files. */
+  dns?: readonly string[];
+  /** Directory of the files; `/etc` by default. */
+  dir?: string;
+  log: Log;
+}
+
+/** Makes the name server resolve outside names as this node does, by its `hosts` and `resolv.conf`, and follows these until disposal. */
+export function followResolvers(
+  proxy: Pick<Proxy, "setNames">,
+  { dns = [], dir = "/etc", log }: ResolverOptions,
+): Disposable {
+  const paths = [`${dir}/resolv.conf`, `${dir}/hosts`];
+  let sent: string | undefined;
+  const send = async () => {
+    const files = paths.map((path) => statSync(path, { throwIfNoEntry: false }));
+    const version = files.map((file) => [file?.ino, file?.size, file?.mtimeMs]).join();
+    if (version === sent) return;
+    const [conf, hosts] = paths.map((path, index) => files[index] ? Deno.readTextFileSync(path) : "");
+    sent = version;
+    await proxy.setNames(
+      dns.length > 0
+        ? { servers: dns, hosts: [] }
+        : { servers: nameServers(conf), hosts: [...hostAddresses(hosts)] },
+    );
+  };
+  const poll = () =>
+    void send().catch((error) =>
+      log.debug("cannot read the node's name servers", { reason: reasonOf(error) })
+    );
+  poll();
+  return everyTick(POLL_MS, poll);
+}
+
+/** Returns the IP addresses of the name servers in a `resolv.conf`; `127.0.0.1` if it lists none, as C libraries do. */
+export function nameServers(text: string): string[] {
+  const { servers } = parseResolvConf(text);
+  return servers.length === 0 ? ["127.0.0.1"] : servers;
+}
+
+/** Returns the addresses of each lower-case name in a `hosts` file, without those that mean something else in a container. */
+export function hostAddresses(text: string): Map<string, string[]> {
+  const hosts = new Map<string, string[]>();
+  for (const line of text.toLowerCase().split("\n")) {
+    const [written, ...names] = line.replace(/#.*/, "").trim().split(/\s+/);
+    if (isIP(written) === 0 || !ipaddr.isValid(written)) continue;
+    const address = ipaddr.process(written);
+    if (LOCAL_RANGES.includes(address.range())) continue;
+    for (const name of names) hosts.set(name, [...new Set([...hosts.get(name) ?? [], address.toString()])]);
+  }
+  return hosts;
+}

@@ -1,0 +1,59 @@
+import { type NameRecords, reversedAddress } from "../dns/message.ts";
+import type { NetworkMember } from "./member.ts";
+import type { DirectoryState } from "./table.ts";
+import { type Client, Zone } from "./zone.ts";
+
+/** The names in the private networks of this node's containers. A zone is built at its first query, so changes are cheap. */
+export class MemberNames {
+  readonly #clients: ReadonlyMap<string, Client>;
+  readonly #zones = new Map<string, Zone>();
+  #virtual?: ReadonlySet<string>;
+
+  constructor(private readonly state: DirectoryState) {
+    this.#clients = new Map(localClients(state).map((client) => [client.address, client]));
+  }
+
+  /** Returns the workload id of the local member with an address; undefined if there is none. */
+  idAt(container: string): string | undefined {
+    return this.#clients.get(container)?.member.id;
+  }
+
+  /** Reports whether an address is a virtual one that a local member may know. */
+  isVirtual(address: string): boolean {
+    this.#virtual ??= new Set(this.state.addresses.flatMap(([, entries]) => entries.map(([each]) => each)));
+    return this.#virtual.has(address);
+  }
+
+  /** Resolves a lower-case name for the local member with the address `container`. Returns undefined if its networks lack the name. */
+  resolve(container: string, name: string): NameRecords | undefined {
+    const client = this.#clients.get(container), reversed = reversedAddress(name);
+    if (client === undefined) return undefined;
+    const zone = this.#zoneOf(client.member);
+    const data = reversed === undefined ? zone.addresses(client, name) : zone.names(reversed);
+    return data && { type: reversed === undefined ? "A" : "PTR", data };
+  }
+
+  #zoneOf(member: NetworkMember): Zone {
+    const key = zoneKey(member);
+    if (!this.#zones.has(key)) {
+      const { members, addresses, virtualNetwork: network } = this.state;
+      const visible = members.filter(({ networks }) =>
+        networks.some((each) => member.networks.includes(each))
+      );
+      this.#zones.set(key, new Zone(new Set(visible), { earlier: new Map(addresses).get(key), network }));
+    }
+    return this.#zones.get(key)!;
+  }
+}
+
+/** Returns the members' containers on this node. One that does not run may have an empty address. */
+export function localClients({ selfId, members }: Pick<DirectoryState, "selfId" | "members">): Client[] {
+  return members.flatMap((member) =>
+    member.copies.filter(({ nodeId }) => nodeId === selfId).map(({ address }) => ({ member, address }))
+  );
+}
+
+/** Returns what the members that see the same zone have in common. */
+export function zoneKey({ networks }: NetworkMember): string {
+  return networks.toSorted().join();
+}

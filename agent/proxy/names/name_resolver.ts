@@ -1,0 +1,112 @@
+import { isIPv4 } from "node:net";
+import type { Resolution } from "../dns/dns_server.ts";
+import { type NameRecords, reversedAddress } from "../dns/message.ts";
+import { isLocalName } from "../dns/public_names.ts";
+import { isWithin } from "../io/deadlines.ts";
+import { trustedProxies as inNetworks } from "../routing/forwarded.ts";
+import { MemberNames } from "./member_names.ts";
+import type { NameClient, NameTable } from "./table.ts";
+
+/** Timeout for the queries of a container that has just started, and is not yet in the table, milliseconds. */
+const START_MS = 2_000;
+/** Time after which an announced update is no longer awaited, because the agent may have ended, milliseconds. */
+const UPDATE_MS = 4_000;
+
+/** Decides how the queries of containers are answered, by the last table that the agent has sent. */
+export class NameResolver {
+  #clients = new Map<string, NameClient>();
+  #members = new MemberNames({ selfId: "", members: [], addresses: [] });
+  #idle = new Set<string>();
+  #updateEndMs = 0;
+  #isInSubnets = inNetworks([]);
+  #servers: NameTable["servers"] = [];
+  #hosts = new Map<string, readonly string[]>();
+  #probes: NameTable["probes"] = [];
+  /** Functions that wake the waiting queries. */
+  readonly #waiting = new Set<() => void>();
+
+  /** Replaces the given parts of the table. */
+  set({ clients, directory, idle, isUpdating, subnets, servers, hosts, probes }: Partial<NameTable>): void {
+    if (clients) this.#clients = new Map(clients.map((client) => [client.address, client]));
+    if (directory) this.#members = new MemberNames(directory);
+    if (idle) this.#idle = new Set(idle);
+    if (isUpdating !== undefined) this.#updateEndMs = isUpdating ? performance.now() + UPDATE_MS : 0;
+    if (subnets) this.#isInSubnets = inNetworks(subnets);
+    if (servers) this.#servers = servers;
+    if (hosts) this.#hosts = new Map(hosts);
+    if (probes) this.#probes = probes;
+    for (const wake of this.#waiting) wake();
+  }
+
+  /** Resolves a lower-case name for the container with an IP address, as a rule synchronously. */
+  resolve(container: string, name: string): Resolution | Promise<Resolution> {
+    if (this.#isKnown(container) && !this.#mayBeLate(container, name)) return this.#answer(container, name);
+    return this.#resolveLater(container, name);
+  }
+
+  async #resolveLater(container: string, name: string): Promise<Resolution> {
+    await this.#until(() => this.#isKnown(container), performance.now() + START_MS);
+    await this.#until(() => !this.#mayBeLate(container, name), this.#updateEndMs);
+    return this.#answer(container, name);
+  }
+
+  async #until(isDone: () => boolean, endMs: number): Promise<void> {
+    for (let isInTime = true; isInTime && !isDone();) {
+      const { promise, resolve } = Promise.withResolvers<void>();
+      this.#waiting.add(resolve);
+      isInTime = await isWithin(promise, endMs - performance.now());
+      this.#waiting.delete(resolve);
+    }
+  }
+
+  #answer(container: string, name: string): Resolution {
+    const probe = this.#probeAt(container), client = this.#clients.get(container);
+    if (probe !== undefined) return { type: "A", data: [probe.virtualAddress] };
+    if (client === undefined) return undefined;
+    if (!client.isInternetOnly) return this.#find(container, name) ?? this.#outside(client, name);
+    return isLocalName(name)
+      ? { type: "unknown" }
+      : { type: "forward", servers: this.#servers, isPublicOnly: true };
+  }
+
+  /** Resolves a name that the client's networks lack. */
+  #outside({ dns, isInternal }: NameClient, name: string): Resolution {
+    const reversed = reversedAddress(name), addresses = this.#hosts.get(name);
+    if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
+    // The proxy reaches every container, and must not do so for a workload.
+    if (dns.length > 0) return { type: "forward", servers: dns.filter((server) => !this.#isInside(server)) };
+    return { type: "forward", servers: this.#servers, ...addresses && { addresses } };
+  }
+
+  /** Reports whether an IP address may be that of a workload, real or virtual. */
+  #isInside(address: string): boolean {
+    if (!isIPv4(address)) return URL.parse(`http://[${address}]`)?.hostname.startsWith("[::ffff:") ?? false;
+    return this.#members.isVirtual(address) || this.#clients.has(address) || this.#isInSubnets(address);
+  }
+
+  /** Reports whether a name is missing or leads nowhere during an update: its workload may already be reported as running. */
+  #mayBeLate(container: string, name: string): boolean {
+    if (performance.now() >= this.#updateEndMs || !this.#isMember(container)) return false;
+    const found = this.#find(container, name);
+    return found === undefined || (found.type === "A" && found.data.every((each) => this.#idle.has(each)));
+  }
+
+  #find(container: string, name: string): NameRecords | undefined {
+    return this.#isMember(container) ? this.#members.resolve(container, name) : undefined;
+  }
+
+  #isKnown(container: string): boolean {
+    return this.#isMember(container) || this.#clients.get(container)?.hasNetworks === false ||
+      this.#probeAt(container) !== undefined;
+  }
+
+  /** Reports whether the kernel has the rules of a container's networks, and not those of an earlier one with its address. */
+  #isMember(container: string): boolean {
+    const client = this.#clients.get(container);
+    return client !== undefined && client.id === this.#members.idAt(container);
+  }
+
+  #probeAt(container: string) {
+    return this.#probes.find(({ address }) => address === container);
+  }
+}
