@@ -8,7 +8,13 @@ import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/serv
 import type { HopEnd } from "../proxy/mod.ts";
 import type { NodeContext } from "../wing.ts";
 import { Members, type NodeKeys } from "./members/mod.ts";
-import { loadPeerCertificate, PeerMetrics, PeerNetwork, serveInstance } from "./peer/mod.ts";
+import {
+  loadPeerCertificate,
+  PeerMetrics,
+  PeerNetwork,
+  PROXY_CERTIFICATE_FILE,
+  serveInstance,
+} from "./peer/mod.ts";
 import { openRecords, serveRecords } from "./records/mod.ts";
 import type { RecordStore } from "./records/records.ts";
 import { openSecrets, type SecretsOptions } from "./secrets/mod.ts";
@@ -123,22 +129,23 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
       log,
     }),
   );
-  const hop = new HopPort({
-    nodeId,
-    proxy,
-    gossip: network.address,
-    certificate,
-    clusterKeys,
-    identity,
-    enrolled,
-    log,
-  });
+  const hop = stack.add(
+    new HopPort({
+      nodeId,
+      proxy,
+      gossip: network.address,
+      certificate: await loadPeerCertificate(dataDir, { nowMs: Date.now(), file: PROXY_CERTIFICATE_FILE }),
+      clusterKeys,
+      records,
+      enrolled,
+      log,
+    }),
+  );
   await hop.open();
   members.onChange = () => {
     hop.renew();
     network.changed();
   };
-  stack.defer(enrolled.listen(() => hop.renew()));
   stack.add(serveInstance(network.instances));
   stack.add(serveRecords(records));
   const subnets = await Subnets.open({

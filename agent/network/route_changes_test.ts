@@ -88,7 +88,7 @@ class Pipeline {
 }
 
 function peer(id: string, hopPort: number) {
-  return member(id, { tags: { ...member(id).tags, [TAG.hopPort]: `${hopPort}`, [TAG.fingerprint]: "f" } });
+  return member(id, { tags: { ...member(id).tags, [TAG.hopPort]: `${hopPort}` } });
 }
 
 /** Makes one random change. Returns the workloads that it touches. */

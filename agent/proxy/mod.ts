@@ -10,7 +10,6 @@ import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
 import { DnsServer } from "./dns/dns_server.ts";
-import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { NameResolver } from "./names/name_resolver.ts";
 import type { NameTable } from "./names/table.ts";
@@ -25,7 +24,7 @@ import type {
   ApplyOptions,
   ClusterAddresses,
   DomainCertificate,
-  HopIdentity,
+  HopSettings,
   ListenOptions,
   PortFailure,
   Proxy,
@@ -41,7 +40,6 @@ import type {
 import { WorkerHandle } from "./workers/handle.ts";
 
 export { PORT_TAKEN, portKey } from "./ports.ts";
-export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export type { NameClient, NameTable } from "./names/table.ts";
 export { parseNetwork } from "./routing/forwarded.ts";
@@ -117,7 +115,7 @@ class Supervisor implements Proxy {
   readonly #passwords: PasswordThread;
   /** Summed counters of workers that have crashed. */
   #past: ProxyStats[] = [];
-  #hop?: HopIdentity;
+  #hop?: HopSettings;
   /** Queue of changes, which are applied one at a time. */
   readonly #queue = new Mutex();
   #closed = false;
@@ -204,8 +202,7 @@ class Supervisor implements Proxy {
     };
   }
 
-  async setHop(identity: HopIdentity): Promise<void> {
-    fingerprintOf(identity.certificate.cert); // throws for an invalid certificate
+  async setHop(identity: HopSettings): Promise<void> {
     await this.#queue.runExclusive(async () => {
       const before = this.#hop;
       const { bindHosts, port } = identity;
@@ -380,8 +377,8 @@ class Supervisor implements Proxy {
     return this.#challenges.size > 0 ? this.options.plainPorts ?? [PLAIN_HTTP_PORT] : [];
   }
 
-  #sendHop(identity: HopIdentity): Promise<PortFailure[]> {
-    return this.#toAll((handle) => handle.setHop(identity));
+  #sendHop(identity: HopSettings): Promise<PortFailure[]> {
+    return this.#toAll((handle) => handle.remote.setHop(identity));
   }
 
   #send(changes: RouteChanges): Promise<PortFailure[]> {
@@ -441,7 +438,7 @@ class Supervisor implements Proxy {
     await this.#sendCertificates(handle);
     await handle.remote.setChallenges(this.#challenges);
     if (this.#addresses) await handle.remote.setClusterAddresses(this.#addresses);
-    for (const failure of (this.#hop && await handle.setHop(this.#hop)) ?? []) {
+    for (const failure of (this.#hop && await handle.remote.setHop(this.#hop)) ?? []) {
       this.options.log.error("proxy worker cannot open the port for other nodes", { ...failure });
     }
   }

@@ -1,5 +1,5 @@
 import { makeNodeCertificate } from "../../agent/proxy/hop/test_node.ts";
-import { fingerprintOf, type Upstream } from "../../agent/proxy/mod.ts";
+import type { Upstream } from "../../agent/proxy/mod.ts";
 import { writeCertificate } from "../../agent/proxy/testing/certificate.ts";
 import { freePort } from "../support/free_port.ts";
 import type { HopProcessOptions } from "./support/hop_process.ts";
@@ -138,10 +138,12 @@ async function startNodes(
 ): Promise<Nodes> {
   const port = freePort();
   await using stack = new AsyncDisposableStack();
+  const certificate = await makeNodeCertificate();
   const startNode = async (address: string, upstream: Upstream) => {
     const identity = {
       node: address,
-      certificate: await makeNodeCertificate(),
+      certificate,
+      members: { [OWNER]: certificate.cert, [OTHER]: certificate.cert },
       bindHosts: [address],
       port: freePort(),
     };
@@ -156,7 +158,6 @@ async function startNodes(
     node: OWNER,
     hostname: OWNER,
     port: owner.identity.port,
-    fingerprint: fingerprintOf(owner.identity.certificate.cert),
   });
   const started = stack.move();
   return {

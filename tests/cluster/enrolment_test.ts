@@ -34,7 +34,7 @@ import { RecordSchema, RecordService } from "../../proto/gen/hypercore/v1/record
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
-import { callWith, clientsWith, hopsWith, locate, realProxy } from "./intruder.ts";
+import { callWith, clientsWith, credentialsOf, hopsWith, locate, realProxy } from "./intruder.ts";
 import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);
@@ -260,8 +260,8 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       assert.equal(await callWith(oldSecrets, node, n3.identity), "accepted");
       assert.equal((await askForKeys(node)).keys.secrets[0].toHex(), oldSecrets[0].toHex());
     }
-    assert(await hopsWith(oldSecrets[0], n1, n3));
-    assert(!await hopsWith(oldSecrets[0], n1, { ...n3, claimed: idOf(n2) }), "it cannot use another id");
+    assert(await hopsWith(await credentialsOf(n3), n1));
+    assert(!await hopsWith({ ...await credentialsOf(n3), node: idOf(n2) }, n1), "it cannot use another id");
     assert((await listRecords()).entries.some(({ key }) => key === "secret/x"));
     const { id } = await n2.call("cluster.services.api.ClusterService/Spawn", {
       imageRef: "web:1",
@@ -338,11 +338,10 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
     assert.deepEqual(ofN1.map((key) => its.includes(key)), [false, false]);
   });
 
-  await t.step("the hop port refuses it with any secret and under any id", async () => {
-    const [secret] = await secretsOf(n1);
-    assert(await hopsWith(secret, n1, n2));
-    assert(!await hopsWith(oldSecrets[0], n1, n3));
-    for (const claimed of [n3, n2].map(idOf)) assert(!await hopsWith(secret, n1, { ...n3, claimed }));
+  await t.step("the hop port refuses it under any id", async () => {
+    assert(await hopsWith(await credentialsOf(n2), n1));
+    assert(!await hopsWith(await credentialsOf(n3), n1));
+    assert(!await hopsWith({ ...await credentialsOf(n3), node: idOf(n2) }, n1));
   });
 
   await t.step("the revocation of a former node does not affect the one that has its name now", async () => {

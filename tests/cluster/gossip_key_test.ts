@@ -20,7 +20,11 @@ import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { PeerService, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
-import { clientsWith, hopsWith, realProxy } from "./intruder.ts";
+import { forwardingKey } from "../../agent/cluster/state/hop_port.ts";
+import { PROXY_PREFIX } from "../../agent/cluster/records/core/record.ts";
+import { toWire } from "../../agent/cluster/records/wire.ts";
+import { RecordSchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { clientsWith, credentialsOf, hopsWith, realProxy } from "./intruder.ts";
 import { clientOf, startNodes, type TestNode, type TestNodeOptions } from "./nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);
@@ -76,6 +80,15 @@ async function readsEnvironment(node: TestNode, id: string): Promise<boolean> {
     assert.match(String(error), /different cluster keys/);
     return false;
   }
+}
+
+/** Hands a node the announcement of an outsider's proxy. Returns whether that can then use the hop port with the gossip key. */
+async function forwards(node: TestNode): Promise<boolean> {
+  await using outside = await startNodes(["outsider"]);
+  const [outsider] = outside.nodes;
+  const record = outsider.running.records.table.get(PROXY_PREFIX + outsider.identity.nodeId)!;
+  await node.running.records.merge([create(RecordSchema, toWire(record))]);
+  return await hopsWith({ ...await credentialsOf(outsider), keys: [forwardingKey(KEY)] }, node);
 }
 
 /** Poses as an agent whose signed state has the tombstone of a workload. Returns whether the node ends the workload. */
@@ -148,7 +161,7 @@ async function intrude(node: TestNode): Promise<string[]> {
     stop: await ask(encodeClusterMessage(ClusterEvent.STOP, VmStopRequestSchema, stopping)),
     publish: cluster.core.list().some((copy) => copy.workload.id === "00000000000a"),
     "read the environment": await readsEnvironment(node, overheard),
-    "use the hop port": await hopsWith(KEY, node),
+    "use the hop port": await forwards(node),
     "send a tombstone": await buries(node, overheard, stack),
   };
   const images = (await node.engine.list()).length;

@@ -6,10 +6,11 @@ import { PeerClients } from "../../agent/cluster/peer/client.ts";
 import { dialPeer, PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";
 import { PeerKeys } from "../../agent/cluster/peer/handshake/peer_keys.ts";
 import { HandshakeError } from "../../agent/cluster/peer/handshake/messages.ts";
-import { hopProver } from "../../agent/cluster/peer/hop_prover.ts";
+import { loadPeerCertificate, PROXY_CERTIFICATE_FILE } from "../../agent/cluster/peer/certificate.ts";
+import { HopMembers } from "../../agent/proxy/hop/members.ts";
 import { HopDialer, MembershipRefused } from "../../agent/proxy/hop/dialer.ts";
 import { closeQuietly } from "../../agent/proxy/io/conn.ts";
-import { openProxy, type Proxy } from "../../agent/proxy/mod.ts";
+import { type HopCredentials, openProxy, type Proxy } from "../../agent/proxy/mod.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { DEADLINE_MS } from "../support/until.ts";
 import type { TestNode } from "./nodes.ts";
@@ -74,38 +75,38 @@ export function realProxy(): Promise<Proxy> {
   return openProxy({ bindHosts: ["127.0.0.1"], workers: 1, log: silentLog, limits });
 }
 
-/** The identity with which a client signs, and the id that it claims. By default an outsider with its own id. */
-interface Claimant {
-  identity?: NodeIdentity;
-  claimed?: string;
+/** Returns the credentials of a node's proxy, in a cluster with enrolment. */
+export async function credentialsOf(
+  { dataDir, identity }: { dataDir: string; identity: { nodeId: string } },
+): Promise<HopCredentials> {
+  const { certPem, keyPem } = await loadPeerCertificate(dataDir, {
+    nowMs: Date.now(),
+    file: PROXY_CERTIFICATE_FILE,
+  });
+  return { node: identity.nodeId, certificate: { cert: certPem, key: keyPem } };
 }
 
-/** Connects to the hop port of a node with a cluster secret. Returns undefined if the node refuses that. */
+/** Connects to the hop port of a node. Returns undefined if the node refuses that. */
 export async function dialHop(
-  secret: Uint8Array,
-  node: Target,
-  { identity = memoryIdentity(), claimed = identity.nodeId }: Claimant = {},
+  own: HopCredentials,
+  node: Target & { dataDir: string },
 ): Promise<Deno.Conn | undefined> {
-  const { nodeId, host: hostname, fingerprint } = locate(node);
+  const { nodeId, host: hostname } = locate(node);
   const port = Number(memberOf(node).tags[TAG.hopPort]);
-  const prover = hopProver({
-    nodeId: claimed,
-    keys: new PeerKeys(() => [secret]),
-    identity: memoryHandshakeIdentity(identity),
-    admit: () => Promise.resolve(true),
-  });
-  const dialer = new HopDialer({ end: closeQuietly });
-  dialer.beginHandshake = (side) => Object.assign(prover(side), { [Symbol.dispose]() {} });
+  const { certificate } = await credentialsOf({ dataDir: node.dataDir, identity: { nodeId } });
+  const members = new HopMembers();
+  members.set({ ...own, members: { [nodeId]: certificate.cert } });
+  const dialer = new HopDialer(members, { end: closeQuietly });
   try {
-    const peer = { kind: "peer", node: nodeId, hostname, port, fingerprint } as const;
-    return await dialer.dial(peer, AbortSignal.timeout(DEADLINE_MS));
+    const peer = { kind: "peer", node: nodeId, hostname, port } as const;
+    return (await dialer.dial(peer, AbortSignal.timeout(DEADLINE_MS))).conn;
   } catch (error) {
     assert(error instanceof MembershipRefused, String(error));
   }
 }
 
 /** Reports whether a node accepts a connection of {@linkcode dialHop}. */
-export async function hopsWith(secret: Uint8Array, node: Target, claimant?: Claimant): Promise<boolean> {
-  using conn = await dialHop(secret, node, claimant);
+export async function hopsWith(...attempt: Parameters<typeof dialHop>): Promise<boolean> {
+  using conn = await dialHop(...attempt);
   return conn !== undefined;
 }

@@ -221,7 +221,7 @@ async function startTestNode(
     engine,
     identity,
     running: { ...running, ...handlesOf(running) },
-    dataDir,
+    dataDir: config.dataDir,
     async call(method, body) {
       const response = await fetch(`http://127.0.0.1:${running.apiAddress.port}/${method}`, {
         method: "POST",

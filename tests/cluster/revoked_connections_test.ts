@@ -3,7 +3,7 @@ import { ClusterSecrets } from "../../agent/cluster/members/cluster_secrets.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RawConnection } from "../../agent/proxy/testing/support.ts";
 import { until } from "../support/until.ts";
-import { clientsWith, dialHop, realProxy } from "./intruder.ts";
+import { clientsWith, credentialsOf, dialHop, realProxy } from "./intruder.ts";
 import { startNodes } from "./nodes.ts";
 
 /** Frames of yamux: a ping with the value 7, its answer, and the announcement that the session ends. */
@@ -24,7 +24,7 @@ Deno.test("a revocation ends the connections of its node, and of no other", asyn
   const { id } = await n1.call("cluster.services.api.ClusterService/Spawn", spawn);
   await using stack = new AsyncDisposableStack();
   const [honest, revoked] = await Promise.all([n2, n3].map(async (node) => {
-    const hop = stack.use(new RawConnection((await dialHop(secrets[0], n1, node))!));
+    const hop = stack.use(new RawConnection((await dialHop(await credentialsOf(node), n1))!));
     const calls = stack.use(clientsWith(secrets, n1, node)).client(
       WorkloadService,
       n1.identity.nodeId,

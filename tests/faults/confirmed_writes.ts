@@ -74,7 +74,7 @@ export async function expectVersion(
 
 /** Returns the content of the files from the first start that make a node what it is, by their names. */
 export function identityFiles({ dataDir }: LiveAgent): Record<string, string> {
-  const names = ["token", "identity.key", "peer.pem", "cluster.keyring"];
+  const names = ["token", "identity.key", "peer.pem", "proxy.pem", "cluster.keyring"];
   return Object.fromEntries(names.map((name) => [name, Deno.readTextFileSync(`${dataDir}/${name}`)]));
 }
 

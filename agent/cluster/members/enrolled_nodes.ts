@@ -9,7 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import { DENIED_PREFIX, MEMBER_PREFIX, type StoredRecord } from "../records/core/record.ts";
+import { DENIED_PREFIX, MEMBER_PREFIX, PROXY_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records, type RecordStore } from "../records/records.ts";
 import { SUBNET_PREFIX } from "../subnets/subnet_records.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
@@ -197,6 +197,7 @@ export class EnrolledNodes {
     }
     await records.remove(`${MEMBER_PREFIX}${id}`);
     await records.remove(`${SUBNET_PREFIX}${id}`);
+    await records.remove(`${PROXY_PREFIX}${id}`);
     // Those that the node has created are suspended by now, so `list` omits them.
     for (const { key } of records.table.withPrefix(TOKEN_PREFIX)) await records.remove(key);
   }

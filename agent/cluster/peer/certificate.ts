@@ -7,6 +7,8 @@ import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
  * Name of a PEM file in the data directory. It contains this node's certificate for connections between nodes, and the private key.
  */
 export const CERTIFICATE_FILE = "peer.pem";
+/** The like for the proxy. It must not have the other key, which also protects the data of volumes and images between nodes. */
+export const PROXY_CERTIFICATE_FILE = "proxy.pem";
 const YEAR_MS = 365 * 86_400_000;
 /**
  * Validity period of a certificate, milliseconds. Peers pin certificates and ignore the dates, but some TLS stacks check them. The
@@ -45,9 +47,9 @@ export interface PeerCertificate {
  */
 export async function loadPeerCertificate(
   dataDir: string,
-  { nowMs }: { nowMs: number },
+  { nowMs, file = CERTIFICATE_FILE }: { nowMs: number; file?: string },
 ): Promise<PeerCertificate> {
-  const path = `${dataDir}/${CERTIFICATE_FILE}`;
+  const path = `${dataDir}/${file}`;
   try {
     const current = await read(path);
     if (current !== undefined && current.notAfterMs - nowMs >= RENEW_WITHIN_MS) return current;

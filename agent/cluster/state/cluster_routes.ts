@@ -24,7 +24,7 @@ export interface ClusterRoutesOptions {
 /** Builds the routing table of this node's proxy, with routes to the workloads of all nodes. */
 export class ClusterRoutes {
   readonly #options: ClusterRoutesOptions;
-  /** Snapshot of each member's address, proxy port and certificate fingerprint at the last call of {@linkcode haveMoved}. */
+  /** Snapshot of each member's address and proxy port at the last call of {@linkcode haveMoved}. */
   #endpoints: ReadonlyMap<string, string> = new Map();
   /** The members at the last call of {@linkcode changes}, and the endpoints of those to which routes may lead. */
   #members?: ReturnType<SerfMember["members"]>;
@@ -88,7 +88,7 @@ export class ClusterRoutes {
     return upstream?.kind === "peer" ? upstream : undefined;
   }
 
-  /** Reports whether the address, proxy port or certificate of any member has changed since the last call. */
+  /** Reports whether the address or proxy port of any member has changed since the last call. */
   haveMoved(): boolean {
     const endpoints = new Map<string, string>();
     let haveMoved = false;
@@ -118,9 +118,7 @@ export class ClusterRoutes {
   #endpointOf(nodeId: string): string {
     const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) return "";
-    return `${member.address.host} ${member.tags[TAG.hopPort]} ${member.tags[TAG.fingerprint]} ${
-      isForeign(member)
-    }`;
+    return `${member.address.host} ${member.tags[TAG.hopPort]} ${isForeign(member)}`;
   }
 
   #routes(all: readonly PlannedRoute[], own: readonly Route[]): Route[] {
@@ -167,11 +165,10 @@ export class ClusterRoutes {
     // A node that runs the Go original serves workloads on their host ports. Like this node, it selects the workload by the id in
     // the host name.
     if (isForeign(member)) return { kind: "tcp", hostname, port: hostPort };
-    const fingerprint = tags[TAG.fingerprint];
     const port = Number(tags[TAG.hopPort]);
     const isPort = Number.isInteger(port) && port > 0 && port <= 65_535;
-    if (fingerprint === undefined || !isPort) return undefined;
-    return { kind: "peer", node: nodeId, hostname, port, fingerprint };
+    if (!isPort) return undefined;
+    return { kind: "peer", node: nodeId, hostname, port };
   }
 }
 

@@ -1,12 +1,22 @@
-import { createHash } from "node:crypto";
-import type { Log } from "../../../runtime/lib/log.ts";
-import type { HostPort } from "../../config.ts";
-import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
-import type { IdentityProver } from "../peer/handshake/transcript.ts";
-import { hopProver, type PeerCertificate, PeerKeys } from "../peer/mod.ts";
-import type { HopEnd, HopProver, HopSettings } from "../../proxy/mod.ts";
+import { hkdfSync } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
+import type { HostPort } from "../../config.ts";
+import type { HopEnd, HopSettings } from "../../proxy/types.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { type PeerCertificate, pem } from "../peer/certificate.ts";
+import { MAX_KEYS } from "../peer/handshake/peer_keys.ts";
+import { PROXY_PREFIX, type StoredRecord } from "../records/core/record.ts";
+import type { Records } from "../records/records.ts";
 
+/** Interval at which a lost announcement or a failed update of the proxy is repeated, milliseconds. */
+export const HOP_REPAIR_MS = 5_000;
+/** Maximum size of an announced certificate, bytes. Larger ones are ignored. */
+export const MAX_PROXY_CERTIFICATE_BYTES = 1_024;
 /** Number of random ports to try if the default port is in use. */
 const OTHER_PORTS = 4;
 
@@ -15,46 +25,48 @@ export interface HopPortOptions {
   proxy: HopEnd;
   /** Gossip address of this node. */
   gossip: HostPort;
+  /** The proxy's own certificate. */
   certificate: PeerCertificate;
   clusterKeys: () => readonly Uint8Array[];
-  identity: IdentityProver;
-  enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "becomesMember" | "denied">;
+  records: Pick<Records, "get" | "list" | "put" | "listen">;
+  enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "listen">;
   log: Log;
 }
 
 /**
  * Port on which this node's proxy accepts requests from the proxies of other nodes: the gossip port plus 1, or a free port if that
  * one is in use. A Serf tag announces the port to the members.
+ *
+ * Proxies know each other by their certificates. These are records, so that they are signed by their nodes, and known before gossip
+ * and while a node's agent is away.
  */
-export class HopPort {
+export class HopPort implements Feature {
   readonly #options: HopPortOptions;
-  readonly #prover: HopProver;
-  /** Ids of the enrolled nodes that have connected. One that a revoked node enrolled can lose its membership without a revocation. */
-  readonly #admitted = new Set<string>();
-  /** What the proxy was last told about the members, as JSON. */
-  #sent = "";
+  readonly #stack = new DisposableStack();
+  readonly #updates = new SharedRuns(() => this.#update());
+  /** The last certificate that each node has announced itself, PEM. */
+  readonly #certificates = new Map<string, string>();
+  /** What the proxy has last accepted; undefined after a failure. */
+  #sent?: HopSettings;
+  #lostAddress?: string;
   /** Port number; undefined until the port is open. */
   port: number | undefined;
 
   constructor(options: HopPortOptions) {
     this.#options = options;
-    const { nodeId, clusterKeys, identity, enrolled } = options;
-    const admit = async (id: string) => {
-      const isMember = await enrolled.becomesMember(id);
-      if (isMember && enrolled.isEnforced) this.#admitted.add(id);
-      return isMember;
-    };
-    this.#prover = hopProver({ nodeId, keys: new PeerKeys(clusterKeys), identity, admit });
   }
 
   /** Opens the port. If that fails, logs an error; other nodes then cannot forward requests to this node's workloads. */
   async open(): Promise<void> {
-    const { gossip, log } = this.#options;
+    const { gossip, records, enrolled, log } = this.#options;
+    for (const record of records.list(PROXY_PREFIX)) this.#read(record);
+    this.#stack.defer(records.listen(PROXY_PREFIX, (record) => this.#read(record)));
+    this.#stack.defer(enrolled.listen(() => this.renew()));
     const reasons: string[] = [];
     for (let tries = 0; tries <= OTHER_PORTS; tries++) {
       const port = tries === 0 && gossip.port < 65_535 ? gossip.port + 1 : freePort(gossip.host);
       try {
-        await this.#set(port);
+        await this.#send(this.#settings(port));
         this.port = port;
         return;
       } catch (error) {
@@ -66,46 +78,82 @@ export class HopPort {
     });
   }
 
-  /**
-   * Ends the connections with nodes that are no longer members. Call it after a change of the members or the cluster keys.
-   * With `lostAddress`, also closes the connections from this address.
-   */
+  /** Announces the proxy's certificate. Before the node has joined, nobody would hear it. */
+  async start(): Promise<void> {
+    this.#stack.use(everyTick(HOP_REPAIR_MS, () => {
+      void this.#announce();
+      if (this.#sent === undefined) this.renew();
+    }));
+    await this.#announce();
+  }
+
+  /** Updates the proxy. Call it after a change of the cluster keys. With `lostAddress`, also closes the connections from this address. */
   renew({ lostAddress }: { lostAddress?: string } = {}): void {
-    const { port } = this;
-    if (port === undefined) return;
-    if (lostAddress === undefined && this.#sent === JSON.stringify(this.#membership())) return;
-    this.#set(port, lostAddress).catch((error) => {
-      this.#sent = "";
-      this.#options.log.error("cannot tell the proxy which nodes are members", {
-        error: String(error),
-      });
+    if (this.port === undefined) return;
+    this.#lostAddress = lostAddress ?? this.#lostAddress;
+    this.#updates.run().catch((error) => {
+      this.#sent = undefined;
+      this.#options.log.error("cannot tell the proxy which nodes are members", { reason: reasonOf(error) });
     });
   }
 
-  #set(port: number, lostAddress?: string): Promise<void> {
-    const { proxy, gossip, certificate } = this.#options;
-    const membership = this.#membership();
-    this.#sent = JSON.stringify(membership);
-    return proxy.setHop({
-      ...membership,
-      prover: this.#prover,
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stack.dispose();
+    await this.#updates.settled();
+  }
+
+  async #announce(): Promise<void> {
+    const { nodeId, certificate, records, log } = this.#options;
+    const key = PROXY_PREFIX + nodeId, record = records.get(key);
+    if (record && certificateIn(record) === certificate.certPem) return;
+    await records.put(key, certificate.der).catch((error) =>
+      log.warn("cannot announce the certificate of this node's proxy", { reason: reasonOf(error) })
+    );
+  }
+
+  #read(record: StoredRecord): void {
+    const certificate = certificateIn(record);
+    if (certificate === undefined) return;
+    this.#certificates.set(record.version.writer, certificate);
+    this.renew();
+  }
+
+  async #update(): Promise<void> {
+    const settings = this.#settings(this.port!), lostAddress = this.#lostAddress;
+    this.#lostAddress = undefined;
+    if (lostAddress !== undefined) await this.#send({ ...settings, lostAddress });
+    else if (!isDeepStrictEqual(settings, this.#sent)) await this.#send(settings);
+  }
+
+  async #send(settings: HopSettings): Promise<void> {
+    await this.#options.proxy.setHop(settings);
+    this.#sent = settings;
+  }
+
+  #settings(port: number): HopSettings {
+    const { nodeId, gossip, certificate, clusterKeys, enrolled } = this.#options;
+    const members = this.#certificates.entries().filter(([id]) => id !== nodeId && enrolled.isMember(id));
+    return {
+      node: nodeId,
       certificate: { cert: certificate.certPem, key: certificate.keyPem },
-      lostAddress,
+      keys: enrolled.isEnforced ? [] : clusterKeys().slice(0, MAX_KEYS).map(forwardingKey),
+      members: Object.fromEntries(members),
       bindHosts: [gossip.host],
       port,
-    });
-  }
-
-  #membership(): Pick<HopSettings, "keysId" | "revoked"> {
-    const { clusterKeys, enrolled } = this.#options;
-    const former = [...this.#admitted].filter((id) => !enrolled.isMember(id));
-    const keysId = enrolled.isEnforced ? undefined : digestOf(clusterKeys());
-    return { keysId, revoked: [...new Set([...enrolled.denied, ...former])] };
+    };
   }
 }
 
-function digestOf(keys: readonly Uint8Array[]): string {
-  return keys.reduce((hash, key) => hash.update(key), createHash("sha256")).digest("hex");
+/** Returns the certificate in a record, PEM; undefined unless its own node has written it. */
+function certificateIn({ key, version, value }: StoredRecord): string | undefined {
+  if (!value?.length || value.length > MAX_PROXY_CERTIFICATE_BYTES) return undefined;
+  return key === PROXY_PREFIX + version.writer ? pem("CERTIFICATE", value) : undefined;
+}
+
+/** Derives one of {@linkcode HopSettings.keys} (RFC 5869). The gossip key cannot be computed from it. */
+export function forwardingKey(gossipKey: Uint8Array): string {
+  return new Uint8Array(hkdfSync("sha256", gossipKey, new Uint8Array(), "hypercore forwarding 1", 32))
+    .toHex();
 }
 
 function freePort(hostname: string): number {

@@ -1,106 +1,118 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { writeAll } from "../../../runtime/lib/streams.ts";
-import type { Handshake, HandshakeSide, HandshakeStep, HopProver } from "../types.ts";
-
-/** Size of the length (big-endian) that precedes each message of a handshake, bytes. It also limits the size of a message. */
-const LENGTH_BYTES = 2;
-
-/** Begins a handshake, see `HopProver`. Disposal releases its state. */
-export type BeginHandshake = (side: HandshakeSide) => Handshake & Disposable;
-
-/** Last step of a handshake. `closed` means that the other side has closed the connection between two messages. */
-export type HandshakeEnd = Exclude<HandshakeStep, { kind: "read" }> | { kind: "closed" };
-
 /**
- * Carries the messages of a handshake over a connection, and reads nothing beyond them. Throws the errors of the connection, and
- * `UnexpectedEof` if it ends within a message.
+ * The handshake between two proxies. TLS has authenticated the server. Deno's listener verifies no client certificates, so the client
+ * signs a challenge with the key of its certificate instead. See "Forwarded requests" in docs/development/protocols.md.
  */
-export async function shakeHands(conn: Deno.Conn, handshake: Handshake): Promise<HandshakeEnd> {
-  for (let step = await handshake();;) {
-    if (step.send !== undefined) await writeAll(conn, framed(step.send));
-    if (step.kind !== "read") return step;
-    const length = await readExactly(conn, LENGTH_BYTES);
-    if (length === undefined) return { kind: "closed" };
-    const message = await readExactly(conn, length[0] << 8 | length[1]);
-    if (message === undefined) throw cutOff();
-    step = await handshake(message);
+
+import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
+import type { HopCredentials } from "../types.ts";
+import { HOP_ALPN } from "./protocol.ts";
+
+const NONCE_BYTES = 32;
+
+/** Thrown if another node does not take this one for a member. */
+export class MembershipRefused extends Error {
+  override readonly name = "MembershipRefused";
+}
+
+/** The proxy of another node, with the certificate (PEM) by which it was authenticated. */
+export interface HopPeer {
+  node: string;
+  cert: string;
+}
+
+type Conn = Pick<Deno.Conn, "read" | "write">;
+
+/** Performs the client's side with the node `server`. Throws {@linkcode MembershipRefused}, or an Error with another reason. */
+export async function proveMembership(
+  conn: Conn,
+  { own: { node, certificate, keys: [key] = [] }, server }: { own: HopCredentials; server: string },
+): Promise<void> {
+  const nonce = newNonce();
+  const transcript = transcriptOf({ client: node, server, nonces: [await readField(conn), nonce] });
+  const signature = nodeModule("node:crypto").sign("sha256", encode(transcript), certificate.key);
+  await writeFields(conn, [encode(node), nonce, signature, macOf(key, `client ${transcript}`)]);
+  const refusal = decode(await readField(conn));
+  if (refusal !== "") throw new MembershipRefused(refusal);
+  if (!isSame(await readField(conn), macOf(key, `server ${transcript}`))) {
+    throw new Error("the nodes have different cluster keys");
   }
 }
 
-function framed(message: Uint8Array): Uint8Array {
-  const bytes = new Uint8Array(LENGTH_BYTES + message.length);
-  new DataView(bytes.buffer).setUint16(0, message.length);
-  bytes.set(message, LENGTH_BYTES);
-  return bytes;
+/** Performs the server's side. Returns the client; undefined if it was refused. Throws the errors of the connection. */
+export async function admitMember(
+  conn: Conn,
+  { own: { node: server, keys = [] }, certificateOf }: {
+    own: HopCredentials;
+    certificateOf: (node: string) => Promise<string | undefined>;
+  },
+): Promise<HopPeer | undefined> {
+  const refuse = async (reason: string) => void await writeFields(conn, [encode(reason)]);
+  const challenge = newNonce();
+  await writeFields(conn, [challenge]);
+  const node = decode(await readField(conn));
+  const transcript = transcriptOf({ client: node, server, nonces: [challenge, await readField(conn)] });
+  const signature = await readField(conn), mac = await readField(conn);
+  const cert = await certificateOf(node);
+  if (cert === undefined) return refuse("this node is not a member of its cluster");
+  if (!isSigned(transcript, { cert, signature })) return refuse("it knows another certificate of this node");
+  const key = keys.find((each) => isSame(mac, macOf(each, `client ${transcript}`)));
+  if (keys.length > 0 && key === undefined) return refuse("the nodes have different cluster keys");
+  await writeFields(conn, [encode(""), macOf(key, `server ${transcript}`)]);
+  return { node, cert };
 }
 
-/** Returns undefined if the connection ends before the first byte. */
-async function readExactly(conn: Deno.Conn, bytes: number): Promise<Uint8Array | undefined> {
+/**
+ * Returns the text that both sides prove. It names the server, so that one cannot relay a proof to another. Its fixed beginning is
+ * longer than the 32 bytes that a client chooses of what TLS 1.2 signs with the same key.
+ */
+function transcriptOf({ client, server, nonces }: { client: string; server: string; nonces: Uint8Array[] }) {
+  const purpose = `${HOP_ALPN} proves that a proxy may forward requests`;
+  return JSON.stringify([purpose, client, server, ...nonces.map((nonce) => nonce.toHex())]);
+}
+
+function isSigned(text: string, { cert, signature }: { cert: string; signature: Uint8Array }): boolean {
+  const { verify, X509Certificate } = nodeModule("node:crypto");
+  try {
+    return verify("sha256", encode(text), new X509Certificate(cert).publicKey, signature);
+  } catch {
+    return false; // one of them is malformed
+  }
+}
+
+/** Returns the HMAC of a text; no bytes without a key. */
+function macOf(key: string | undefined, text: string): Uint8Array {
+  if (key === undefined) return new Uint8Array();
+  return nodeModule("node:crypto").createHmac("sha256", Uint8Array.fromHex(key)).update(text).digest();
+}
+
+function isSame(a: Uint8Array, b: Uint8Array): boolean {
+  return a.length === b.length && nodeModule("node:crypto").timingSafeEqual(a, b);
+}
+
+const newNonce = () => crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
+const encode = (text: string) => new TextEncoder().encode(text);
+const decode = (bytes: Uint8Array) => new TextDecoder().decode(bytes);
+
+/** Writes each field after its length, which is one byte. */
+function writeFields(conn: Conn, fields: readonly Uint8Array[]): Promise<void> {
+  return writeAll(conn, Uint8Array.from(fields.flatMap((field) => [field.length, ...field])));
+}
+
+/** Reads a field, and nothing beyond it. */
+async function readField(conn: Conn): Promise<Uint8Array> {
+  const [length] = await readExactly(conn, 1);
+  return readExactly(conn, length);
+}
+
+async function readExactly(conn: Conn, bytes: number): Promise<Uint8Array> {
   const buffer = new Uint8Array(bytes);
   for (let at = 0; at < bytes;) {
     const count = await conn.read(buffer.subarray(at));
-    if (count === null && at === 0) return undefined;
-    if (count === null) throw cutOff();
+    if (count === null) {
+      throw new Deno.errors.UnexpectedEof("the node closed the connection in the handshake");
+    }
     at += count;
   }
   return buffer;
-}
-
-function cutOff(): Error {
-  return new Deno.errors.UnexpectedEof("the node closed the connection in the handshake");
-}
-
-/** Message from a worker to the main thread: asks for the next step of the handshake `id`, or ends it. */
-export type HandshakeQuestion =
-  | { type: "handshake"; id: number; side: HandshakeSide; message?: Uint8Array }
-  | { type: "handshakeEnded"; id: number };
-
-/** The main thread's answer to a {@linkcode HandshakeQuestion}. */
-export interface HandshakeAnswer {
-  type: "handshakeStep";
-  id: number;
-  step: HandshakeStep;
-}
-
-/** The handshakes of a worker. It carries their messages, and the main thread decides each step. */
-export class WorkerHandshakes {
-  readonly #waiting = new Map<number, (step: HandshakeStep) => void>();
-  #nextId = 1;
-
-  constructor(private readonly post: (question: HandshakeQuestion) => void) {}
-
-  readonly begin: BeginHandshake = (side) => {
-    const id = this.#nextId++;
-    const next: Handshake = (message) =>
-      new Promise((resolve) => {
-        this.#waiting.set(id, resolve);
-        this.post({ type: "handshake", id, side, message });
-      });
-    return Object.assign(next, { [Symbol.dispose]: () => this.post({ type: "handshakeEnded", id }) });
-  };
-
-  receive({ id, step }: HandshakeAnswer): void {
-    this.#waiting.get(id)?.(step);
-    this.#waiting.delete(id);
-  }
-}
-
-/** The main thread's side of {@linkcode WorkerHandshakes}. */
-export class MainHandshakes {
-  /** Set before the worker gets its settings, without which it begins no handshake. */
-  prover?: HopProver;
-  readonly #open = new Map<number, Handshake>();
-
-  constructor(private readonly post: (answer: HandshakeAnswer) => void) {}
-
-  /** Never rejects. */
-  async receive(question: HandshakeQuestion): Promise<void> {
-    const { id } = question;
-    if (question.type === "handshakeEnded") return void this.#open.delete(id);
-    const step = await Promise.try(() => {
-      if (!this.#open.has(id)) this.#open.set(id, this.prover!(question.side));
-      return this.#open.get(id)!(question.message);
-    }).catch((error): HandshakeStep => ({ kind: "failed", reason: reasonOf(error), by: "us" }));
-    this.post({ type: "handshakeStep", id, step });
-  }
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { echo, exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../testing/support.ts";
-import { local, pair, TestNode } from "./test_node.ts";
+import { local, makeNodeCertificate, pair, TestNode } from "./test_node.ts";
 import { until } from "../../../tests/support/until.ts";
 
 const GET = "GET /p HTTP/1.1\r\nHost: app.test\r\n\r\n";
@@ -177,6 +177,7 @@ Deno.test("the next upstream is tried if a node or its container cannot serve", 
   await using nodes = await pair(upstream);
   await using other = await TestNode.open({ node: "c", address: "127.0.0.3", port: nodes.port });
   const good = nodes.b.asUpstream();
+  await nodes.a.setMembers({ ...nodes.a.identity.members, far: (await makeNodeCertificate()).cert });
   const dead = { ...good, node: "dead", port: freePort(), hostname: "127.0.0.3" };
   const cases = [
     ["nothing there", other.asUpstream(), []],
@@ -186,7 +187,7 @@ Deno.test("the next upstream is tried if a node or its container cannot serve", 
       aliases: ["app"],
     }]],
     ["nobody there", dead, []],
-    ["another certificate", { ...good, fingerprint: "00".repeat(32) }, []],
+    ["another certificate", { ...good, node: "far" }, []],
     ["a dead container", other.asUpstream(), [other.route(local({ port: freePort() }))]],
     ["a dead container here", local({ port: freePort() }), []],
   ] as const;
@@ -214,7 +215,6 @@ Deno.test("an unresponsive node is skipped after a timeout, or the client gets 5
   using silent = Deno.listen({ hostname: "127.0.0.3", port: 0 });
   const { hostname, port } = silent.addr;
   const hung = { ...nodes.b.asUpstream(), node: "hung", hostname, port };
-  // First without, then with the node's certificate in the cache.
   for (const request of [LAST_GET, POST]) {
     await nodes.a.serve(hung);
     const answer = await exchangeRaw(nodes.port, request);

@@ -19,7 +19,8 @@ import type { Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import { Shares } from "../io/shares.ts";
 import type { HopSettings } from "../types.ts";
-import { type BeginHandshake, shakeHands } from "./handshake.ts";
+import { admitMember, type HopPeer } from "./handshake.ts";
+import type { HopMembers } from "./members.ts";
 import { MuxSession } from "./mux/session.ts";
 import type { MuxStream } from "./mux/stream.ts";
 import type { WindowBudget } from "./mux/windows.ts";
@@ -27,7 +28,7 @@ import { HOP_ALPN } from "./protocol.ts";
 
 export interface HopListenerOptions {
   context: WorkerContext;
-  beginHandshake: BeginHandshake;
+  members: HopMembers;
   /** Maximum number of connections in this worker. The same limit applies to the total number of streams on these connections. */
   maxConnections: number;
   /** Maximum number of unauthenticated connections in this worker. */
@@ -36,10 +37,9 @@ export interface HopListenerOptions {
   budget: WindowBudget;
 }
 
-/** A node that has proved its membership, and the value of {@linkcode HopSettings.keysId} before it did. */
-interface Member {
-  node: string;
-  keysId: string | undefined;
+/** A node that has proved its membership, and this node's {@linkcode HopSettings.keys} before it did. */
+interface Member extends HopPeer {
+  keys: HopSettings["keys"];
 }
 
 /** Accepts connections from other nodes' proxies on the hop port, in one worker. */
@@ -58,19 +58,21 @@ export class HopListener {
   }
 
   /**
-   * Sets the identity of this node and the fingerprint of its certificate. Closes the connections of revoked nodes.
+   * Sets the identity of this node and the members. Closes the connections of revoked nodes.
    * Throws an Error and changes nothing if a listener cannot be opened or the certificate is not usable.
    */
-  async setIdentity(identity: HopSettings, fingerprint: string): Promise<void> {
+  async setIdentity(identity: HopSettings): Promise<void> {
     const before = this.#identity;
-    if (!before || describe(before) !== describe(identity)) {
-      const accepting = await this.#listen(identity, fingerprint);
+    const isSame = before !== undefined && describe(before) === describe(identity);
+    const listeners = isSame ? undefined : await this.#listen(identity);
+    this.#identity = identity;
+    this.options.members.set(identity);
+    if (listeners) {
       // New listeners accept connections before the old ones close.
       const old = this.#accepting;
-      this.#accepting = accepting;
+      this.#accepting = listeners.map((listener) => accept(listener, (conn) => this.#serve(conn)));
       await stopAccepting(old);
     }
-    this.#identity = identity;
     for (const [connection, peer] of this.#connections) {
       if (connection instanceof HopConnection) this.#endIfInvalid(connection, peer!);
     }
@@ -86,12 +88,11 @@ export class HopListener {
   }
 
   #endIfInvalid(connection: HopConnection, member: Member): void {
-    const { keysId, revoked = [] } = this.#identity!;
-    if (revoked.includes(member.node)) connection.close();
-    else if (keysId !== member.keysId) connection.drain();
+    if (!this.options.members.has(member)) connection.close();
+    else if (this.#identity!.keys?.join() !== member.keys?.join()) connection.drain();
   }
 
-  async #listen(identity: HopSettings, fingerprint: string): Promise<Accepting[]> {
+  async #listen(identity: HopSettings): Promise<Deno.Listener<Deno.Conn>[]> {
     const { bindHosts, port, certificate } = identity;
     const listeners: Deno.Listener<Deno.Conn>[] = [];
     try {
@@ -109,10 +110,10 @@ export class HopListener {
       for (const listener of listeners) closeQuietly(listener);
       throw error;
     }
-    return listeners.map((listener) => accept(listener, (conn) => this.#serve(conn, fingerprint)));
+    return listeners;
   }
 
-  async #serve(conn: Deno.Conn, fingerprint: string): Promise<void> {
+  async #serve(conn: Deno.Conn): Promise<void> {
     const { context, maxConnections, budget } = this.options;
     if (this.#connections.size >= maxConnections) {
       context.counters.hopsRefused++;
@@ -123,13 +124,15 @@ export class HopListener {
     const opened = this.#openings.add((conn.remoteAddr as Deno.NetAddr).hostname, () => {
       context.counters.hopsRefused++;
       opening.close();
+      // It may still wait for a certificate, and must not keep a member's place meanwhile.
+      this.#connections.delete(opening);
     });
     const source = new Source(conn, context.buffers);
     let connection: HopConnection | undefined;
     try {
       const { alpnProtocol } = await (conn as Deno.TlsConn).handshake();
       if (alpnProtocol !== HOP_ALPN) return;
-      const member = await this.#member(conn, fingerprint);
+      const member = await this.#member(conn);
       if (!member || opening.isClosed) return;
       opened();
       const client = { address: "", hostPort: 0, secure: true, hop: { node: member.node } };
@@ -159,13 +162,11 @@ export class HopListener {
   }
 
   /** Performs the server's side of the handshake. Returns undefined if the peer does not prove its membership. */
-  async #member(conn: Deno.Conn, fingerprint: string): Promise<Member | undefined> {
-    const keysId = this.#identity?.keysId;
-    using handshake = this.options.beginHandshake({ role: "server", fingerprint });
-    const end = await shakeHands(conn, handshake);
-    // A peer that only fetches the certificate closes the connection.
-    if (end.kind === "failed") this.options.context.counters.hopsRefused++;
-    return end.kind === "done" ? { node: end.peerId, keysId } : undefined;
+  async #member(conn: Deno.Conn): Promise<Member | undefined> {
+    const own = this.#identity!, { members: { certificateOf }, context } = this.options;
+    const peer = await admitMember(conn, { own, certificateOf });
+    if (peer === undefined) context.counters.hopsRefused++;
+    return peer && { ...peer, keys: own.keys };
   }
 }
 

@@ -4,16 +4,19 @@ import tls from "node:tls";
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
-import { testIdentity } from "../../cluster/peer/handshake/test_identity.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
-import type { Handshake, HopProver } from "../types.ts";
-import { shakeHands } from "./handshake.ts";
-import { fingerprintOf, HOP_ALPN, HOP_SERVER_NAME } from "./protocol.ts";
-import { local, makeNodeCertificate, pair, TestNode } from "./test_node.ts";
-import { HOP_KEY as KEY, testProver } from "./test_prover.ts";
+import type { HopCredentials } from "../types.ts";
+import { MembershipRefused, proveMembership } from "./handshake.ts";
+import { HOP_ALPN, HOP_SERVER_NAME } from "./protocol.ts";
+import { HOP_KEY as KEY, local, makeNodeCertificate, pair, TestNode } from "./test_node.ts";
 
 const LAST_GET = "GET /p HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
-const OTHER_KEY = new Uint8Array(32).fill(1);
+const OTHER_KEY = "01".repeat(32);
+/** Size of the field with which a server begins the handshake. */
+const CHALLENGE_BYTES = 33;
+
+/** How a client differs from a member. `send` returns what it sends in place of its proof. */
+type Claim = Partial<HopCredentials & { server: string; send(proof: Uint8Array): Uint8Array }>;
 
 /** A TLS connection to a node's hop port. */
 class Dialled implements Disposable {
@@ -30,15 +33,20 @@ class Dialled implements Disposable {
     return new Dialled(conn, node);
   }
 
-  /** Returns the client's side of a handshake, by default for the certificate of the dialled node. */
-  handshake(prover: HopProver, { cert } = this.node.identity.certificate): Handshake {
-    return prover({ role: "client", fingerprint: fingerprintOf(cert), peerId: this.node.identity.node });
-  }
-
-  /** Performs a handshake, by default that of a member. Returns "done", "closed" or the reason of the failure. */
-  async prove(handshake = this.handshake(testProver("me"))): Promise<string> {
-    const end = await shakeHands(this.conn, handshake).catch(closed);
-    return end?.kind === "failed" ? end.reason : end?.kind ?? "closed";
+  /** Performs a handshake, by default that of a member. Returns "done", "closed" or the reason of the refusal. */
+  async prove(
+    { server = this.node.identity.node, send = (proof) => proof, ...own }: Claim = {},
+  ): Promise<string> {
+    const conn = {
+      read: (buffer: Uint8Array) => this.conn.read(buffer),
+      write: (proof: Uint8Array) => writeAll(this.conn, send(proof)).then(() => proof.length),
+    };
+    try {
+      await proveMembership(conn, { own: { ...this.node.identity, node: "me", ...own }, server });
+      return "done";
+    } catch (error) {
+      return error instanceof MembershipRefused ? error.message : closed(error) ?? "closed";
+    }
   }
 
   /** Sends bytes, and returns the number of bytes that the node sends until it closes the connection. */
@@ -68,50 +76,38 @@ function closed(error: unknown): undefined {
 
 Deno.test("unauthenticated clients cannot use the hop port", async (t) => {
   await using node = await TestNode.open();
-  const admit = (id: string) => Promise.resolve(id === "me");
-  await node.proxy.setHop({ ...node.identity, prover: testProver("node", { admit }) });
-  const overheard: Uint8Array[] = [];
+  let overheard: Uint8Array;
   {
     using member = await Dialled.open(node);
-    const handshake = member.handshake(testProver("me"));
-    const recorded: Handshake = async (message) => {
-      const step = await handshake(message);
-      if (step.send !== undefined) overheard.push(step.send);
-      return step;
-    };
-    assert.equal(await member.prove(recorded), "done");
+    assert.equal(await member.prove({ send: (proof) => overheard = proof }), "done");
   }
-  const replay = (dialled: Dialled): Handshake => {
-    const handshake = dialled.handshake(testProver("me"));
-    return async (message) => ({ ...await handshake(message), send: overheard.shift() });
-  };
-  const relaying = await makeNodeCertificate();
-  const as = (...prover: Parameters<typeof testProver>) => (dialled: Dialled) =>
-    dialled.handshake(testProver(...prover));
-  const cases: [what: string, handshake: (dialled: Dialled) => Handshake, reason: RegExp][] = [
-    ["a proof under another key", as("me", { keys: [OTHER_KEY] }), /different cluster keys/],
-    ["a proof under no key, as in clusters that have none", as("me", { keys: [] }), /its cluster has a key/],
-    ["the key, and the id of another node", as("me", { identity: testIdentity("thief") }), /a different key/],
-    ["the key, and an identity that is no member", as("thief"), /not a member of its cluster/],
-    ["a proof made on another connection", replay, /different cluster keys/],
+  const certificate = await makeNodeCertificate();
+  const cases: [what: string, claim: Claim, reason: RegExp][] = [
+    ["a proof under another key", { keys: [OTHER_KEY] }, /different cluster keys/],
+    ["a proof under no key, as in clusters that have none", { keys: [] }, /different cluster keys/],
+    ["the key, and the id of another node", { certificate }, /another certificate/],
+    ["the key, and an identity that is no member", { node: "thief" }, /not a member of its cluster/],
+    ["a proof made on another connection", { send: () => overheard }, /another certificate/],
+    ["a proof that another node relays", { server: "c" }, /another certificate/],
     [
-      "a proof that another node relays",
-      (dialled) => dialled.handshake(testProver("me"), relaying),
-      /different/,
+      "a proof without a signature",
+      { send: () => new TextEncoder().encode("\x02me\0\0\0") },
+      /another certificate/,
     ],
   ];
-  for (const [i, [what, handshake, reason]] of cases.entries()) {
+  for (const [i, [what, claim, reason]] of cases.entries()) {
     await t.step(what, async () => {
       using dialled = await Dialled.open(node);
-      assert.match(await dialled.prove(handshake(dialled)), reason);
+      assert.match(await dialled.prove(claim), reason);
       assert.equal(await dialled.rest(), 0);
       assert.equal((await node.proxy.stats()).hops.refused, i + 1);
     });
   }
   await t.step("a session without a handshake", async () => {
     using dialled = await Dialled.open(node);
-    // The header of a frame that opens a stream. The answer is a refusal.
-    assert.ok(await dialled.rest(Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0)) <= 6);
+    const header = Uint8Array.of(0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0); // of a frame that opens a stream
+    assert.match(await dialled.prove({ send: () => header }), /not a member/);
+    assert.equal(await dialled.rest(), 0);
     assert.equal((await node.proxy.stats()).hops.refused, cases.length + 1);
   });
   await t.step("another protocol", async () => {
@@ -133,7 +129,7 @@ Deno.test("unauthenticated connections time out, also within a message", async (
   await using node = await TestNode.open({ limits: { handshakeTimeoutMs: 2_000 } });
   await Promise.all([[], [0, 40, 1]].map(async (bytes) => {
     using dialled = await Dialled.open(node);
-    assert.equal(await dialled.rest(Uint8Array.from(bytes)), 0);
+    assert.equal(await dialled.rest(Uint8Array.from(bytes)), CHALLENGE_BYTES);
   }));
 });
 
@@ -193,7 +189,7 @@ Deno.test("no request is sent to a node whose certificate, id or cluster key dif
       assert.equal(received, 0);
       await until(
         "the other certificate is reported",
-        () => nodes.a.stale.some(({ detail }) => /certificate does not match/.test(detail)),
+        () => nodes.a.stale.some(({ detail }) => /invalid peer certificate/.test(detail)),
       );
     } finally {
       await new Promise((resolve) => impostor.close(resolve));
@@ -201,10 +197,14 @@ Deno.test("no request is sent to a node whose certificate, id or cluster key dif
   });
   await t.step("a member that poses as the node of the route", async () => {
     await nodes.a.serve(nodes.b.asUpstream());
-    await nodes.b.proxy.setHop({
-      ...nodes.b.identity,
-      prover: testProver("b", { identity: testIdentity("thief") }),
-    });
+    const certificate = await makeNodeCertificate();
+    await nodes.a.setMembers({ ...nodes.a.identity.members, c: certificate.cert });
+    await nodes.b.proxy.setHop({ ...nodes.b.identity, certificate });
+    assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 503 /);
+    assert.equal(upstream.accepted, 0);
+  });
+  await t.step("a node that proves no cluster key", async () => {
+    await nodes.b.setKeys([]);
     assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 503 /);
     assert.equal(upstream.accepted, 0);
   });
@@ -245,10 +245,29 @@ Deno.test("a node with a new certificate is reachable by peers that pin it", asy
   const { a, b } = nodes;
   const certificate = await makeNodeCertificate();
   await b.proxy.setHop({ ...b.identity, certificate });
-  await a.serve(b.asUpstream({ fingerprint: fingerprintOf(certificate.cert) }));
+  await a.setMembers({ b: certificate.cert });
   assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 /);
-  await a.serve(b.asUpstream());
+  await a.setMembers(a.identity.members);
   assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 503 /);
+});
+
+Deno.test("a member's new certificate ends the connections that were made with the old one", async () => {
+  await using node = await TestNode.open();
+  using member = await Dialled.open(node);
+  assert.equal(await member.prove(), "done");
+  await node.setMembers({ me: (await makeNodeCertificate()).cert });
+  await member.rest();
+});
+
+Deno.test("a handshake waits for the certificate of a node that has just joined", async () => {
+  await using node = await TestNode.open();
+  using joiner = await Dialled.open(node);
+  const sent = Promise.withResolvers<void>();
+  const proved = joiner.prove({ node: "new", send: (proof) => (sent.resolve(), proof) });
+  await sent.promise;
+  await node.proxy.stats();
+  await node.setMembers({ new: node.identity.certificate.cert });
+  assert.equal(await proved, "done");
 });
 
 Deno.test("opening the hop port is retried while it is briefly in use", async () => {
@@ -331,5 +350,6 @@ Deno.test("an open session with one node carries no requests for another", async
   await using nodes = await pair(upstream);
   assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 200 /);
   await nodes.a.serve({ ...nodes.b.asUpstream(), node: "c" });
+  await nodes.a.setMembers({ ...nodes.a.identity.members, c: (await makeNodeCertificate()).cert });
   assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 503 /);
 });

@@ -5,7 +5,9 @@ import type { Deadlines, Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 import type { PeerUpstream } from "../types.ts";
-import type { HopDialer } from "./dialer.ts";
+import type { Dialled, HopDialer } from "./dialer.ts";
+import type { HopPeer } from "./handshake.ts";
+import type { HopMembers } from "./members.ts";
 import { MAX_STREAMS, MuxSession } from "./mux/session.ts";
 import type { MuxStream } from "./mux/stream.ts";
 import type { WindowBudget } from "./mux/windows.ts";
@@ -26,6 +28,7 @@ const AHEAD_RETRY_MS = 1_000;
 
 export interface HopSessionsOptions {
   dialer: HopDialer;
+  members: Pick<HopMembers, "has">;
   limits: ProxyLimits;
   buffers: BufferPool;
   deadlines: Deadlines;
@@ -35,13 +38,12 @@ export interface HopSessionsOptions {
   now: () => number;
 }
 
-const REVOKED = "the node was revoked";
+const REVOKED = "the node or its certificate was revoked";
 
 /** State that all nodes of a pool share. */
 interface Shared {
-  /** All open sessions, including those with removed nodes, each with the id of its node. */
-  readonly nodeOf: Map<KeptSession, string>;
-  revoked: readonly string[];
+  /** All open sessions, including those with removed nodes, each with its node. */
+  readonly nodeOf: Map<KeptSession, HopPeer>;
   onGoingAway(): void;
 }
 
@@ -53,7 +55,7 @@ export class HopSessions {
   /** Called when a node drains a session. The callback must close the session's idle streams in the upstream pool. */
   onGoingAway = () => {};
   readonly #peers = new Map<string, Peer>();
-  readonly #shared: Shared = { nodeOf: new Map(), revoked: [], onGoingAway: () => this.onGoingAway() };
+  readonly #shared: Shared = { nodeOf: new Map(), onGoingAway: () => this.onGoingAway() };
 
   constructor(private readonly options: HopSessionsOptions) {}
 
@@ -79,11 +81,10 @@ export class HopSessions {
     }
   }
 
-  /** Sets the ids of the revoked nodes. Closes the sessions with them, including open streams, and opens no new ones. */
-  setRevoked(revoked: readonly string[]): void {
-    this.#shared.revoked = revoked;
+  /** Closes the sessions with nodes that are no longer members or have another certificate, including open streams. */
+  closeRevoked(): void {
     for (const [{ session }, node] of this.#shared.nodeOf) {
-      if (revoked.includes(node)) session.fail(new Error(REVOKED));
+      if (!this.options.members.has(node)) session.fail(new Error(REVOKED));
     }
   }
 
@@ -96,8 +97,8 @@ export class HopSessions {
 }
 
 /** Returns the connection-pool key of a node's proxy. It has the node's id, because a session proves only one. */
-export function keyOfPeer({ node, hostname, port, fingerprint }: PeerUpstream): string {
-  return `peer ${node} ${hostname} ${port} ${fingerprint}`;
+export function keyOfPeer({ node, hostname, port }: PeerUpstream): string {
+  return `peer ${node} ${hostname} ${port}`;
 }
 
 /** The sessions with one node. */
@@ -168,10 +169,10 @@ class Peer {
     }
   }
 
-  #keep(conn: Deno.Conn): KeptSession {
-    const { nodeOf, revoked, onGoingAway } = this.shared;
+  #keep({ conn, peer }: Dialled): KeptSession {
+    const { nodeOf, onGoingAway } = this.shared;
     // Checked after the handshake, during which the node may have been revoked.
-    if (revoked.includes(this.upstream.node)) {
+    if (!this.options.members.has(peer)) {
       this.options.closer.end(conn);
       throw new Error(REVOKED);
     }
@@ -182,7 +183,7 @@ class Peer {
       },
       onGoingAway,
     });
-    nodeOf.set(kept, this.upstream.node);
+    nodeOf.set(kept, peer);
     if (this.#isRetired) kept.retire();
     this.#sessions.add(kept);
     return kept;

@@ -6,14 +6,13 @@ import { closeQuietly } from "../io/conn.ts";
 import { Deadlines } from "../io/deadlines.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
-import type { HopIdentity } from "../types.ts";
-import { shakeHands } from "./handshake.ts";
+import type { HopSettings } from "../types.ts";
+import { admitMember } from "./handshake.ts";
 import { MAX_STREAMS } from "./mux/session.ts";
 import { WindowBudget } from "./mux/windows.ts";
-import { fingerprintOf, HOP_ALPN } from "./protocol.ts";
+import { HOP_ALPN } from "./protocol.ts";
 import { HopSessions, MAX_DIALS, STREAMS_BEFORE_NEXT } from "./sessions.ts";
-import { pair, type TestNodeOptions } from "./test_node.ts";
-import { HOP_KEY } from "./test_prover.ts";
+import { HOP_KEY, pair, type TestNodeOptions } from "./test_node.ts";
 import { TestRelay } from "./test_relay.ts";
 
 const GET = "GET /p HTTP/1.1\r\nHost: app.test\r\n\r\n";
@@ -55,13 +54,12 @@ Deno.test("requests to one node share connections; more are opened with the load
   const ask = (count: number) => Array.from({ length: count }, () => exchangeRaw(nodes.port, LAST_GET));
   const few = ask(STREAMS_BEFORE_NEXT);
   await until("the first session is busy", () => gate.waiting === STREAMS_BEFORE_NEXT);
-  // The first connection was opened only to fetch the certificate.
-  assert.deepEqual([relay.accepted, relay.open], [2, 1]);
+  assert.deepEqual([relay.accepted, relay.open], [1, 1]);
   const more = ask(8);
   await until("a second session is used", () => gate.waiting === STREAMS_BEFORE_NEXT + 8 && relay.open === 2);
   gate.release();
   for (const answer of await Promise.all([...few, ...more])) assert.match(answer, /^HTTP\/1\.1 200 [^]*ok$/);
-  assert.equal(relay.accepted, 3);
+  assert.equal(relay.accepted, 2);
 });
 
 Deno.test("unused sessions, and those to nodes without a route, are closed", async () => {
@@ -154,7 +152,6 @@ Deno.test("rule 8: streams of other nodes are limited; an evicted request tries 
   const gate = new Gate();
   await using upstream = new TestUpstream(gate.serve);
   await using other = new TestUpstream(echo);
-  // The first session may coexist with the connection for the certificate.
   await using nodes = await relayed(upstream, { limits: { maxHopConnections: 2 } });
   await nodes.a.serve(nodes.viaRelay, { kind: "tcp", hostname: "127.0.0.1", port: other.port });
   const first = [1, 2].map(() => exchangeRaw(nodes.port, LAST_GET));
@@ -175,8 +172,10 @@ Deno.test("a request behind a burst that fills several new sessions gets a strea
     read: () => new Promise(() => {}),
     write: (bytes: Uint8Array) => Promise.resolve(bytes.length),
   };
+  let isMember = true;
   const sessions = new HopSessions({
-    dialer: { dial: () => new Promise((resolve) => setTimeout(resolve, 0, silent)) } as never,
+    dialer: { dial: () => new Promise((resolve) => setTimeout(resolve, 0, { conn: silent })) } as never,
+    members: { has: () => isMember },
     limits: { ...DEFAULT_LIMITS, connectTimeoutMs: NEVER_MS },
     buffers: new BufferPool(),
     deadlines,
@@ -184,10 +183,11 @@ Deno.test("a request behind a burst that fills several new sessions gets a strea
     budget: new WindowBudget(),
     now: () => 0,
   });
-  const peer = { kind: "peer", node: "b", hostname: "b", port: 1, fingerprint: "" } as const;
+  const peer = { kind: "peer", node: "b", hostname: "b", port: 1 } as const;
   const open = () => sessions.open(peer, new AbortController().signal);
   await Promise.all(Array.from({ length: MAX_DIALS * MAX_STREAMS + 1 }, open));
-  sessions.setRevoked([peer.node]); // ends the sessions
+  isMember = false;
+  sessions.closeRevoked(); // ends the sessions
 });
 
 Deno.test("a key rotation loses no request, whatever its method", async () => {
@@ -195,7 +195,7 @@ Deno.test("a key rotation loses no request, whatever its method", async () => {
   // After this time, a drained session no longer waits for the other node, which a busy machine can stall.
   await using nodes = await pair(upstream, { limits: { firstRequestGraceMs: 60_000 } });
   const { a, b } = nodes;
-  const secrets = [1, 2, 3, 4, 5].map((n) => new Uint8Array(32).fill(n));
+  const secrets = [1, 2, 3, 4, 5].map((n) => new Uint8Array(32).fill(n).toHex());
   let isOver = false, answered = 0;
   const client = async () => {
     using connection = await RawConnection.open(nodes.port);
@@ -232,7 +232,7 @@ class StandIn implements AsyncDisposable {
   readonly #conns: Deno.Conn[] = [];
   readonly #running: Promise<void>[] = [];
 
-  constructor(private readonly identity: HopIdentity) {
+  constructor(private readonly identity: HopSettings) {
     const { certificate, bindHosts: [hostname] } = identity;
     this.#listener = Deno.listenTls({ hostname, port: 0, ...certificate, alpnProtocols: [HOP_ALPN] });
     this.port = this.#listener.addr.port;
@@ -257,14 +257,10 @@ class StandIn implements AsyncDisposable {
   }
 
   async #take(conn: Deno.TlsConn): Promise<void> {
-    const { prover, certificate } = this.identity;
+    const own = this.identity, certificateOf = (node: string) => Promise.resolve(own.members[node]);
     try {
       await conn.handshake();
-      const end = await shakeHands(
-        conn,
-        prover({ role: "server", fingerprint: fingerprintOf(certificate.cert) }),
-      );
-      if (end.kind === "done") this.accepted++;
+      if (await admitMember(conn, { own, certificateOf })) this.accepted++;
     } catch {
       // Closed by the peer or the test.
     }

@@ -1,10 +1,15 @@
 import assert from "node:assert/strict";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { type HopIdentity, openProxy, type PeerUpstream, type Proxy, type ProxyOptions } from "../mod.ts";
+import { type HopSettings, openProxy, type PeerUpstream, type Proxy, type ProxyOptions } from "../mod.ts";
 import { recordingLog } from "../testing/support.ts";
 import type { LocalUpstream, Route, StaleRoute, Upstream } from "../types.ts";
-import { fingerprintOf, HOP_SERVER_NAME } from "./protocol.ts";
-import { testProver } from "./test_prover.ts";
+import { HOP_SERVER_NAME } from "./protocol.ts";
+
+/** Cluster key of test nodes. */
+export const HOP_KEY = "00".repeat(32);
+/** Ids of the nodes that every test node takes for members. They have the same certificate. */
+const MEMBERS = ["node", "a", "b", "c", "one", "two", "near", "far", "me", "dead", "hung"];
+let sharedCertificate: ReturnType<typeof makeNodeCertificate> | undefined;
 
 /** Creates a node certificate, PEM. */
 export async function makeNodeCertificate(): Promise<{ cert: string; key: string }> {
@@ -45,7 +50,7 @@ export class TestNode implements AsyncDisposable {
 
   private constructor(
     readonly proxy: Proxy,
-    readonly identity: HopIdentity & { node: string },
+    readonly identity: HopSettings,
     /** Host port of the workloads. */
     readonly port: number,
     /** Stale routes that the proxy reported. */
@@ -54,6 +59,7 @@ export class TestNode implements AsyncDisposable {
 
   static async open(options: TestNodeOptions = {}): Promise<TestNode> {
     const { node = "node", address = "127.0.0.1", port = freePort(), alone = false, ...rest } = options;
+    assert(MEMBERS.includes(node), `add "${node}" to MEMBERS`);
     const stale: StaleRoute[] = [];
     const proxy = await openProxy({
       bindHosts: [address],
@@ -63,23 +69,27 @@ export class TestNode implements AsyncDisposable {
       ...rest,
       limits: { shutdownGraceMs: 200, staleRouteWaitMs: 0, ...rest.limits },
     });
-    const certificate = await makeNodeCertificate();
-    const identity = { node, certificate, prover: testProver(node), bindHosts: [address], port: freePort() };
+    const certificate = await (sharedCertificate ??= makeNodeCertificate());
+    const members = Object.fromEntries(MEMBERS.map((id) => [id, certificate.cert]));
+    const identity = { node, certificate, keys: [HOP_KEY], members, bindHosts: [address], port: freePort() };
     if (!alone) await proxy.setHop(identity);
     return new TestNode(proxy, identity, port, stale);
   }
 
   /** Replaces the gossip keys, as in a cluster without enrolment. */
-  async setKeys(keys: Uint8Array[]): Promise<void> {
-    const prover = testProver(this.identity.node, { keys });
-    await this.proxy.setHop({ ...this.identity, prover, keysId: keys.join() });
+  async setKeys(keys: string[]): Promise<void> {
+    await this.proxy.setHop({ ...this.identity, keys });
+  }
+
+  /** Replaces the certificates of the members. */
+  async setMembers(members: HopSettings["members"]): Promise<void> {
+    await this.proxy.setHop({ ...this.identity, members });
   }
 
   /** Returns this node as an upstream in other nodes' route tables. */
   asUpstream(changes: Partial<PeerUpstream> = {}): PeerUpstream {
-    const { node, port, certificate, bindHosts: [hostname] } = this.identity;
-    const fingerprint = fingerprintOf(certificate.cert);
-    return { kind: "peer", node, hostname, port, fingerprint, ...changes };
+    const { node, port, bindHosts: [hostname] } = this.identity;
+    return { kind: "peer", node, hostname, port, ...changes };
   }
 
   /** Sets the node's only route: the workload `app` on these upstreams. */

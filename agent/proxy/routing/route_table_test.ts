@@ -141,7 +141,7 @@ Deno.test("names of Object's properties are no routes", () => {
 });
 
 Deno.test("rule 7a: requests from other nodes are served from local containers by id only", () => {
-  const peer = { kind: "peer" as const, node: "b", hostname: "b", port: 7947, fingerprint: "" };
+  const peer = { kind: "peer" as const, node: "b", hostname: "b", port: 7947 };
   const local = { kind: "tcp" as const, hostname: "c", port: 80 };
   const table = new RouteTable([
     route("Here", 1, ["web"]),

@@ -1,10 +1,8 @@
 import { isDeepStrictEqual } from "node:util";
-import { MainHandshakes } from "../hop/handshake.ts";
-import { fingerprintOf } from "../hop/protocol.ts";
 import type { Verify } from "../rules/password_checks.ts";
 import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.ts";
 import type { Notice } from "../telemetry/notices.ts";
-import type { HopIdentity, PortFailure, ProxyStats, StaleRoute } from "../types.ts";
+import type { ProxyStats, StaleRoute } from "../types.ts";
 import type { ProxyWorker, WorkerCall, WorkerMessage, WorkerSettings } from "./proxy_worker.ts";
 import { setReplyTimeout, starvedMsOf } from "./reply_timeout.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
@@ -46,7 +44,6 @@ export class WorkerHandle {
   /** Functions that end the pending calls, by id. */
   readonly #waiting = new Map<number, (result: unknown) => void>();
   readonly #sampler: Disposable;
-  readonly #handshakes = new MainHandshakes((answer) => this.#ended ?? this.#worker.postMessage(answer));
   #nextId = 1;
   /** Reason why the thread has ended; undefined while it runs. */
   #ended?: string;
@@ -65,8 +62,7 @@ export class WorkerHandle {
       else if (data.type === "wanted") options.onWanted(data.address);
       else if (data.type === "access") options.onAccess?.(data.lines);
       else if (data.type === "result") this.#waiting.get(data.id)?.(data.result);
-      else if (data.type === "password") void this.#verify(data);
-      else this.#handshakes.receive(data);
+      else void this.#verify(data);
     });
     this.#worker.addEventListener("error", (event) => {
       event.preventDefault();
@@ -85,12 +81,6 @@ export class WorkerHandle {
     await this.#call("start", [settings], START_TIMEOUT_MS);
     if (this.#ended !== undefined) throw new Error(`the worker died: ${this.#ended}`);
     this.#started = true;
-  }
-
-  /** Sends an identity to the worker. Its prover stays in this thread. */
-  setHop({ prover, ...identity }: HopIdentity): Promise<PortFailure[] | undefined> {
-    this.#handshakes.prover = prover;
-    return this.remote.setHop(identity, fingerprintOf(identity.certificate.cert));
   }
 
   drain(address: string, timeoutMs: number): Promise<void> {

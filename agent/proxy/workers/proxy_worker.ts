@@ -3,8 +3,8 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Tally } from "../../../runtime/lib/tally.ts";
 import type { WorkerContext } from "../context.ts";
 import { HopDialer } from "../hop/dialer.ts";
-import { type BeginHandshake, type HandshakeQuestion } from "../hop/handshake.ts";
 import { HopListener } from "../hop/listener.ts";
+import { HopMembers } from "../hop/members.ts";
 import { WindowBudget } from "../hop/mux/windows.ts";
 import { HopSessions } from "../hop/sessions.ts";
 import { BufferPool } from "../io/buffers.ts";
@@ -83,20 +83,18 @@ export type WorkerMessage =
   | { type: "access"; lines: string }
   /** A request has arrived for the sleeping workload with this address, so the agent must wake the workload. */
   | { type: "wanted"; address: string }
-  | PasswordQuestion
-  | HandshakeQuestion;
+  | PasswordQuestion;
 
 /**
  * A proxy thread with its own event loop, listeners, upstream connections and counters. The main thread calls its methods through
  * `WorkerHandle.remote`; see `Proxy` and `SleepingWorkloads` for their effects.
  */
 export class ProxyWorker {
-  readonly #beginHandshake: BeginHandshake;
   readonly #context: WorkerContext;
   readonly #trustedProxies: readonly string[];
   readonly #listeners: Listeners;
   readonly #hopListener: HopListener;
-  readonly #dialer: HopDialer;
+  readonly #members = new HopMembers();
   readonly #sessions: HopSessions;
   readonly #relays: Relays;
   readonly #relayListeners: RelayListeners;
@@ -110,16 +108,14 @@ export class ProxyWorker {
 
   constructor(
     settings: WorkerSettings,
-    { post, beginHandshake, verify }: {
+    { post, verify }: {
       post: (message: WorkerMessage) => void;
-      beginHandshake: BeginHandshake;
       verify: Verify;
     },
   ) {
     using slices = new TimeSlices();
     slices.shorten();
     const { limits, bindHosts, baseDomain } = settings;
-    this.#beginHandshake = beginHandshake;
     this.#trustedProxies = settings.trustedProxies;
     const now = () => performance.now();
     const buffers = new BufferPool();
@@ -137,9 +133,10 @@ export class ProxyWorker {
       notices.fault(event.reason);
     });
     const closer = new Closer({ deadlines, limits, counters });
-    const dialer = this.#dialer = new HopDialer(closer);
+    const dialer = new HopDialer(this.#members, closer);
     const budget = new WindowBudget();
     const hops = this.#sessions = new HopSessions({
+      members: this.#members,
       dialer,
       limits,
       buffers,
@@ -193,7 +190,7 @@ export class ProxyWorker {
     });
     this.#hopListener = new HopListener({
       context,
-      beginHandshake,
+      members: this.#members,
       maxConnections: limits.maxHopConnections,
       maxOpenings: limits.maxHopOpenings,
       budget,
@@ -241,18 +238,16 @@ export class ProxyWorker {
     // First, because it detects addresses that have a new workload.
     workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
     upstreams.retain(used);
-    if (used.some(({ kind }) => kind === "peer")) this.#dialer.prepare();
   }
 
   /**
    * Sets this node's identity for connections to other nodes, and opens the hop port for connections from them. If the port cannot
    * be opened, the previous identity stays in use.
    */
-  async setHop(identity: HopSettings, fingerprint: string): Promise<PortFailure[]> {
+  async setHop(identity: HopSettings): Promise<PortFailure[]> {
     try {
-      await this.#hopListener.setIdentity(identity, fingerprint);
-      this.#dialer.beginHandshake = this.#beginHandshake;
-      this.#sessions.setRevoked(identity.revoked ?? []);
+      await this.#hopListener.setIdentity(identity);
+      this.#sessions.closeRevoked();
       if (identity.lostAddress !== undefined) this.#sessions.closeFrom(identity.lostAddress);
       return [];
     } catch (error) {

@@ -1,17 +1,15 @@
 /// <reference lib="deno.worker" />
 // Entry point of a worker thread: executes the calls of `handle.ts` on a `ProxyWorker`, or checks passwords for a `PasswordThread`.
 
-import { type HandshakeAnswer, WorkerHandshakes } from "../hop/handshake.ts";
 import type { Verify } from "../rules/password_checks.ts";
 import { verifyPassword } from "../rules/password_hash.ts";
 import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.ts";
 import { ProxyWorker, type WorkerCall, type WorkerMessage } from "./proxy_worker.ts";
 import { ownThread } from "./reply_timeout.ts";
 
-type Received = WorkerCall | HandshakeAnswer | PasswordAnswer | PasswordQuestion;
+type Received = WorkerCall | PasswordAnswer | PasswordQuestion;
 
 const post = (message: WorkerMessage | PasswordAnswer) => self.postMessage(message);
-const handshakes = new WorkerHandshakes(post);
 let worker: ProxyWorker;
 /** Ends the worker's pending check of a password. */
 let onChecked: (isRight: boolean | undefined) => void;
@@ -23,7 +21,6 @@ const verify: Verify = (password, hash) =>
   });
 
 self.addEventListener("message", ({ data }: MessageEvent<Received>) => {
-  if (data.type === "handshakeStep") return handshakes.receive(data);
   if (data.type === "passwordChecked") return onChecked(data.isRight);
   if (data.type === "password") {
     const answer = (isRight: boolean) => post({ type: "passwordChecked", isRight });
@@ -36,5 +33,5 @@ self.addEventListener("message", ({ data }: MessageEvent<Received>) => {
 function execute(call: WorkerCall): unknown {
   if (call.type !== "start") return Reflect.apply(worker[call.type], worker, call.args);
   post({ type: "thread", directory: ownThread() });
-  worker = new ProxyWorker(...call.args, { post, beginHandshake: handshakes.begin, verify });
+  worker = new ProxyWorker(...call.args, { post, verify });
 }

@@ -1,4 +1,3 @@
-import { testProver } from "../../../agent/proxy/hop/test_prover.ts";
 import { type HopSettings, openProxy, type Upstream } from "../../../agent/proxy/mod.ts";
 
 /** Options of one node's process. */
@@ -8,7 +7,7 @@ export interface HopProcessOptions {
   /** Upstream of the workload on this node. */
   upstream: Upstream;
   workers: number;
-  identity: HopSettings & { node: string };
+  identity: HopSettings;
   tls?: { certFile: string; keyFile: string };
 }
 
@@ -17,7 +16,7 @@ export interface HopProcessOptions {
 const { port, upstream, workers, identity, tls } = JSON.parse(Deno.args[0]) as HopProcessOptions;
 const log = { debug() {}, info() {}, warn: console.error, error: console.error };
 const proxy = await openProxy({ bindHosts: identity.bindHosts, workers, log, tls, onStale: console.error });
-await proxy.setHop({ ...identity, prover: testProver(identity.node) });
+await proxy.setHop(identity);
 const failures = await proxy.apply([{ id: "app", aliases: [], hostPort: port, upstream }]);
 if (failures.length > 0) throw new Error(`Cannot open port "${port}": ${failures[0].reason}`);
 const stopped = Promise.withResolvers<void>();

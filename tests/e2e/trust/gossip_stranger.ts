@@ -4,7 +4,9 @@ import { IDENTITY_FILE, readIdentity } from "../../../agent/trust/beacon/identit
 import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
 import { USER_EVENT_LIMIT } from "../../../agent/cluster/state/serf_member.ts";
 import { ClusterSecrets } from "../../../agent/cluster/members/cluster_secrets.ts";
-import { callWith, hopsWith } from "../../cluster/intruder.ts";
+import { forwardingKey } from "../../../agent/cluster/state/hop_port.ts";
+import { makeNodeCertificate } from "../../../agent/proxy/hop/test_node.ts";
+import { callWith, credentialsOf, hopsWith } from "../../cluster/intruder.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../../agent/rpc/cluster_messages.ts";
 import { createSerf } from "../../../gossip/mod.ts";
 import {
@@ -23,7 +25,7 @@ export interface Plan {
   /** Own IP address. */
   host: string;
   /** The node that it attacks, and one with `--allow-original-nodes`. */
-  target: ListedMember;
+  target: ListedMember & { dataDir: string };
   open: ListedMember;
   image: string;
   /** Id of a workload on the target. */
@@ -88,6 +90,12 @@ const { id } = unwrap(await spawn(plan.open), VmSpawnResponseSchema)!;
 await until("gossip shows the workload", () => heard.includes(id) && heard.includes("PASSWORD="));
 const identity = (await readIdentity(`${plan.memberDir}/${IDENTITY_FILE}`))!;
 const { all: [secret] } = await ClusterSecrets.open(plan.memberDir);
+const member = await credentialsOf({ dataDir: plan.memberDir, identity });
+const own = {
+  node: crypto.randomUUID(),
+  certificate: await makeNodeCertificate(),
+  keys: [forwardingKey(key)],
+};
 const [host, port] = plan.target.address.split(":");
 const target = { ...plan.target, address: { host, port: Number(port) } };
 console.log(JSON.stringify({
@@ -96,13 +104,13 @@ console.log(JSON.stringify({
   whereAllowed: {
     stops: await stops(plan.open, id),
     calls: await callWith([secret], target, identity),
-    hops: await hopsWith(secret, target, { identity }),
+    hops: await hopsWith(member, target),
   },
   starts: (await spawn(plan.target)).event === ClusterEvent.SPAWN,
   stops: await stops(plan.target, plan.workload),
   calls: await callWith([key], target),
-  hops: await hopsWith(key, target),
-  memberPassesForAnother: await hopsWith(secret, target, { identity, claimed: plan.otherId }),
+  hops: await hopsWith(own, target),
+  memberPassesForAnother: await hopsWith({ ...member, node: plan.otherId }, target),
 }));
 await serf.leave();
 Deno.exit(0);

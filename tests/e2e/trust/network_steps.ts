@@ -18,7 +18,7 @@ export const steps: Steps = async (test, trust) => {
     const plan: Plan = {
       key: /^(\S+) \(primary\)/m.exec(await n1.ok("gossip", "keys", "show"))![1],
       host: address,
-      target: (await memberOf(n1, "n2"))!,
+      target: { ...(await memberOf(n1, "n2"))!, dataDir: n2.dataDir },
       open: (await memberOf(n1, "n3"))!,
       image: IMAGE,
       workload: neighbor,

@@ -37,6 +37,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "moved-away",
     "offsite/progress",
     "offsite/recovery",
+    "proxy",
     "public-networks",
     "read-folder",
     "sent-folder",
