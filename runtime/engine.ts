@@ -271,6 +271,8 @@ export interface ContainerInfo {
   logLimits?: LogLimits;
   /** Mount paths of the anonymous volumes that were created for the image's `VOLUME` declarations. Set only by `create`. */
   volumes?: readonly string[];
+  /** Lowest TCP port in the image's `EXPOSE` declarations. Set only by `create`. */
+  exposedPort?: number;
   /** Set by `restart` if the writable layer was missing and was replaced by an empty one. */
   isDiskNew?: true;
 }

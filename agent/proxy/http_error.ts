@@ -1,4 +1,4 @@
-import type { Header } from "./rules/header_rules.ts";
+import type { Header } from "./rules/path_rule.ts";
 
 /** Reason phrases of the proxy's own responses (RFC 9110 §15). Loading them from `node:http` would delay the start of workers. */
 export const REASON_PHRASES = {

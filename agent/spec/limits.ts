@@ -34,8 +34,14 @@ export const MAX_LABEL_VALUE_LENGTH = 256;
 export const MAX_DOMAINS = 10;
 /** Maximum number of routes of a service. */
 export const MAX_ROUTES = 64;
-/** Maximum number of users of a route, of its allowed networks, and of its prefixes to strip. */
+/** Maximum number of users of a route, of its allowed networks and origins, of its excluded paths, and of its prefixes to strip. */
 export const MAX_ROUTE_ENTRIES = 64;
+/** Maximum number of header fields that a route changes in requests, and in responses. */
+export const MAX_ROUTE_HEADERS = 32;
+/** Maximum size of their names and values together, of a route's settings of CORS, and of its cookie. */
+export const MAX_ROUTE_HEADER_BYTES = 8_192;
+/** Maximum number of patterns for the origins that a route allows. */
+export const MAX_ORIGIN_PATTERNS = 8;
 /** Maximum number of redirects of a route. */
 export const MAX_ROUTE_REDIRECTS = 8;
 /** Maximum length of a route's path, and of the pattern and the location of a redirect. */

@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import {
   type HealthCheck,
+  type HttpHeader,
   type HttpRouting,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
@@ -12,7 +13,7 @@ import { reservedMemoryMib, usesFreeMemory } from "./resources.ts";
 /** Placeholder for secret values in output. */
 export const REDACTED = "***";
 
-/** Returns a request with the default limits that apply to it. Redacts arguments, commands, hashes and the values of environment variables. */
+/** Returns a request with the default limits that apply to it. Redacts arguments, commands, hashes and the values of headers and environment variables. */
 export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
   return create(VmSpawnRequestSchema, {
     ...request,
@@ -45,9 +46,15 @@ export function redactSpec(
 }
 
 function redactRouting(routing: HttpRouting): HttpRouting {
+  const redact = (header: HttpHeader) => ({ ...header, value: header.value && REDACTED });
   return {
     ...routing,
-    routes: routing.routes.map((route) => ({ ...route, users: route.users.map(() => REDACTED) })),
+    routes: routing.routes.map((route) => ({
+      ...route,
+      users: route.users.map(() => REDACTED),
+      requestHeaders: route.requestHeaders.map(redact),
+      responseHeaders: route.responseHeaders.map(redact),
+    })),
   };
 }
 

@@ -1,4 +1,7 @@
 import type {
+  HttpCookie,
+  HttpCors,
+  HttpHeader,
   HttpRedirect,
   HttpRoute,
   VmSpawnRequest,
@@ -8,11 +11,29 @@ import { excerpt } from "../../runtime/lib/text.ts";
 import { latin1 } from "../proxy/http1/bytes.ts";
 import { HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/limits.ts";
 import { parseNetwork } from "../proxy/routing/forwarded.ts";
+import { isEditable } from "../proxy/rules/header_rules.ts";
 import { checkUser } from "../proxy/rules/password_hash.ts";
 import { lenientReadings, normalPath } from "../proxy/rules/path.ts";
-import { claimOf, type PathRule, type Redirect, stripPrefix } from "../proxy/rules/path_rule.ts";
+import {
+  claimOf,
+  type Cors,
+  type HeaderRule,
+  type PathRule,
+  type Paths,
+  type Redirect,
+  type StickyCookie,
+  stripPrefix,
+} from "../proxy/rules/path_rule.ts";
 import { parseDomain } from "./domain.ts";
-import { MAX_ROUTE_ENTRIES, MAX_ROUTE_REDIRECTS, MAX_ROUTE_TEXT_LENGTH, MAX_ROUTES } from "./limits.ts";
+import {
+  MAX_ORIGIN_PATTERNS,
+  MAX_ROUTE_ENTRIES,
+  MAX_ROUTE_HEADER_BYTES,
+  MAX_ROUTE_HEADERS,
+  MAX_ROUTE_REDIRECTS,
+  MAX_ROUTE_TEXT_LENGTH,
+  MAX_ROUTES,
+} from "./limits.ts";
 
 /** Returns the ports of a request that the HTTP proxy serves: the container's port by the host's. */
 export function httpPortsOf(
@@ -50,22 +71,29 @@ export function parseRouting(
 
 /** Validates a route, and returns it with its domain and paths in their normal forms. Throws an Error with the reason. */
 export function parseRoute(route: HttpRoute): PathRule {
-  const { isRefused, removesAuthorization, users, allow } = route, match = route.match || "segments";
-  if (match !== "segments" && match !== "prefix" && match !== "exact") {
-    throw new Error(`the match "${excerpt(match, 64)}" is not segments, prefix or exact`);
-  }
+  const { isRefused, removesAuthorization, users, allow } = route;
   limited(users, MAX_ROUTE_ENTRIES, "users").forEach(checkUser);
   limited(allow, MAX_ROUTE_ENTRIES, "allowed networks").forEach((text) => parseNetwork(excerpt(text, 64)));
-  const path = parsePath(route.path || "/");
+  const excluded = limited(route.excluded, MAX_ROUTE_ENTRIES, "excluded paths").map(parsePaths);
   const rule: PathRule = {
     domain: route.domain && parseRouteDomain(route.domain),
-    path: match === "segments" ? path.replace(/(?<=.)\/$/, "") : path,
-    ...{ match, allow, users, isRefused, removesAuthorization },
+    ...parsePaths(route),
+    ...excluded.length > 0 && { excluded },
+    ...parseRouteHeaders(route),
+    ...{ allow, users, isRefused, removesAuthorization },
     redirects: limited(route.redirects, MAX_ROUTE_REDIRECTS, "redirects").map(parseRedirect),
     stripPrefixes: limited(route.stripPrefixes, MAX_ROUTE_ENTRIES, "prefixes to strip").map(parsePath),
   };
   parsePath(stripPrefix(rule, rule.path).rest);
   return rule;
+}
+
+function parsePaths(given: { path: string; match: string }): Paths {
+  const path = parsePath(given.path || "/"), match = given.match || "segments";
+  if (match !== "segments" && match !== "prefix" && match !== "exact") {
+    throw new Error(`the match "${excerpt(match, 64)}" is not segments, prefix or exact`);
+  }
+  return { path: match === "segments" ? path.replace(/(?<=.)\/$/, "") : path, match };
 }
 
 function parseRouteDomain(text: string): string {
@@ -107,6 +135,63 @@ function parseRedirect({ pattern, location, isPermanent }: HttpRedirect): Redire
     );
   }
   return { pattern, location, isPermanent };
+}
+
+/**
+ * Validates what a route writes into messages. Returns only the parts that it has. Throws an Error with the reason, which never contains a
+ * value, because that may be a secret.
+ */
+function parseRouteHeaders(
+  { requestHeaders, responseHeaders, cors, stickyCookie }: HttpRoute,
+): Pick<PathRule, "requestHeaders" | "responseHeaders" | "cors" | "stickyCookie"> {
+  if (requestHeaders.some(({ needsHttps }) => needsHttps)) {
+    throw new Error("only a header of responses can depend on HTTPS");
+  }
+  return {
+    ...requestHeaders.length > 0 && { requestHeaders: parseHeaders(requestHeaders) },
+    ...responseHeaders.length > 0 && { responseHeaders: parseHeaders(responseHeaders) },
+    ...cors && { cors: parseCors(cors) },
+    ...stickyCookie && { stickyCookie: parseCookie(stickyCookie) },
+  };
+}
+
+/** Reports whether a route can have this text in the value of a field. */
+export function isHeaderValue(text: string): boolean {
+  return /^[ -~]*$/.test(text);
+}
+
+function parseHeaders(headers: readonly HttpHeader[]): HeaderRule[] {
+  limited(headers, MAX_ROUTE_HEADERS, "headers");
+  checkTexts(headers.map(({ name, value }) => name + value), "headers");
+  return headers.map(({ name, value, needsHttps }) => {
+    if (!isEditable(name)) throw new Error(`a route cannot change the header "${excerpt(name, 64)}"`);
+    return { name, value: value.trim(), needsHttps };
+  });
+}
+
+function parseCors({ $typeName: _, $unknown: __, ...cors }: HttpCors): Cors {
+  const { origins, originPatterns, allowedMethods, allowedHeaders, exposedHeaders } = cors;
+  limited(origins, MAX_ROUTE_ENTRIES, "origins");
+  limited(originPatterns, MAX_ORIGIN_PATTERNS, "patterns of origins");
+  checkTexts(
+    [...origins, ...originPatterns, allowedMethods, allowedHeaders, exposedHeaders],
+    "settings of CORS",
+  );
+  return cors;
+}
+
+function parseCookie({ name, attributes }: HttpCookie): StickyCookie {
+  checkTexts([name, attributes], "settings of the cookie");
+  if (/[ ;=,"]/.test(name)) throw new Error(`"${excerpt(name, 64)}" is not the name of a cookie`);
+  return { name, attributes };
+}
+
+function checkTexts(texts: readonly string[], what: string): void {
+  const whole = texts.join("");
+  if (whole.length > MAX_ROUTE_HEADER_BYTES) {
+    throw new Error(`the ${what} have more than ${MAX_ROUTE_HEADER_BYTES} bytes`);
+  }
+  if (!isHeaderValue(whole)) throw new Error(`the ${what} must be printable ASCII`);
 }
 
 function limited<T>(items: readonly T[], max: number, what: string): readonly T[] {

@@ -52,6 +52,22 @@ Deno.test("a workload rejected by a policy is not created", async () => {
   assert.equal(manager.usage.workloads, 0);
 });
 
+Deno.test("a replica gets the port of its image, unless a policy forbids that", async () => {
+  const { manager, engine } = await setUp({ permissions: { allowed_container_ports: [80, 3000] } });
+  await using _manager = manager;
+  const spawn = (slot: number, exposed: number) => {
+    engine.exposedPorts.set("web", exposed);
+    const replica = { application: "shop", service: "web", slot, slotId: `${slot}`.repeat(12) };
+    return manager.spawn(request({ imageRef: "web", replica, ports: { 80: 80 }, imagePortBelow: 5000 }));
+  };
+  await spawn(1, 3000);
+  await spawn(2, 6000);
+  assert.deepEqual(manager.list().map(({ spec }) => spec.ports[0].containerPort), [3000, 80]);
+  await assert.rejects(spawn(3, 22), { code: "denied", message: /container port 22/ });
+  await settle();
+  assert.equal((await engine.list()).length, 2);
+});
+
 Deno.test("an image without the required signature is not started", async () => {
   const keys = { release: newSigner().pem };
   const { manager, engine, store } = await setUp({ permissions: { required_signatures: { "web": keys } } });

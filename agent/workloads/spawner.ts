@@ -21,6 +21,7 @@ import { withTtlBegun } from "../spec/ttl.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
+import { useImagePort } from "./image_port.ts";
 import { encodeLabels, encodeState, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
@@ -216,6 +217,7 @@ async function createAndRoute(
   const container = await createContainer(context, workload, { ...options, secrets, signal });
   if (isVm(spec)) workload.bootedFromMs = Math.max(beganMs, container.createdAtMs);
   try {
+    await useImagePort(context, workload, container);
     signal.throwIfAborted();
     if (record.takenFrom === undefined) await complete(context, workload, container);
     else {
@@ -283,7 +285,7 @@ async function complete(
   rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
-    // The request of a replica is stored again, because SlotVolumes can have added mounts to it.
+    // The request of a replica is stored again, because SlotVolumes can have added mounts to it, and its image a port.
     engine.setLabels(workload.id, {
       ...workload.spec.replica ? encodeLabels(record) : encodeState(record),
       ...expiryLabels(workload.record.request.expiresAtMs),

@@ -112,6 +112,7 @@ export interface ImageConfig {
   readonly StopSignal?: string;
   /** Volumes that the image declares, keyed by mount path. */
   readonly Volumes?: Readonly<Record<string, unknown>> | null;
+  readonly ExposedPorts?: Readonly<Record<string, unknown>>;
   readonly Healthcheck?: ImageHealthcheck;
 }
 

@@ -368,7 +368,7 @@ export class Creation {
   #info(): ContainerInfo {
     const { io } = this.#context;
     const { id } = this.#spec;
-    const volumes = this.#ownMounts!.anonymous;
+    const volumes = this.#ownMounts!.anonymous, exposedPort = lowestTcpPort(this.#image.config.ExposedPorts);
     return {
       ...containerInfo({
         container: this.#container,
@@ -379,6 +379,13 @@ export class Creation {
       status: "running",
       pid: this.#pid,
       ...(volumes.length > 0 && { volumes }),
+      ...(exposedPort !== undefined && { exposedPort }),
     };
   }
+}
+
+/** The keys are such as `80`, `80/tcp` and `53/udp`. */
+function lowestTcpPort(exposed: object = {}): number | undefined {
+  return Object.keys(exposed).map((key) => Number(/^([1-9]\d*)(\/tcp)?$/i.exec(key)?.[1]))
+    .filter((port) => port <= 0xffff).sort((a, b) => a - b).at(0);
 }

@@ -76,6 +76,7 @@ export interface ImageConfig {
   readonly StopSignal?: string;
   /** Volumes that the image declares. The keys are their mount paths. */
   readonly Volumes?: Readonly<Record<string, unknown>>;
+  readonly ExposedPorts?: Readonly<Record<string, unknown>>;
   readonly Healthcheck?: ImageHealthcheck;
 }
 
@@ -201,6 +202,7 @@ function containerConfig(value: unknown, what: string): ImageConfig {
     WorkingDir: text(object.WorkingDir),
     StopSignal: text(object.StopSignal),
     Volumes: typeof object.Volumes === "object" ? { ...object.Volumes } : undefined,
+    ...typeof object.ExposedPorts === "object" && { ExposedPorts: { ...object.ExposedPorts } },
     Healthcheck: healthcheck(object, what),
   };
 }

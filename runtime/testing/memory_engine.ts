@@ -71,6 +71,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   readonly digests = new Map<string, string>();
   /** Health checks of images, by image reference. */
   readonly healthchecks = new Map<string, ImageHealthcheck>();
+  /** Lowest ports that images expose, by image reference. */
+  readonly exposedPorts = new Map<string, number>();
   /** Names of the keys that signed images, by image reference. */
   readonly signers = new Map<string, string>();
   /** Paths that images declare as volumes, by image reference. */
@@ -156,6 +158,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         memoryLimitBytes: spec.memoryBytes,
         tty: spec.tty,
         ...(spec.networkRules !== undefined && { networkRules: spec.networkRules }),
+        ...(this.exposedPorts.has(spec.image) && { exposedPort: this.exposedPorts.get(spec.image) }),
         ...(this.healthchecks.has(spec.image) && { healthcheck: this.healthchecks.get(spec.image) }),
         logPath: `/memory/${spec.id}.log`,
       };

@@ -1,7 +1,8 @@
 import { nodeModule } from "../../../runtime/deno/modules.ts";
 import type { Origin } from "../http1/rewrite.ts";
 import { HttpError } from "../http_error.ts";
-import { type Header, headerLines } from "../rules/header_rules.ts";
+import { headerLines } from "../rules/header_rules.ts";
+import type { Header } from "../rules/path_rule.ts";
 
 /**
  * ALPN protocol of connections between proxies (RFC 7301). Its version covers the handshake and the multiplexed session

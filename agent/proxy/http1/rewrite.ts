@@ -1,4 +1,5 @@
-import { editLines, type Header, replacing } from "../rules/header_rules.ts";
+import { editLines, replacing } from "../rules/header_rules.ts";
+import type { Header } from "../rules/path_rule.ts";
 import { COLON, latin1, putBytes, putText } from "./bytes.ts";
 import { Field, type RequestHead, type ResponseHead, type Trailers } from "./head.ts";
 

@@ -1,6 +1,5 @@
 import type { RE2JS } from "re2js";
-import type { Header } from "./header_rules.ts";
-import type { Cors } from "./path_rule.ts";
+import type { Cors, Header } from "./path_rule.ts";
 
 /** Maximum length of an origin to which patterns are applied. Scheme, host name and port fit into it. */
 const MAX_ORIGIN_LENGTH = 300;

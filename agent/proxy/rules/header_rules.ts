@@ -1,12 +1,6 @@
 import { latin1Bytes } from "../http1/bytes.ts";
 import { classify, Field } from "../http1/fields.ts";
-import type { HeaderRule, PathRule } from "./path_rule.ts";
-
-/** A header field. Its value has one character per byte. */
-export interface Header {
-  name: string;
-  value: string;
-}
+import type { Header, HeaderRule, PathRule } from "./path_rule.ts";
 
 /** Changes of a message's header fields. */
 export interface HeaderEdits {

@@ -22,7 +22,8 @@ export interface PathRule {
   stripPrefixes: readonly string[];
   /** Whether the service does not get the Authorization field. */
   removesAuthorization: boolean;
-  requestHeaders?: readonly Omit<HeaderRule, "needsHttps">[];
+  /** Each replaces the fields with its name. An empty value only removes them. */
+  requestHeaders?: readonly Header[];
   /** They apply to the service's responses and to redirects. */
   responseHeaders?: readonly HeaderRule[];
   /** Replaces the default cookie of a sticky service. The first one in its rules counts for all. */
@@ -32,10 +33,14 @@ export interface PathRule {
 /** A path, alone or with those that begin with it. */
 export type Paths = Pick<PathRule, "path" | "match">;
 
-/** Replaces the header fields with a name. An empty value only removes them. */
-export interface HeaderRule {
+/** A header field. Its value has one character per byte. */
+export interface Header {
   name: string;
   value: string;
+}
+
+/** Replaces the header fields with a name. An empty value only removes them. */
+export interface HeaderRule extends Header {
   /** Whether it applies only if the client uses HTTPS. */
   needsHttps: boolean;
 }

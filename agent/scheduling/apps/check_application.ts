@@ -202,8 +202,9 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
     throw new Error("its template has a name, a request id or a replica");
   }
   checkNoTtl(template);
-  for (const { pattern } of specOf(service).rules?.flatMap(({ redirects }) => redirects) ?? []) {
-    checkPattern(pattern);
+  for (const { redirects, cors } of specOf(service).rules ?? []) {
+    for (const { pattern } of redirects) checkPattern(pattern, "a redirect");
+    for (const pattern of cors?.originPatterns ?? []) checkPattern(pattern, "an origin");
   }
   for (const { service: name, condition, optional } of dependsOn) {
     if (!CONDITIONS.includes(condition)) {
@@ -215,11 +216,11 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
   }
 }
 
-function checkPattern(pattern: string): void {
+function checkPattern(pattern: string, what: string): void {
   try {
     compileRegExp(pattern);
   } catch (cause) {
-    throw new Error(`the pattern of a redirect is invalid: ${reasonOf(cause)}`, { cause });
+    throw new Error(`the pattern of ${what} is invalid: ${reasonOf(cause)}`, { cause });
   }
 }
 

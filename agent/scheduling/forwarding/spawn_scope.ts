@@ -20,6 +20,7 @@ export const SPAWN_FIELDS: FieldRules = [
     imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
     domains: (request, scope) => scope.requireDomains(request),
     routing: "nested",
+    imagePortBelow: "free",
     ports({ ports }, scope) {
       for (const port of Object.keys(ports)) scope.requirePort(Number(port), { isShared: true });
     },
@@ -68,10 +69,18 @@ export const SPAWN_FIELDS: FieldRules = [
   rules(api.HttpRoutingSchema, { port: "free", routes: "nested" }),
   rules(api.HttpRouteSchema, {
     domain: ({ domain }, scope) => scope.requireDomains({ domains: domain === "" ? [] : [domain] }),
-    redirects: "nested",
+    ...all("nested", "redirects excluded requestHeaders responseHeaders cors stickyCookie"),
     ...all("free", "path match allow users isRefused stripPrefixes removesAuthorization"),
   }),
   rules(api.HttpRedirectSchema, all("free", "pattern location isPermanent")),
+  rules(api.HttpPathsSchema, all("free", "path match")),
+  // These change only the messages of its own service. `parseRouteHeaders` keeps everybody from the proxy's fields.
+  rules(api.HttpHeaderSchema, all("free", "name value needsHttps")),
+  rules(api.HttpCookieSchema, all("free", "name attributes")),
+  rules(api.HttpCorsSchema, {
+    ...all("free", "origins originPatterns allowsCredentials allowedMethods allowedHeaders"),
+    ...all("free", "exposedHeaders maxAgeSeconds addsVary"),
+  }),
   rules(api.MountSchema, {
     source({ type, source }, scope) {
       if (type === "volume") scope.requireResource("volume", source);

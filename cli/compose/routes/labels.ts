@@ -19,13 +19,17 @@ export interface LabelRoute {
   mayMatch?: (domain: string) => boolean;
   /** Port of the service; absent if the labels name none. */
   port?: number;
+  /** Whether the labels ask for sticky sessions. */
+  isSticky?: boolean;
+  /** Names of the labels of middlewares and services that have an effect if it is served. */
+  usedLabels?: readonly string[];
   /** Why the rule would serve other clients or requests than the labels do; absent if it would serve the same. */
   obstacle?: string;
   /** `protection` if the proxy may turn clients away, `condition` if it leaves some of them to other routes. */
   restriction?: "protection" | "condition";
   /** Among the routes that match a request, the proxy takes the one with the highest priority. */
   priority: number;
-  /** Whether the labels state the priority. */
+  /** Whether the labels state the priority, or rely on it by excluding paths. */
   hasPriority?: boolean;
   /** Whether it takes requests by HTTPS; absent if that depends on the proxy's configuration files. */
   isTls?: boolean;
@@ -45,9 +49,10 @@ export function restricts(
   return restriction !== undefined && [target, ...sharers].includes(service);
 }
 
-/** Reports whether a label of Traefik or Caddy can contain hashes of passwords. */
+/** Reports whether a label of Traefik or Caddy can contain hashes of passwords, or tokens. */
 export function hasCredentials(name: string): boolean {
-  return /^(traefik|caddy)[._].*(basic_?auth|digestauth|auth\.(basic|digest))/i.test(name);
+  return /^(traefik|caddy)[._].*(basic_?auth|digestauth|custom(request|response)headers|auth\.(basic|digest))/i
+    .test(name);
 }
 
 export function labelsOf(section: Value): Labels {
@@ -67,6 +72,29 @@ export function optionsBelow(labels: Labels, prefix: string): Map<string, string
     options.set(key, options.has(key) ? `${options.get(key)},${text(value)}` : text(value));
   }
   return options;
+}
+
+/** The options of a middleware or service, by their names below `prefix`. Remembers which are used, so that the others can be named. */
+export class Options {
+  /** Full names of the labels. */
+  readonly used: string[] = [];
+
+  constructor(private readonly prefix: string, private readonly values: ReadonlyMap<string, string>) {}
+
+  get names(): string[] {
+    return [...this.values.keys()];
+  }
+
+  /** Returns an option; empty if absent. */
+  peek(name: string): string {
+    return this.values.get(name) ?? "";
+  }
+
+  /** Like {@linkcode peek}, for an option that then has its effect. */
+  use(name: string): string {
+    this.used.push(this.prefix + name);
+    return this.peek(name);
+  }
 }
 
 export function portOf(digits: string): number | undefined {

@@ -1,4 +1,12 @@
-import { claimOf, compareRules, isProtected, openRule } from "../../../agent/proxy/rules/path_rule.ts";
+import { isDeepStrictEqual } from "node:util";
+import {
+  claimOf,
+  compareRules,
+  isProtected,
+  openRule,
+  type PathRule,
+  type Paths,
+} from "../../../agent/proxy/rules/path_rule.ts";
 import { coversDomain } from "../../../agent/spec/domain.ts";
 import { invalid } from "../value.ts";
 import { type LabelRoute, restricts } from "./labels.ts";
@@ -18,7 +26,8 @@ export interface Settled {
  */
 export function settleRoutes(given: readonly LabelRoute[]): Settled {
   const routes = given.filter((route) => !isDispensable(route, given));
-  const rivals = routes.flatMap((route) => onEachHost(route, routes));
+  const placed = routes.flatMap((route) => onEachHost(route, routes));
+  const heirs = placed.flatMap((route) => heirsOf(route, placed)), rivals = [...placed, ...heirs];
   const winners = [...Map.groupBy(rivals, ({ rule }) => claimOf(rule)).values()].map(winnerOf);
   const stronger = [...winners, ...rivals.filter(isGuarded)];
   const reached = winners.filter((route) => !stronger.some((other) => shadows(other, route)));
@@ -28,14 +37,41 @@ export function settleRoutes(given: readonly LabelRoute[]): Settled {
   );
   const refused = routes.filter((route) => !open.includes(route)).flatMap((route) => {
     if (route.obstacle !== undefined) return route;
+    if (heirs.some((heir) => open.includes(heir) && heir.label === route.label)) return [];
     const winner = open.find(({ rule }) => claimOf(rule) === claimOf(route.rule));
     // Many files have one router for HTTP, and the same for HTTPS.
-    if (winner?.target === route.target && JSON.stringify(winner?.rule) === JSON.stringify(route.rule)) {
-      return [];
-    }
+    if (winner && winner.target === route.target && doesAllOf(winner.rule, route.rule)) return [];
     return { ...route, obstacle: "another route for the same host takes precedence" };
   });
   return { served: [...open, ...barriers], refused };
+}
+
+/** Reports whether a rule equals another, except for optional parts that only it has. */
+function doesAllOf(rule: PathRule, other: PathRule): boolean {
+  return isDeepStrictEqual(rule, { ...rule, ...other });
+}
+
+/**
+ * Returns copies of other routes for the paths that a route excludes, because they may lose their own path to it. An open route for plain
+ * HTTP does not get what one for HTTPS excludes.
+ */
+function heirsOf(route: LabelRoute, all: readonly LabelRoute[]): LabelRoute[] {
+  const { domain, excluded = [] } = route.rule;
+  const others = all.filter((other) =>
+    other.rule.domain === domain && (isGuarded(other) || tlsRank(other) >= tlsRank(route))
+  );
+  return excluded.flatMap((paths) => {
+    const owners = all.filter(({ rule }) => claimOf(rule) === claimOf({ domain, ...paths }));
+    return others.filter((other) =>
+      reaches(other.rule, paths) && (owners.length === 0 || owners.some((owner) => shadows(other, owner)))
+    )
+      .map((other) => ({ ...other, hasPriority: true, rule: { ...other.rule, ...paths } }));
+  });
+}
+
+/** Reports whether some paths are below that of a rule, which does not exclude all of them. */
+function reaches(rule: PathRule, paths: Paths): boolean {
+  return covers(rule, paths) && !rule.excluded?.some((each) => covers(each, paths));
 }
 
 /** Reports whether a route only redirects to HTTPS, where another one serves or refuses the requests. */
@@ -83,7 +119,7 @@ function isOnOtherPort(guard: LabelRoute, routes: readonly LabelRoute[]): boolea
 
 /** Reports whether a route leaves none of its domain's requests to a protected one for several hosts, such as a fallback with error pages. */
 function takesAllRequests(route: LabelRoute, guard: LabelRoute): boolean {
-  if (route.obstacle !== undefined || !covers(route.rule, guard.rule)) return false;
+  if (route.obstacle !== undefined || route.rule.excluded || !covers(route.rule, guard.rule)) return false;
   return !overrides(guard, route) ||
     (!guard.isTls && !isProtected(guard.rule) && guard.priority < route.priority);
 }
@@ -118,7 +154,7 @@ function winnerOf(rivals: readonly LabelRoute[]): LabelRoute {
 
 /** Reports whether `route` gets no requests, because `other` has a shorter path but a higher priority. */
 function shadows(other: LabelRoute, route: LabelRoute): boolean {
-  if (other.rule.domain !== route.rule.domain || !covers(other.rule, route.rule)) return false;
+  if (other.rule.domain !== route.rule.domain || !reaches(other.rule, route.rule)) return false;
   if (claimOf(other.rule) === claimOf(route.rule) || route.obstacle !== undefined) return false;
   if (isGuarded(other)) return overrides(other, route);
   return other.priority > route.priority && other.obstacle === undefined && !isGuarded(route) &&

@@ -12,6 +12,14 @@ import { useRoutes } from "./service_routes.ts";
 import { traefikRoutes } from "./traefik_routers.ts";
 
 const DEFAULT_PORT = 80;
+/** A number above all ports. */
+const ANY_PORT = 0x1_0000;
+/** Labels that make routes. If these are not served, another note says so. */
+const ROUTE_LABEL =
+  /^(traefik\.(enable|http\.routers\.[^.]+\.(rule|rulesyntax|entrypoints|middlewares|service|priority|tls))|caddy(_\d+)?(\.reverse_proxy)?)$/;
+/** Labels whose work the cluster does by its own settings. */
+const NEEDLESS_LABEL =
+  /^traefik\.((docker|swarm)\.network$|http\.routers\.[^.]+\.tls\.(certresolver|domains))/;
 const WAY_OUT = "x-hypercore: {routes: […]} replaces the labels of a service";
 
 /**
@@ -42,12 +50,29 @@ export function readProxyLabels(
     const isRestricted = own.some((route) => restricts(route, read));
     const routes = served.filter(({ target }) => target === read);
     if (routes.length > 0 && obstacleOf(read, owner) === undefined) {
-      serve(read, routes, { isRestricted, notes });
+      serve(read, routes, { isRestricted, hasNamedPort: namedPort(read, own) !== undefined, notes });
     } else if (isRestricted) closeUrl(read, notes);
-    const [first] = labelsOf(read.section).values();
-    if (first) {
-      notes.detail(first, "only HTTP routes and their protections are taken from Traefik and Caddy labels");
-    }
+  }
+  const isRefused = (route: LabelRoute) => refused.some(({ rule }) => rule === route.rule);
+  const used = new Set(own.filter((route) => !isRefused(route)).flatMap(({ usedLabels = [] }) => usedLabels));
+  noteUnusedLabels([...services.map(({ section }) => section), ...proxies], { used, notes });
+}
+
+/** Names the labels of these services that have no effect. The needless ones come last, because a long list is cut. */
+function noteUnusedLabels(
+  sections: readonly Value[],
+  { used, notes }: { used: ReadonlySet<string>; notes: Notes },
+): void {
+  const unused = sections.flatMap((section) => [...labelsOf(section)])
+    .map(([name, label]) => ({ name: name.replace(/\[\d+\]$/, ""), label }))
+    .filter(({ name }) => !used.has(name) && !ROUTE_LABEL.test(name))
+    .sort((a, b) => Number(NEEDLESS_LABEL.test(a.name)) - Number(NEEDLESS_LABEL.test(b.name)));
+  for (const { name, label } of unused) {
+    notes.action(label, {
+      text: "this label has no effect",
+      subject: name,
+      sentence: (names) => `these labels have no effect: ${names}`,
+    });
   }
 }
 
@@ -74,8 +99,7 @@ function withObstacle(
 ): LabelRoute {
   const { target } = route;
   if (target === undefined) return route;
-  const usable = all.filter((each) => each.target === target && each.obstacle === undefined);
-  const port = usable.find((each) => each.port !== undefined)?.port ?? declaredPort(target);
+  const port = namedPort(target, all) ?? declaredPort(target);
   const mayOnlyRedirect = route.redirectsToHttps && route.isTls === undefined && !route.restriction &&
     all.some((other) => other.isTls && restricts(other, target));
   const obstacle = obstacleOf(target, owner) ?? route.obstacle ??
@@ -96,7 +120,7 @@ function obstacleOf({ section }: ReadService, owner: ReadService | undefined): s
 function serve(
   read: ReadService,
   routes: readonly LabelRoute[],
-  { isRestricted, notes }: { isRestricted: boolean; notes: Notes },
+  { isRestricted, hasNamedPort, notes }: { isRestricted: boolean; hasNamedPort: boolean; notes: Notes },
 ): void {
   const template = read.service.template!, [{ port, label }] = routes, rules = routes.map(({ rule }) => rule);
   if (rules.length > MAX_ROUTES) throw invalid(label, `the service has more than ${MAX_ROUTES} routes`);
@@ -105,9 +129,12 @@ function serve(
     template.domains = rules.map(({ domain }) => domain);
     for (const hostPort of URL_PORTS) template.ports[hostPort] = port ?? DEFAULT_PORT;
   } else useRoutes(template, { rules, port: port ?? DEFAULT_PORT });
-  const target = `port ${port ?? `${DEFAULT_PORT} (name another in expose)`}`;
+  if (!hasNamedPort) template.imagePortBelow = port ?? ANY_PORT;
+  if (routes.some(({ isSticky }) => isSticky)) read.service.sticky = true;
+  const ofImage = hasNamedPort ? "" : ` (or ${port ? "a lower one" : "the lowest"} that the image exposes)`;
+  const target = `port ${port ?? DEFAULT_PORT}${ofImage}`;
   for (const [label, group] of Map.groupBy(routes, (route) => route.label)) {
-    const places = group.map(({ rule }) => claimOf(rule)).join(", ");
+    const places = group.map(({ rule }) => placeOf(rule)).join(", ");
     const [{ rule }] = group, text = describe(rule, { target, places });
     if (rule.isRefused) notes.detail(label, text);
     else {
@@ -118,6 +145,11 @@ function serve(
       });
     }
   }
+}
+
+function placeOf(rule: PathRule): string {
+  return claimOf(rule) +
+    (rule.excluded ? ` except ${rule.excluded.map(({ path }) => path).join(" and ")}` : "");
 }
 
 function describe(rule: PathRule, { target, places }: { target: string; places: string }): string {
@@ -147,7 +179,14 @@ function closeUrl({ service, section }: ReadService, notes: Notes): void {
   }
 }
 
-/** Returns the lowest TCP port in `expose` and `ports`, which Traefik uses by default. */
+/** Returns the port of a service that its labels name. */
+function namedPort(service: ReadService, routes: readonly LabelRoute[]): number | undefined {
+  return routes.find(({ target, obstacle, port }) =>
+    target === service && obstacle === undefined && port !== undefined
+  )?.port;
+}
+
+/** Returns the lowest TCP port in `expose` and `ports`. Traefik uses it by default, unless the image exposes a lower one. */
 function declaredPort({ section, service }: ReadService): number | undefined {
   const { ports, publish } = service.template!;
   const declared = [

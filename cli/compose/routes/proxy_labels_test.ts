@@ -51,7 +51,8 @@ Deno.test("host labels of Traefik and Caddy become domains", async () => {
 
 Deno.test("a host is not served if its proxy would do more than routes can", async () => {
   const cases: [labels: object, note: RegExp, other?: object][] = [
-    [{ ...HOST, "traefik.enable": false }, /only HTTP routes and their protections/],
+    [{ ...HOST, "traefik.enable": false, [PORT]: 80 }, /server.port: this label has no effect/],
+    [{ ...HOST, [PORT.replace("server.port", "sticky.cookie.name")]: "a b" }, /not the name of a cookie/],
     [{ ...HOST, [PORT]: 70_000 }, /70000 is not a port/],
     [{ [`${ROUTER}.rule`]: "Host(`a..b`)" }, /because of "a\.\.b"/],
     [{ [`${ROUTER}.rule`]: "PathPrefix(`/a`)" }, /it names no host/],
@@ -110,6 +111,76 @@ Deno.test("paths and middlewares become routes, wherever they are defined", asyn
   assert.doesNotMatch(notes + JSON.stringify(templates.map(({ labels }) => labels)), /\$2y\$|SHA/);
 });
 
+Deno.test("the image's port counts unless a label names one", async () => {
+  const below = async (web: object) => (await readServices({ web })).templates[0].imagePortBelow;
+  assert.equal(await below({ labels: HOST }), 65_536);
+  assert.equal(await below({ labels: HOST, expose: [3000] }), 3000);
+  assert.equal(await below({ labels: { ...HOST, [PORT]: 3000 } }), 0);
+  assert.equal(await below({ labels: CADDY }), 0);
+});
+
+Deno.test("headers and cookies are applied, and each label without effect is named", async () => {
+  const idle = {
+    ...middleware("gz", { compress: true }),
+    ...middleware("spare", { "headers.framedeny": true }),
+    ...middleware("a", { "headers.customrequestheaders.x-real-ip": "::1", "headers.sslhost": "b.test" }),
+    ...prefixed("traefik.http.services.web.loadbalancer", { "healthcheck.path": "/", passhostheader: false }),
+    "traefik.udp.routers.dns.entrypoints": "dns",
+    "traefik.docker.network": "edge",
+  };
+  const { templates: [{ routing, labels }], sticky, notes } = await readServices({
+    web: {
+      labels: {
+        ...idle,
+        ...router("plain", A, { entrypoints: "web" }),
+        ...router("web", A, { middlewares: "a,gz,b", tls: true }),
+        ...middleware("a", { "headers.customRequestHeaders.X-Key": "first", "headers.frameDeny": true }),
+        ...middleware("b", {
+          "headers.customRequestHeaders.X-Key": "sesame",
+          "headers.customFrameOptionsValue": "SAMEORIGIN",
+          "headers.accessControlAllowOriginList[0]": "*",
+        }),
+        "traefik.http.services.web.loadbalancer.sticky.cookie.secure": true,
+      },
+    },
+  });
+  const [{ requestHeaders, responseHeaders, cors, stickyCookie }] = routing!.routes;
+  assert.deepEqual([...requestHeaders, ...responseHeaders].map(({ value }) => value), ["sesame", "DENY"]);
+  assert.deepEqual([cors?.origins, sticky, stickyCookie?.attributes], [["*"], [true], "Path=/; Secure"]);
+  assert.deepEqual(notes.match(/traefik\.\S+(?=: this label has no effect)/g), Object.keys(idle));
+  assert.doesNotMatch(notes + JSON.stringify(labels), /sesame|not served/);
+});
+
+Deno.test("an excluded path goes to the router that gets it in Traefik, or to none", async () => {
+  const REST = `${A} && !PathPrefix("/admin")`, rest = "web a.test/ except /admin";
+  const cases: [web: object, other: object, routes: string[]][] = [
+    [router("x", REST), {}, [rest]],
+    [
+      { ...router("x", REST, { middlewares: "auth" }), ...router("y", A, { middlewares: "auth" }) },
+      router("z", ADMIN, { priority: 1 }),
+      [`${rest} users 2`, "web a.test/admin prefix users 2"],
+    ],
+    [router("x", `${A} && !(Path("/a") || PathPrefix("/b"))`), {}, ["web a.test/ except /a,/b"]],
+    [router("x", REST), router("y", ADMIN), [rest, "other a.test/admin prefix"]],
+    [router("x", REST), router("y", A), [rest, "other a.test/admin prefix"]],
+    [router("x", REST, { middlewares: "auth" }), router("y", A), [
+      `${rest} users 2`,
+      "other a.test/admin prefix",
+    ]],
+    [router("x", REST), router("y", ADMIN, { middlewares: "sso@file" }), [
+      rest,
+      "web a.test/admin prefix refused",
+    ]],
+    [{ ...router("x", REST, { tls: true }), ...router("y", A, { entrypoints: "web" }) }, {}, [rest]],
+  ];
+  for (const [web, other, expected] of cases) {
+    const { routes, ports, notes } = await read({ labels: { ...AUTH, ...web }, ports: ["80"] }, {
+      labels: other,
+    });
+    assert.deepEqual([routes, ports], [expected, {}], notes);
+  }
+});
+
 Deno.test("a protection that cannot be translated refuses its route, and the service's URL", async () => {
   const using = (options: Record<string, unknown>) => ({
     ...router("x", ADMIN, { middlewares: "m" }),
@@ -125,7 +196,7 @@ Deno.test("a protection that cannot be translated refuses its route, and the ser
     [using({ "basicauth.users": "ann:plain" }), /a user is NAME:HASH(?![^]*plain)/],
     [using({ "ipallowlist.sourcerange": "::1", "ipallowlist.ipstrategy.depth": 1 }), /depth is not/],
     [using({ "ipallowlist.sourcerange": "lan" }), /"lan" is not an IP network/],
-    [using({ "headers.customrequestheaders.X-User": "" }), /x-user is not supported/],
+    [using({ "headers.customrequestheaders.Host": "b" }), /host is not supported/],
     [using({ "chain.middlewares": "m" }), /too many middlewares/],
     [using({ "compress": true, "basicauth.users": ANN }), /in different ways/],
     [
@@ -141,7 +212,7 @@ Deno.test("a protection that cannot be translated refuses its route, and the ser
     [router("x", ADMIN, { middleware: "auth" }), /its option middleware/],
     [router("x", `${ADMIN} && ClientIP(\`10.0.0.0/8\`)`), /the condition ClientIP/],
     [router("x", `${ADMIN} && Header(\`a\`, \`b\`)`), /the condition Header/],
-    [router("x", `${ADMIN} && !Path(\`/admin/a\`)`), /the condition !/],
+    [router("x", `${ADMIN} && !Method(\`PUT\`)`), /the condition !/],
     [router("x", `${A} && Path(\`/admin{rest:.*}\`)`), /Path with a pattern/],
     [{ ...AUTH, ...router("x", "PathPrefix(`/admin`)", { middlewares: "auth" }) }, /it names no host/],
   ];
@@ -336,6 +407,13 @@ Deno.test("a service that labels restrict in any way gets no open name", async (
     }],
     [{ labels: router("x", "HostRegexp(`.+`) && ClientIP(`::1`)") }],
     [{ labels: router("x", "ClientIP(") }],
+    [{
+      labels: {
+        ...HOST,
+        ...router("x", "HostRegexp(`.+`)", { middlewares: "m" }),
+        ...middleware("m", { "headers.customrequestheaders.X-User": "" }),
+      },
+    }],
     [{ labels: { ...HOST, ...router("x", "Method(`PUT`)", { service: "noop@internal" }) } }],
     [{ labels: { "traefik.tcp.routers.x.middlewares": "lan" } }],
     [{ labels: HOST, label_file: "auth.labels" }],

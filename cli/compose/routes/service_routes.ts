@@ -10,7 +10,6 @@ import {
 } from "../../../agent/proxy/rules/path_rule.ts";
 import { parseRoute } from "../../../agent/spec/routing.ts";
 import {
-  HttpRedirectSchema,
   type HttpRoute,
   HttpRouteSchema,
   HttpRoutingSchema,
@@ -153,12 +152,18 @@ export function useRoutes(
   template.routing = create(HttpRoutingSchema, { port, routes: rules.map(messageOf) });
 }
 
-function messageOf({ path, match, allow, users, stripPrefixes, redirects, ...rest }: PathRule): HttpRoute {
+function messageOf({ cors, ...rule }: PathRule): HttpRoute {
   return create(HttpRouteSchema, {
-    ...rest,
-    ...{ path, match: match === "segments" ? "" : match, allow: [...allow], users: [...users] },
-    stripPrefixes: [...stripPrefixes],
-    redirects: redirects.map((redirect) => create(HttpRedirectSchema, redirect)),
+    ...rule,
+    match: rule.match === "segments" ? "" : rule.match,
+    excluded: rule.excluded?.slice(),
+    allow: [...rule.allow],
+    users: [...rule.users],
+    stripPrefixes: [...rule.stripPrefixes],
+    redirects: [...rule.redirects],
+    requestHeaders: rule.requestHeaders?.slice(),
+    responseHeaders: rule.responseHeaders?.slice(),
+    cors: cors && { ...cors, origins: [...cors.origins], originPatterns: [...cors.originPatterns] },
   });
 }
 

@@ -10,11 +10,12 @@ export async function readServices(given: Record<string, object>) {
   });
   const routes = application.services.flatMap(({ name, template }) =>
     (template!.routing?.routes ?? []).map((
-      { domain, path, match, allow, users, stripPrefixes, redirects, isRefused },
+      { domain, path, match, excluded, allow, users, stripPrefixes, redirects, isRefused },
     ) =>
       [
         `${name} ${domain}${path}`,
         match,
+        excluded.length > 0 && `except ${excluded.map(({ path }) => path)}`,
         allow.length > 0 && `allow ${allow}`,
         users.length > 0 && `users ${users.length}`,
         stripPrefixes.length > 0 && `strip ${stripPrefixes}`,
@@ -26,6 +27,7 @@ export async function readServices(given: Record<string, object>) {
   return {
     templates: application.services.map(({ template }) => template!),
     routes,
+    sticky: application.services.map(({ sticky }) => sticky),
     notes: noteTexts.join("\n"),
   };
 }

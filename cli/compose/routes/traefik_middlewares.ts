@@ -4,20 +4,20 @@ import {
   type HttpRoute,
   HttpRouteSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isTrue, type Labels, listOf, localName, optionsBelow } from "./labels.ts";
+import { isTrue, type Labels, listOf, localName, Options, optionsBelow } from "./labels.ts";
+import { translateHeaders } from "./traefik_headers.ts";
 
 /** The effect of a router's middlewares. */
 export interface Middlewares {
   /** Without domain and path. */
   route: HttpRoute;
   redirectsToHttps: boolean;
+  /** Names of the labels that have an effect. */
+  usedLabels: string[];
 }
 
-/** Options of a middleware, by their names below its kind. */
-type Options = ReadonlyMap<string, string>;
-
 interface Translation {
-  /** Options that are translated or make no difference; all if absent. */
+  /** Options that are translated or can be left out; all if absent. */
   known?: readonly string[];
   /** Throws an Error with the reason if the effect would be another. */
   apply(options: Options, result: Middlewares): void;
@@ -29,7 +29,7 @@ export const MAX_MIDDLEWARES = 64;
 const ALLOW_LIST: Translation = {
   known: ["sourcerange", "rejectstatuscode"],
   apply(options, { route }) {
-    route.allow = onlyList(options.get("sourcerange"), route.allow);
+    route.allow = onlyList(options.use("sourcerange"), route.allow);
   },
 };
 const DISPENSABLE: Translation = { apply() {} };
@@ -38,8 +38,8 @@ const TRANSLATIONS: Readonly<Record<string, Translation>> = {
   basicauth: {
     known: ["users", "realm", "removeheader"],
     apply(options, { route }) {
-      route.users = onlyList(options.get("users"), route.users);
-      route.removesAuthorization = isTrue(options.get("removeheader"));
+      route.users = onlyList(options.use("users"), route.users);
+      route.removesAuthorization = isTrue(options.use("removeheader"));
     },
   },
   ipallowlist: ALLOW_LIST,
@@ -47,35 +47,30 @@ const TRANSLATIONS: Readonly<Record<string, Translation>> = {
   stripprefix: {
     known: ["prefixes", "forceslash"],
     apply(options, { route }) {
-      route.stripPrefixes = onlyList(options.get("prefixes"), route.stripPrefixes);
+      route.stripPrefixes = onlyList(options.use("prefixes"), route.stripPrefixes);
     },
   },
   redirectregex: {
     known: ["regex", "replacement", "permanent"],
     apply(options, { route }) {
-      const pattern = options.get("regex"), location = options.get("replacement");
+      const pattern = options.use("regex"), location = options.use("replacement");
       if (!pattern || !location) throw new Error("it needs regex and replacement");
       if (route.stripPrefixes.length > 0) throw new Error("it follows stripprefix");
       route.redirects.push(
-        create(HttpRedirectSchema, { pattern, location, isPermanent: isTrue(options.get("permanent")) }),
+        create(HttpRedirectSchema, { pattern, location, isPermanent: isTrue(options.use("permanent")) }),
       );
     },
   },
   redirectscheme: {
     apply(options, result) {
-      if (options.get("scheme")?.toLowerCase() !== "https") throw new Error("its scheme is not https");
+      if (options.use("scheme").toLowerCase() !== "https") throw new Error("its scheme is not https");
       result.redirectsToHttps = true;
+      // The nodes redirect in this way.
+      if (isTrue(options.peek("permanent"))) options.use("permanent");
+      if (options.peek("port") === "443") options.use("port");
     },
   },
-  headers: {
-    apply(options) {
-      // An application may trust a field that the proxy removes from requests, or sets.
-      const option = [...options.keys()].find((name) =>
-        /^(allowedhosts|customrequestheaders\.(?!x-forwarded-))/.test(name)
-      );
-      if (option !== undefined) throw new Error(`${option} is not supported`);
-    },
-  },
+  headers: { apply: (options, { route }) => translateHeaders(options, route) },
   compress: DISPENSABLE,
   retry: DISPENSABLE,
 };
@@ -85,16 +80,17 @@ const TRANSLATIONS: Readonly<Record<string, Translation>> = {
  * Error that completes "because …" for a middleware that may restrict clients or change paths, and cannot be translated.
  */
 export function translateMiddlewares(names: readonly string[], definitions: readonly Labels[]): Middlewares {
-  const result = { route: create(HttpRouteSchema), redirectsToHttps: false };
+  const result: Middlewares = { route: create(HttpRouteSchema), redirectsToHttps: false, usedLabels: [] };
   const pending = [...names], seen = new Set<string>();
   for (let count = 0; pending.length > 0; count++) {
     const name = localName(pending.shift()!);
     try {
       if (count === MAX_MIDDLEWARES) throw new Error("there are too many middlewares");
       const { kind, options } = definitionOf(name, definitions);
-      if (kind === "chain") pending.unshift(...listOf(options.get("middlewares")));
+      if (kind === "chain") pending.unshift(...listOf(options.use("middlewares")));
       else if (!seen.has(name)) translate(kind, options, result);
       seen.add(name);
+      result.usedLabels.push(...options.used);
     } catch (cause) {
       throw new Error(`the middleware ${name} would not be applied (${(cause as Error).message})`, { cause });
     }
@@ -105,15 +101,14 @@ export function translateMiddlewares(names: readonly string[], definitions: read
 function translate(kind: string, options: Options, result: Middlewares): void {
   if (!Object.hasOwn(TRANSLATIONS, kind)) throw new Error(`${kind} is not supported`);
   const { known, apply } = TRANSLATIONS[kind];
-  const other = known && [...options.keys()].find((option) => !known.includes(option));
+  const other = known && options.names.find((option) => !known.includes(option));
   if (other !== undefined) throw new Error(`${[kind, other].filter(Boolean).join(".")} is not supported`);
   apply(options, result);
 }
 
 function definitionOf(name: string, definitions: readonly Labels[]): { kind: string; options: Options } {
-  const found = definitions.map((labels) =>
-    [...optionsBelow(labels, `traefik.http.middlewares.${name}.`)].sort()
-  )
+  const prefix = `traefik.http.middlewares.${name}.`;
+  const found = definitions.map((labels) => [...optionsBelow(labels, prefix)].sort())
     .filter(({ length }) => length > 0);
   if (found.length === 0) throw new Error("no label defines it");
   const kinds = new Set(found[0].map(([key]) => key.split(".")[0]));
@@ -121,11 +116,12 @@ function definitionOf(name: string, definitions: readonly Labels[]): { kind: str
     throw new Error("labels define it in different ways");
   }
   const [kind] = kinds;
-  return { kind, options: new Map(found[0].map(([key, value]) => [key.slice(kind.length + 1), value])) };
+  const values = new Map(found[0].map(([key, value]) => [key.slice(kind.length + 1), value]));
+  return { kind, options: new Options(`${prefix}${kind}.`, values) };
 }
 
 /** Returns the items of a list. An empty one would admit everybody, and two would each have to be passed. */
-function onlyList(text: string | undefined, earlier: readonly string[]): string[] {
+function onlyList(text: string, earlier: readonly string[]): string[] {
   if (earlier.length > 0) throw new Error("the router has another one of its kind");
   if (listOf(text).length === 0) throw new Error("its list is empty");
   return listOf(text);

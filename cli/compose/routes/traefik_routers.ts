@@ -1,7 +1,13 @@
 import { create } from "@bufbuild/protobuf";
-import { isProtected, openRule, type PathRule } from "../../../agent/proxy/rules/path_rule.ts";
+import { isOverride } from "../../../agent/proxy/rules/header_rules.ts";
+import {
+  isProtected,
+  openRule,
+  type PathRule,
+  type StickyCookie,
+} from "../../../agent/proxy/rules/path_rule.ts";
 import { parseRoute } from "../../../agent/spec/routing.ts";
-import { HttpRouteSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HttpCookieSchema, HttpRouteSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseDomainName } from "../../parse/values.ts";
 import type { ReadService } from "../dependencies.ts";
 import { entryOf, textOf, type Value } from "../value.ts";
@@ -12,6 +18,7 @@ import {
   labelsOf,
   listOf,
   localName,
+  Options,
   optionsBelow,
   portOf,
   text,
@@ -19,9 +26,10 @@ import {
 import { translateMiddlewares } from "./traefik_middlewares.ts";
 import { mayMatchHost, parseRule, type RuleTerm } from "./traefik_rule.ts";
 import { TraefikSettings } from "./traefik_service.ts";
+import { stickinessOf } from "./traefik_sticky.ts";
 
 const ROUTERS = "traefik.http.routers.", SERVICES = "traefik.http.services.";
-/** Options of a router that are translated or make no difference. */
+/** Options of a router that are translated or can be left out. */
 const KNOWN_OPTION =
   /^(rule|rulesyntax|entrypoints|middlewares|service|priority|tls|tls\.(certresolver|domains.*)|observability\..*)$/;
 /** The entry point that Traefik itself creates for its dashboard, on port 8080. */
@@ -72,8 +80,12 @@ function routerRoutes(name: string, own: Labelled, file: File): LabelRoute[] {
   const named = entryPointsOf(router);
   const all = named.length > 0 ? named : file.settings.entryPoints;
   const entryPoints = all.filter((each) => file.settings.isPublic(each));
-  const { obstacle: unreachable, isNowhere, ...backend } = backendOf(router, own, file);
-  const { rule, redirectsToHttps, obstacle: untranslated } = effectOf(router, entryPoints, file);
+  const { obstacle: unreachable, isNowhere, cookie, ...backend } = backendOf(router, own, file);
+  const { rule, redirectsToHttps, usedLabels = [], obstacle: untranslated } = effectOf(
+    router,
+    { entryPoints, cookie },
+    file,
+  );
   const schemes = named.length > 0
     ? named.map((each) => file.settings.isTls(each))
     : [file.isTlsByDefault || undefined];
@@ -83,25 +95,43 @@ function routerRoutes(name: string, own: Labelled, file: File): LabelRoute[] {
     (isNowhere === true && !redirectsToHttps && rule.redirects.length === 0);
   const hidden = entryPoints.length === 0 ? `the entry point ${all[0]} may be private` : undefined;
   const isOnDashboardPort = hidden !== undefined && named.join() === DASHBOARD_ENTRY_POINT;
-  return termsOf(router.get("rule")).map(({ condition, obstacle: invalid, mayMatch, ...place }) => ({
-    ...{ label, isTls, redirectsToHttps, ...backend },
-    mayMatch: isOnDashboardPort ? undefined : mayMatch,
-    hasPublicEntryPoint: named.length > 0 ? hidden === undefined : undefined,
-    rule: { ...rule, ...place, isRefused: isNowhere === true },
-    obstacle: untranslated ?? hidden ?? invalid ?? unreachable,
-    restriction: isGuarded ? "protection" : (hidden ?? condition) === undefined ? undefined : "condition",
-    priority: stated ?? (router.get("rule") ? new TextEncoder().encode(textOf(label)).length : 0),
-    hasPriority: stated !== undefined,
-    leadsToHttps: redirectsToHttps && !isGuarded && (named.length === 1 ? !isTls : isTls === false),
-  }));
+  return termsOf(router.get("rule")).map(({ condition, obstacle: invalid, mayMatch, ...place }) =>
+    withHeaderRestriction({
+      ...{ label, isTls, redirectsToHttps, ...backend },
+      usedLabels: [...usedLabels, ...backend.usedLabels ?? []],
+      mayMatch: isOnDashboardPort ? undefined : mayMatch,
+      hasPublicEntryPoint: named.length > 0 ? hidden === undefined : undefined,
+      rule: { ...rule, ...place, isRefused: isNowhere === true },
+      obstacle: untranslated ?? hidden ?? invalid ?? unreachable,
+      restriction: isGuarded
+        ? "protection"
+        : (hidden ?? condition ?? place.excluded) === undefined
+        ? undefined
+        : "condition",
+      priority: stated ?? (router.get("rule") ? new TextEncoder().encode(textOf(label)).length : 0),
+      hasPriority: (stated ?? place.excluded) !== undefined,
+      leadsToHttps: redirectsToHttps && !isGuarded && (named.length === 1 ? !isTls : isTls === false),
+    })
+  );
+}
+
+/** An application may trust a field that the proxy sets or removes, so no other way may lead to it if the route is refused. */
+function withHeaderRestriction(route: LabelRoute): LabelRoute {
+  if (route.restriction === "protection" || !guardsHeaders(route.rule)) return route;
+  return { ...route, restriction: route.obstacle === undefined ? "condition" : "protection" };
+}
+
+/** Clients can send no `X-Forwarded-*` fields anyway. */
+function guardsHeaders({ requestHeaders = [] }: PathRule): boolean {
+  return requestHeaders.some(({ name }) => !isOverride(name));
 }
 
 /** Returns what a router does besides matching and forwarding. */
 function effectOf(
   router: Router,
-  entryPoints: readonly string[],
+  { entryPoints, cookie }: { entryPoints: readonly string[]; cookie?: StickyCookie },
   { services, settings }: File,
-): { rule: PathRule; redirectsToHttps?: boolean; obstacle?: string } {
+): Pick<LabelRoute, "rule" | "redirectsToHttps" | "usedLabels" | "obstacle"> {
   try {
     if (router.has("tls.options") || entryPoints.some((each) => settings.hasTlsOptions(each))) {
       throw new Error("its TLS options would not be applied");
@@ -112,37 +142,54 @@ function effectOf(
       ...entryPoints.flatMap((each) => settings.middlewaresOf(each)),
       ...listOf(router.get("middlewares")),
     ];
-    const { route, redirectsToHttps } = translateMiddlewares(names, services.map(({ labels }) => labels));
-    return { rule: parseRoute(route), redirectsToHttps };
+    const { route, ...rest } = translateMiddlewares(names, services.map(({ labels }) => labels));
+    route.stickyCookie = cookie && create(HttpCookieSchema, cookie);
+    return { rule: parseRoute(route), ...rest };
   } catch (error) {
     return { rule: openRule(""), obstacle: (error as Error).message };
   }
 }
 
-/** Returns the service and port to which a router leads. It `isNowhere` if only its middlewares answer. */
+interface Backend
+  extends Pick<LabelRoute, "target" | "sharers" | "port" | "obstacle" | "isSticky" | "usedLabels"> {
+  /** Whether only the router's middlewares answer. */
+  isNowhere?: boolean;
+  cookie?: StickyCookie;
+}
+
+/** Returns the service and port to which a router leads. */
 function backendOf(
   router: Router,
   own: Labelled,
   { services }: File,
-): Pick<LabelRoute, "target" | "sharers" | "port" | "obstacle"> & { isNowhere?: boolean } {
+): Backend {
   const name = localName(router.get("service") ?? "") || namesBelow(own.labels, SERVICES)[0];
   if (name === "noop@internal" && own.read) return { target: own.read, isNowhere: true };
   const definers = name === undefined ? [own] : servicesCalled(name, [own, ...services]);
-  const { labels, read: target } = definers[0] ?? own, options = optionsBelow(labels, `${SERVICES}${name}.`);
-  const parts = [...options].filter(([option]) =>
+  const { labels, read: target } = definers[0] ?? own, prefix = `${SERVICES}${name}.`;
+  const values = optionsBelow(labels, prefix), options = new Options(prefix, values);
+  const parts = [...values].filter(([option]) =>
     /^(?!loadbalancer).*\.(name|service|fallback)$/.test(option)
   );
   const sharers = [...definers, ...parts.flatMap(([, part]) => servicesCalled(localName(part), services))]
     .flatMap(({ read }) => read ?? []);
-  const port = options.get("loadbalancer.server.port") ?? "";
-  const other = [...options.keys()].find((option) => !/^loadbalancer\.(?!server\.url)/.test(option));
+  const port = options.use("loadbalancer.server.port");
+  if (isTrue(options.peek("loadbalancer.passhostheader"))) options.use("loadbalancer.passhostheader");
+  const other = options.names.find((option) => !/^loadbalancer\.(?!server\.url)/.test(option));
   const obstacle = [
     (definers.length === 0 || target === undefined) && `it routes to ${name ?? "Traefik itself"}`,
     other && `the option ${other} of its service would not be applied`,
-    !/^(http)?$/i.test(options.get("loadbalancer.server.scheme") ?? "") && "its scheme is not http",
+    !/^(http)?$/i.test(options.use("loadbalancer.server.scheme")) && "its scheme is not http",
     port !== "" && portOf(port) === undefined && `${port} is not a port`,
   ].find(Boolean) || undefined;
-  return { target, sharers, port: portOf(port), obstacle };
+  return {
+    target,
+    sharers,
+    port: portOf(port),
+    obstacle,
+    ...stickinessOf(options),
+    usedLabels: options.used,
+  };
 }
 
 /** Returns the services behind a service of Traefik. Unless labels define it, its name is that of one of them, followed by the project's. */
@@ -154,9 +201,12 @@ function servicesCalled(name: string, services: readonly Labelled[]): Labelled[]
     .sort((a, b) => b.read!.key.length - a.read!.key.length);
 }
 
-type Term = Pick<PathRule, "domain" | "path" | "match"> & Pick<LabelRoute, "obstacle" | "mayMatch"> & {
-  condition?: string;
-};
+type Term =
+  & Pick<PathRule, "domain" | "path" | "match" | "excluded">
+  & Pick<LabelRoute, "obstacle" | "mayMatch">
+  & {
+    condition?: string;
+  };
 
 /** Returns the hosts and paths of a rule. One that cannot be read counts for all paths. */
 function termsOf(rule: string | undefined): Term[] {
@@ -171,9 +221,11 @@ function termsOf(rule: string | undefined): Term[] {
 
 function termOf({ host, hostPattern, condition, ...term }: RuleTerm): Term {
   const isRoot = term.path === "/" && term.match === "prefix";
-  const { path, match } = parseRoute(create(HttpRouteSchema, isRoot ? {} : term));
+  const { path, match, excluded } = parseRoute(
+    create(HttpRouteSchema, isRoot ? { ...term, match: "" } : term),
+  );
   const mayMatch = (domain: string) => mayMatchHost(hostPattern ?? host ?? "", domain);
-  const place = { domain: "", path, match, condition, mayMatch };
+  const place = { domain: "", path, match, ...excluded && { excluded }, condition, mayMatch };
   // A pattern of host names restricts no client, so it is no condition of the route.
   const unsupported = condition ?? (hostPattern === undefined ? undefined : "HostRegexp");
   const obstacle = unsupported && `the rule has the condition ${unsupported}`;
@@ -191,9 +243,9 @@ function otherRestrictions({ labels, read: target }: Labelled, file: File): Labe
     [...labels].find(([name, value]) => pattern.test(`${name}=${text(value)}`))?.[1];
   const first = find(/^traefik\./), { settings } = file;
   // Traefik gives a service without routers one for all entry points.
-  const { rule, obstacle } = effectOf(new Map(), settings.entryPoints, file);
+  const { rule, obstacle } = effectOf(new Map(), { entryPoints: settings.entryPoints }, file);
   const hasGuardedDefault = !find(/^traefik\.\w+\.routers\./) &&
-    (obstacle !== undefined || isProtected(rule));
+    (obstacle !== undefined || isProtected(rule) || guardsHeaders(rule));
   const found: [Value | undefined, string, LabelRoute["restriction"]][] = [
     [find(OLD_PROTECTION), "this protection of Traefik 1 would not be applied", "protection"],
     [

@@ -1,4 +1,4 @@
-import { matchesPath } from "../../../agent/proxy/rules/path_rule.ts";
+import { matchesPath, type Paths } from "../../../agent/proxy/rules/path_rule.ts";
 import { coversDomain } from "../../../agent/spec/domain.ts";
 
 /** One of the alternatives of a rule. With a `condition` it covers more requests than the rule does. */
@@ -9,7 +9,9 @@ export interface RuleTerm {
   hostPattern?: string;
   path: string;
   match: "prefix" | "exact";
-  /** Name of a matcher that routes cannot express, such as `ClientIP`, or `!`. */
+  /** Paths below `path` that it does not match. */
+  excluded?: Paths[];
+  /** Name of a matcher that routes cannot express, such as `ClientIP`, or `!` before anything but paths. */
   condition?: string;
 }
 
@@ -46,13 +48,19 @@ function conjunction(tokens: string[]): RuleTerm[] {
 }
 
 function operand(tokens: string[]): RuleTerm[] {
-  if (take(tokens, "!")) {
-    operand(tokens);
-    return [{ ...ANY, condition: "!" }];
-  }
+  if (take(tokens, "!")) return [negation(operand(tokens))];
   const terms = take(tokens, "(") ? alternatives(tokens) : matcher(tokens);
   if (!take(tokens, ")")) throw malformed();
   return terms;
+}
+
+function negation(terms: readonly RuleTerm[]): RuleTerm {
+  const hasOnlyPaths = terms.every(({ host, hostPattern, condition, excluded = [] }) =>
+    (host ?? hostPattern ?? condition) === undefined && excluded.length === 0
+  );
+  return hasOnlyPaths
+    ? { ...ANY, excluded: terms.map(({ path, match }) => ({ path, match })) }
+    : { ...ANY, condition: "!" };
 }
 
 /** Reads a matcher up to its closing parenthesis. Version 2 allows several arguments, of which one must match. */
@@ -81,8 +89,11 @@ function intersection(a: RuleTerm, b: RuleTerm): RuleTerm[] {
   const host = hosts.find((each) => hosts.every((other) => coversDomain(other, each)));
   const narrower = covers(a, b) ? b : covers(b, a) ? a : undefined;
   if (narrower === undefined || (host === undefined && hosts.length > 0)) return [];
+  const excluded = [...a.excluded ?? [], ...b.excluded ?? []];
+  if (excluded.some((each) => covers(each, narrower))) return [];
   return [{
     ...narrower,
+    excluded: excluded.filter((each) => covers(narrower, each)),
     host,
     hostPattern: a.hostPattern ?? b.hostPattern,
     condition: a.condition ?? b.condition,
@@ -103,7 +114,7 @@ export function mayMatchHost(pattern: string, domain: string): boolean {
 }
 
 /** Reports whether all paths of `b` are paths of `a`. */
-export function covers(...[a, b]: Parameters<typeof matchesPath>[0][]): boolean {
+export function covers(...[a, b]: Paths[]): boolean {
   return matchesPath(a, b.path) && (a.match !== "exact" || b.match === "exact");
 }
 

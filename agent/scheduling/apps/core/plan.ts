@@ -115,26 +115,29 @@ function settingsOf(service: Service): Record<string, string> {
   if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
   if ("publish" in settings) settings.publish = service.template!.publish.map(publishedText).join(" ");
   if (routing !== undefined) {
-    const { users, routes } = routingTexts(service.template!.routing!);
-    Object.assign(settings, { routes }, users !== "" && { passwords: users });
+    const { users, headers, routes } = routingTexts(service.template!.routing!);
+    Object.assign(settings, { routes }, users !== "" && { passwords: users }, headers !== "" && { headers });
   }
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
   for (const file of files) settings[`file ${file.target}`] = textOf(file);
   return settings;
 }
 
-/** Formats routes. Their users are apart, because they contain hashes. */
-function routingTexts({ port, routes }: HttpRouting): { routes: string; users: string } {
+/** Formats routes. Their users and headers are apart, because they can contain secrets. */
+function routingTexts({ port, routes }: HttpRouting): { routes: string; users: string; headers: string } {
   const texts = routes.map((route) => {
-    const { domain = "", path = "/", users, ...rest } = toJson(HttpRouteSchema, route, {
+    const shown = { ...route, requestHeaders: [], responseHeaders: [] };
+    const { domain = "", path = "/", users, ...rest } = toJson(HttpRouteSchema, shown, {
       useProtoFieldName: true,
     }) as JsonObject;
     return [`${domain}${path}`, users && "password", textOf(rest)].filter(Boolean).join(" ");
   });
   const users = routes.map(({ users }) => users);
+  const headers = routes.flatMap(({ requestHeaders, responseHeaders }) => [requestHeaders, responseHeaders]);
   return {
     routes: `${texts.join(", ")} to port ${port}`,
     users: users.flat().length > 0 ? JSON.stringify(users) : "",
+    headers: headers.flat().length > 0 ? JSON.stringify(headers) : "",
   };
 }
 
@@ -159,7 +162,8 @@ function textOf(value: unknown): string {
 /** Returns a setting for output: redacted if it can contain secrets, otherwise truncated. */
 function shown(field: string, text = ""): string {
   if (
-    text === "" || !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$)/.test(field)
+    text === "" ||
+    !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$|headers$)/.test(field)
   ) {
     return text.slice(0, MAX_TEXT);
   }

@@ -15,7 +15,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/services/api/cluster.proto.
  */
 export const file_cluster_services_api_cluster: GenFile = /*@__PURE__*/
-  fileDesc("CiJjbHVzdGVyL3NlcnZpY2VzL2FwaS9jbHVzdGVyLnByb3RvEhRjbHVzdGVyLnNlcnZpY2VzLmFwaSJxCg5DbHVzdGVyTWVzc2FnZRIxCgVldmVudBgBIAEoDjIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkNsdXN0ZXJFdmVudBIsCg53cmFwcGVkTWVzc2FnZRgCIAEoCzIULmdvb2dsZS5wcm90b2J1Zi5BbnkimBIKDlZtU3Bhd25SZXF1ZXN0Eg0KBWNvcmVzGAEgASgNEg4KBm1lbW9yeRgCIAEoDRIRCglpbWFnZV9yZWYYAyABKAkSPgoFcG9ydHMYBCADKAsyLy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5Qb3J0c0VudHJ5Eg8KB2RyeV9ydW4YBSABKAgSCwoDZW52GAYgAygJEgwKBG5hbWUYZCABKAkSNwoHcnVudGltZRhlIAEoCzImLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJ1bnRpbWVTZWxlY3Rpb24SDgoGcG9saWN5GGYgASgJEgwKBG5vZGUYZyABKAkSDAoEYXJncxhoIAMoCRILCgN0dHkYaSABKAgSDQoFc3RkaW4YaiABKAgSEgoKbWlsbGlfY3B1cxhrIAEoDRISCgpwaWRzX2xpbWl0GGwgASgNEkAKBmxhYmVscxhtIAMoCzIwLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0LkxhYmVsc0VudHJ5EhMKC3BvbGljeV9qc29uGG4gASgJEhIKCnJlcXVlc3RfaWQYbyABKAkSEwoLY29uc3RyYWludHMYcCADKAkSDgoGc3ByZWFkGHEgASgJEhMKC3dvcmtsb2FkX2lkGHIgASgJEg8KB3Jlc3RhcnQYcyABKAkSFgoOc2htX3NpemVfYnl0ZXMYdCABKAQSCwoDZG5zGHUgAygJEhsKE3Jlc3BvbnNlX3RpbWVvdXRfbXMYdiABKA0SFwoPaWRsZV90aW1lb3V0X21zGHcgASgNEhYKDnNsZWVwX2FmdGVyX21zGH4gASgNEg8KB2RvbWFpbnMYeCADKAkSGQoRY29ubmVjdGlvbnNfbGltaXQYeiABKA0SGAoQb3Blbl9maWxlc19saW1pdBh7IAEoDRIdChVkaXNrX2J5dGVzX3Blcl9zZWNvbmQYfCABKAQSEgoKZGlza19ieXRlcxh9IAEoBBIOCgZ1c2VybnMYeSABKAkSFQoMaW1hZ2VfZGlnZXN0GIIBIAEoCRIyCgZoZWFsdGgYjAEgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSGVhbHRoQ2hlY2sSLAoGbW91bnRzGJYBIAMoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50EhMKCmVudHJ5cG9pbnQYoAEgAygJEg0KBHVzZXIYoQEgASgJEhQKC3dvcmtpbmdfZGlyGKIBIAEoCRINCgRpbml0GKMBIAEoCBIUCgtzdG9wX3NpZ25hbBikASABKAkSGwoNc3RvcF9ncmFjZV9tcxilASABKA1IAIgBARIQCgdjYXBfYWRkGKYBIAMoCRIRCghjYXBfZHJvcBinASADKAkSEgoJcmVhZF9vbmx5GKgBIAEoCBIXCg5uZXdfcHJpdmlsZWdlcxipASABKAgSEAoHc2VjY29tcBiqASABKAkSEQoIYXBwYXJtb3IYqwEgASgJEi4KB3VsaW1pdHMYrAEgAygLMhwuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVWxpbWl0EkMKB3N5c2N0bHMYrQEgAygLMjEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QuU3lzY3Rsc0VudHJ5EhEKCGhvc3RuYW1lGK4BIAEoCRIUCgtleHRyYV9ob3N0cxivASADKAkSIQoYbWVtb3J5X3Jlc2VydmF0aW9uX2J5dGVzGLABIAEoBBIQCgdkZXZpY2VzGLEBIAMoCRIWCg1sb2dfbWF4X2J5dGVzGLIBIAEoDRIWCg1sb2dfbWF4X2ZpbGVzGLMBIAEoDRIRCghuZXR3b3Jrcxi0ASADKAkSEQoIaW50ZXJuYWwYvQEgASgIEjUKB3B1Ymxpc2gYtQEgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUHVibGlzaGVkUG9ydBIUCgtodHRwMl9wb3J0cxi5ASADKA0SJwoDam9iGL4BIAEoCzIZLmNsdXN0ZXIuc2VydmljZXMuYXBpLkpvYhIzCgZiYWNrdXAYwwEgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhYKDXZvbHVtZV9jb3BpZXMYhAIgASgNEhoKEXZvbHVtZV9taW5fY29waWVzGIUCIAEoDRIvCgdyZXBsaWNhGMgBIAEoCzIdLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJlcGxpY2ESMQoFZmlsZXMYyQEgAygLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQ29udGVudEZpbGUSSAoKc2VjcmV0X2VudhjKASADKAsyMy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5TZWNyZXRFbnZFbnRyeRISCglvd25fcG9ydHMYywEgAygNEhAKB2FsaWFzZXMYzAEgAygJEhkKEGV4Y2VlZHNfZGVmYXVsdHMYzQEgASgIEhUKDG9uZV9wZXJfbm9kZRjOASABKAgSEwoKcHJpdmlsZWdlZBjcASABKAgSFQoMbmV0d29ya19tb2RlGN0BIAEoCRIYCg9ob3N0X25hbWVzcGFjZXMY3gEgAygJEhkKEHVuY29uZmluZWRfcGF0aHMY3wEgASgIEjMKB3JvdXRpbmcYmAIgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSHR0cFJvdXRpbmcSFAoLdHRsX3NlY29uZHMYogIgASgNEhYKDWV4cGlyZXNfYXRfbXMYowIgASgDGiwKClBvcnRzRW50cnkSCwoDa2V5GAEgASgNEg0KBXZhbHVlGAIgASgNOgI4ARotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGi4KDFN5c2N0bHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjAKDlNlY3JldEVudkVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCEAoOX3N0b3BfZ3JhY2VfbXMiTAoLSHR0cFJvdXRpbmcSDAoEcG9ydBgBIAEoDRIvCgZyb3V0ZXMYAiADKAsyHy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5IdHRwUm91dGUi2AEKCUh0dHBSb3V0ZRIOCgZkb21haW4YASABKAkSDAoEcGF0aBgCIAEoCRINCgVtYXRjaBgDIAEoCRINCgVhbGxvdxgEIAMoCRINCgV1c2VycxgFIAMoCRI1CglyZWRpcmVjdHMYBiADKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5IdHRwUmVkaXJlY3QSEgoKaXNfcmVmdXNlZBgHIAEoCBIWCg5zdHJpcF9wcmVmaXhlcxgIIAMoCRIdChVyZW1vdmVzX2F1dGhvcml6YXRpb24YCSABKAgiRwoMSHR0cFJlZGlyZWN0Eg8KB3BhdHRlcm4YASABKAkSEAoIbG9jYXRpb24YAiABKAkSFAoMaXNfcGVybWFuZW50GAMgASgIIuYBCgdSZXBsaWNhEhMKC2FwcGxpY2F0aW9uGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSDAoEc2xvdBgDIAEoDRIPCgdzbG90X2lkGAQgASgJEg4KBnN0aWNreRgFIAEoCBIQCghyZXZpc2lvbhgGIAEoCRIPCgdzaGFyZXJzGAcgAygJEhoKEmhlYWx0aF9pc19vcHRpb25hbBgKIAEoCBIRCglpc19nbG9iYWwYFCABKAgSHAoUaGFzX2RlZmF1bHRfaG9zdG5hbWUYFSABKAgSFgoOYXBwbGljYXRpb25faWQYKCABKAkiawoLQ29udGVudEZpbGUSDgoGcmVjb3JkGAEgASgJEg4KBnRhcmdldBgCIAEoCRILCgN1aWQYAyABKA0SCwoDZ2lkGAQgASgNEgwKBG1vZGUYBSABKA0SFAoMaXNfZGlyZWN0b3J5GAYgASgIIn8KDVB1Ymxpc2hlZFBvcnQSEQoJaG9zdF9wb3J0GAEgASgNEgwKBHBvcnQYAiABKA0SEAoIcHJvdG9jb2wYAyABKAkSDQoFY291bnQYBCABKA0SFAoMaG9zdF9hZGRyZXNzGAUgASgJEhYKDnByb3h5X3Byb3RvY29sGAYgASgIImQKA0pvYhIQCghhdHRhY2hlZBgBIAEoCBIRCgl0ZW1wb3JhcnkYAiABKAgSEwoLc2NoZWR1bGVfaWQYAyABKAkSDgoGZHVlX21zGAQgASgDEhMKC2FwcGxpY2F0aW9uGAUgASgJImIKDEJhY2t1cFBvbGljeRIVCg1ldmVyeV9zZWNvbmRzGAEgASgNEg4KBnN0b3JlcxgCIAEoDRIMCgRrZWVwGAMgASgNEh0KFXJlc3RvcmVfYWZ0ZXJfc2Vjb25kcxgEIAEoDSKwAQoLSGVhbHRoQ2hlY2sSDAoEdGVzdBgBIAMoCRIRCglodHRwX3BhdGgYAiABKAkSEwoLaW50ZXJ2YWxfbXMYAyABKA0SEgoKdGltZW91dF9tcxgEIAEoDRIPCgdyZXRyaWVzGAUgASgNEhcKD3N0YXJ0X3BlcmlvZF9tcxgGIAEoDRIZChFzdGFydF9pbnRlcnZhbF9tcxgHIAEoDRISCgpvbl9mYWlsdXJlGAggASgJIjIKBlVsaW1pdBIMCgRuYW1lGAEgASgJEgwKBHNvZnQYAiABKAMSDAoEaGFyZBgDIAEoAyL0AQoFTW91bnQSDAoEdHlwZRgBIAEoCRIOCgZzb3VyY2UYAiABKAkSDgoGdGFyZ2V0GAMgASgJEhEKCXJlYWRfb25seRgEIAEoCBISCgpzaXplX2J5dGVzGAUgASgEEhMKBnBpbm5lZBgGIAEoCEgAiAEBEg8KB3N1YnBhdGgYByABKAkSDwoHbm9fY29weRgIIAEoCBIVCg1jcmVhdGVfc291cmNlGAkgASgIEhMKC3Byb3BhZ2F0aW9uGAogASgJEhUKDXRtcGZzX29wdGlvbnMYCyADKAkSEQoJc25hcHNob3RzGAwgASgIQgkKB19waW5uZWQilgEKEFJ1bnRpbWVTZWxlY3Rpb24SDAoEbmFtZRgBIAEoCRJECgdvcHRpb25zGAIgAygLMjMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUnVudGltZVNlbGVjdGlvbi5PcHRpb25zRW50cnkaLgoMT3B0aW9uc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEivgEKD1ZtU3Bhd25SZXNwb25zZRIKCgJpZBgBIAEoCRILCgN1cmwYAiABKAkSDAoEbm9kZRhkIAEoCRIqCgVvZmZlchhlIAEoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk9mZmVyEhAKCHdhcm5pbmdzGGYgAygJEhgKEGhhc19oZWFsdGhfY2hlY2sYZyABKAgSFAoMdG9va192b2x1bWVzGHggASgIEhYKDWV4cGlyZXNfYXRfbXMYogIgASgDIooBCgVPZmZlchIPCgdub2RlX2lkGAEgASgJEhcKD2ZyZWVfbWlsbGlfY3B1cxgCIAEoDRIZChFmcmVlX21lbW9yeV9ieXRlcxgDIAEoBBIRCgl3b3JrbG9hZHMYBCABKA0SFQoNaW1hZ2VfcHJlc2VudBgFIAEoCBISCgpzYW1lX2ltYWdlGAYgASgNIlcKDVZtU3RvcFJlcXVlc3QSCgoCaWQYASABKAkSFQoIZ3JhY2VfbXMYZCABKA1IAIgBARIWCg5yZW1vdmVfdm9sdW1lcxhlIAEoCEILCglfZ3JhY2VfbXMiKQoNVm1Mb2dzUmVxdWVzdBIKCgJpZBgBIAEoCRIMCgR0YWlsGGQgASgNIh4KDlZtTG9nc1Jlc3BvbnNlEgwKBGxvZ3MYASABKAkiEAoOVm1RdWVyeVJlcXVlc3QioAEKD1ZtUXVlcnlSZXNwb25zZRI7CgN2bXMYASADKAsyLi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVF1ZXJ5UmVzcG9uc2UuVm1zRW50cnkaUAoIVm1zRW50cnkSCwoDa2V5GAEgASgJEjMKBXZhbHVlGAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3Q6AjgBImIKBE5vZGUSCgoCaWQYASABKAkSCgoCaXAYAiABKAkSDAoEbmFtZRhkIAEoCRI0Cgd2b2x1bWVzGGUgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm9sdW1lT3V0Y29tZSJMCg1Wb2x1bWVPdXRjb21lEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIPCgdkZWxldGVkGAMgASgIEg4KBnJlYXNvbhgEIAEoCSKhBgoNV29ya2xvYWRTdGF0ZRIKCgJpZBgBIAEoCRI8Cg5zb3VyY2VfcmVxdWVzdBgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EjIKBXByb29mGAMgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRQcm9vZhIOCgZzdGF0dXMYZCABKAkSEgoKZ2VuZXJhdGlvbhhlIAEoBBIQCghyZXN0YXJ0cxhmIAEoDRILCgN1cmwYZyABKAkSFQoNY3JlYXRlZF9hdF9tcxhoIAEoAxIVCg1zdGFydGVkX2F0X21zGGkgASgDEhYKCWV4aXRfY29kZRhqIAEoDUgAiAEBEg4KBnJlYXNvbhhrIAEoCRIVCg1jaGFuZ2VkX2F0X21zGGwgASgDEhYKDnJlcXVlc3RfaXNfY3V0GG0gASgIEhMKC2V4aXRfcmVhc29uGHUgASgJEg4KBm5vdGljZRh2IAEoCRIVCg1yZXN0YXJ0X2F0X21zGHcgASgDEg8KBmhlYWx0aBiMASABKAkSFgoNaGVhbHRoX3JlYXNvbhiNASABKAkSEAoHYWRkcmVzcxiOASABKAkSGwoSbWVtb3J5X3NoYXJlX2J5dGVzGKoBIAEoBBIcChNoYXNfaG9zdF9wcml2aWxlZ2VzGKsBIAEoCBIVCgxiYWNrdXBfYXRfbXMYmwEgASgDEhcKDmJhY2t1cF9wcm9ibGVtGJwBIAEoCRIRCghtaXJyb3JlZBiEAiABKAgSEwoKbGFzdF9zbGVlcBjfAiABKAkSEAoHY3Jhc2hlcxiQAyABKA0SEQoIZ2l2ZW5fdXAYpAMgASgJEigKBHJhbmsYbyABKA4yGi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5SYW5rEjYKCHNjaGVkdWxlGJYBIAEoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlNjaGVkdWxlU3RhdGUSKwoFc3RhbGwYrgMgASgLMhsuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuU3RhbGxCDAoKX2V4aXRfY29kZSIqCgVTdGFsbBIOCgZyZWFzb24YASABKAkSEQoJd2FpdGVkX21zGAIgASgNIpkBCg1TY2hlZHVsZVN0YXRlEgwKBGNyb24YASABKAkSEQoJdGltZV96b25lGAIgASgJEhMKC25leHRfcnVuX21zGAMgASgDEhMKC2xhc3RfcnVuX21zGAQgASgDEhMKC2xhc3Rfc3RhdHVzGAUgASgJEhQKDGxhc3RfcHJvYmxlbRgGIAEoCRISCgpjcmVhdGVkX2J5GAcgASgJIkIKCVRvbWJzdG9uZRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEhUKDXN0b3BwZWRfYXRfbXMYAyABKAMiaAoIQ2FwYWNpdHkSEgoKbWlsbGlfY3B1cxgBIAEoDRIUCgxtZW1vcnlfYnl0ZXMYAiABKAQSFwoPdXNlZF9taWxsaV9jcHVzGAMgASgNEhkKEXVzZWRfbWVtb3J5X2J5dGVzGAQgASgEIsEFChFOb2RlU3RhdGVSZXNwb25zZRIoCgRub2RlGAEgASgLMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRI2Cgl3b3JrbG9hZHMYAiADKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Xb3JrbG9hZFN0YXRlEjQKBmJlYWNvbhgDIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJlYWNvbk1ldGFkYXRhEjMKBnBvbGljeRgEIAEoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlBvbGljeUNvbnRleHQSFwoPc3RhdGVfc2lnbmF0dXJlGAUgASgJEhMKC2luY2FybmF0aW9uGGQgASgEEg8KB3ZlcnNpb24YZSABKAQSFAoMc3RhdGVkX2F0X21zGGYgASgDEjMKCnRvbWJzdG9uZXMYZyADKAsyHy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ub21ic3RvbmUSMAoIY2FwYWNpdHkYaCABKAsyHi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5DYXBhY2l0eRIQCghjb3Jkb25lZBhpIAEoCBI/CgR0YWdzGGogAygLMjEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2UuVGFnc0VudHJ5EhUKDWFnZW50X3ZlcnNpb24YayABKAkSEgoKcHVibGljX2tleRhsIAEoDBIRCglyb3RhdGlvbnMYbSADKAkSOwoMb2JzZXJ2YXRpb25zGG4gAygLMiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUGVlck9ic2VydmF0aW9uEigKBHJhbmsYbyABKA4yGi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5SYW5rGisKCVRhZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIkEKD1BlZXJPYnNlcnZhdGlvbhIPCgdub2RlX2lkGAEgASgMEg0KBXNjb3JlGAIgASgNEg4KBndlaWdodBgDIAEoDSJNChJOb2Rlc1N0YXRlUmVzcG9uc2USNwoGc3RhdGVzGAEgAygLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2UiLAoNRXJyb3JSZXNwb25zZRINCgVlcnJvchgBIAEoCRIMCgRub2RlGGQgASgJIowCCg5CZWFjb25NZXRhZGF0YRIWCg5iZWFjb25fbm9kZV9pZBgBIAEoCRIWCg5ub2RlX3NpZ25hdHVyZRgCIAEoDBIRCgl0aW1lc3RhbXAYAyABKAMSGAoQcmVwdXRhdGlvbl9zY29yZRgEIAEoCRIZChFub2RlX2NhcGFiaWxpdGllcxgFIAMoCRISCgpsYXRlbmN5X21zGAYgASgBEhEKCWppdHRlcl9tcxgHIAEoARITCgtwYWNrZXRfbG9zcxgIIAEoARITCgtxdWV1ZV9kZXB0aBgJIAEoDRIUCgxwcmljZV9wZXJfZ2IYCiABKAESGwoTc3RhcnRpbmdfcmVwdXRhdGlvbhhkIAEoASJYChFCZWFjb25BdHRlc3RhdGlvbhIPCgdub2RlX2lkGAEgASgJEhgKEGF0dGVzdGF0aW9uX3R5cGUYAiABKAkSGAoQYXR0ZXN0YXRpb25fZGF0YRgDIAEoDCJLCg1Qb2xpY3lDb250ZXh0EhEKCXBvbGljeV9pZBgBIAEoCRIMCgR0YWdzGAIgAygJEhkKEWVuZm9yY2VtZW50X2xldmVsGAMgASgJIqgBCgtQb2xpY3lRdWVyeRITCgt3b3JrbG9hZF9pZBgBIAEoCRITCgtwb2xpY3lfdHlwZRgCIAEoCRI/Cgdjb250ZXh0GAMgAygLMi4uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUG9saWN5UXVlcnkuQ29udGV4dEVudHJ5Gi4KDENvbnRleHRFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIuEBCg1Xb3JrbG9hZFByb29mEhIKCnByb29mX2hhc2gYASABKAkSFwoPcHJvb2Zfc2lnbmF0dXJlGAIgASgMEkEKB21ldHJpY3MYAyADKAsyMC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Xb3JrbG9hZFByb29mLk1ldHJpY3NFbnRyeRIXCg9wcm9vZl90aW1lc3RhbXAYBCABKAMSFwoPaHlwZXJ2aXNvcl90eXBlGAUgASgJGi4KDE1ldHJpY3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIpgBChFQcm9vZlZlcmlmaWNhdGlvbhITCgt3b3JrbG9hZF9pZBgBIAEoCRISCgpwcm9vZl9oYXNoGAIgASgJEhsKE3ZlcmlmaWNhdGlvbl9yZXN1bHQYAyABKAkSHAoUYmVhY29uX3JlZ2lzdHJ5X2hhc2gYBCABKAkSDgoGcmVhc29uGGQgASgJEg8KB2JhZF9zZXEYZSABKAQqZQoMQ2x1c3RlckV2ZW50EgkKBUVSUk9SEAASCQoFU1BBV04QARIICgRTVE9QEAISEQoNQkVBQ09OX0FUVEVTVBADEhAKDFBPTElDWV9RVUVSWRAEEhAKDFBST09GX1ZFUklGWRAFKlQKBFJhbmsSFAoQUkFOS19VTlNQRUNJRklFRBAAEhEKDVJBTktfTUFKT1JJVFkQARIRCg1SQU5LX01JTk9SSVRZEAISEAoMUkFOS19SRVNVTUVEEAMy2gIKDkNsdXN0ZXJTZXJ2aWNlElQKBVNwYXduEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USRwoEU3RvcBIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3RvcFJlcXVlc3QaGi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2RlElYKBExpc3QSJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVF1ZXJ5UmVxdWVzdBooLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVzU3RhdGVSZXNwb25zZRJRCgRMb2dzEiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1Mb2dzUmVxdWVzdBokLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtTG9nc1Jlc3BvbnNlYgZwcm90bzM", [file_google_protobuf_any]);
+  fileDesc("CiJjbHVzdGVyL3NlcnZpY2VzL2FwaS9jbHVzdGVyLnByb3RvEhRjbHVzdGVyLnNlcnZpY2VzLmFwaSJxCg5DbHVzdGVyTWVzc2FnZRIxCgVldmVudBgBIAEoDjIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkNsdXN0ZXJFdmVudBIsCg53cmFwcGVkTWVzc2FnZRgCIAEoCzIULmdvb2dsZS5wcm90b2J1Zi5BbnkisxIKDlZtU3Bhd25SZXF1ZXN0Eg0KBWNvcmVzGAEgASgNEg4KBm1lbW9yeRgCIAEoDRIRCglpbWFnZV9yZWYYAyABKAkSPgoFcG9ydHMYBCADKAsyLy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5Qb3J0c0VudHJ5Eg8KB2RyeV9ydW4YBSABKAgSCwoDZW52GAYgAygJEgwKBG5hbWUYZCABKAkSNwoHcnVudGltZRhlIAEoCzImLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJ1bnRpbWVTZWxlY3Rpb24SDgoGcG9saWN5GGYgASgJEgwKBG5vZGUYZyABKAkSDAoEYXJncxhoIAMoCRILCgN0dHkYaSABKAgSDQoFc3RkaW4YaiABKAgSEgoKbWlsbGlfY3B1cxhrIAEoDRISCgpwaWRzX2xpbWl0GGwgASgNEkAKBmxhYmVscxhtIAMoCzIwLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0LkxhYmVsc0VudHJ5EhMKC3BvbGljeV9qc29uGG4gASgJEhIKCnJlcXVlc3RfaWQYbyABKAkSEwoLY29uc3RyYWludHMYcCADKAkSDgoGc3ByZWFkGHEgASgJEhMKC3dvcmtsb2FkX2lkGHIgASgJEg8KB3Jlc3RhcnQYcyABKAkSFgoOc2htX3NpemVfYnl0ZXMYdCABKAQSCwoDZG5zGHUgAygJEhsKE3Jlc3BvbnNlX3RpbWVvdXRfbXMYdiABKA0SFwoPaWRsZV90aW1lb3V0X21zGHcgASgNEhYKDnNsZWVwX2FmdGVyX21zGH4gASgNEg8KB2RvbWFpbnMYeCADKAkSGQoRY29ubmVjdGlvbnNfbGltaXQYeiABKA0SGAoQb3Blbl9maWxlc19saW1pdBh7IAEoDRIdChVkaXNrX2J5dGVzX3Blcl9zZWNvbmQYfCABKAQSEgoKZGlza19ieXRlcxh9IAEoBBIOCgZ1c2VybnMYeSABKAkSFQoMaW1hZ2VfZGlnZXN0GIIBIAEoCRIyCgZoZWFsdGgYjAEgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSGVhbHRoQ2hlY2sSLAoGbW91bnRzGJYBIAMoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50EhMKCmVudHJ5cG9pbnQYoAEgAygJEg0KBHVzZXIYoQEgASgJEhQKC3dvcmtpbmdfZGlyGKIBIAEoCRINCgRpbml0GKMBIAEoCBIUCgtzdG9wX3NpZ25hbBikASABKAkSGwoNc3RvcF9ncmFjZV9tcxilASABKA1IAIgBARIQCgdjYXBfYWRkGKYBIAMoCRIRCghjYXBfZHJvcBinASADKAkSEgoJcmVhZF9vbmx5GKgBIAEoCBIXCg5uZXdfcHJpdmlsZWdlcxipASABKAgSEAoHc2VjY29tcBiqASABKAkSEQoIYXBwYXJtb3IYqwEgASgJEi4KB3VsaW1pdHMYrAEgAygLMhwuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVWxpbWl0EkMKB3N5c2N0bHMYrQEgAygLMjEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QuU3lzY3Rsc0VudHJ5EhEKCGhvc3RuYW1lGK4BIAEoCRIUCgtleHRyYV9ob3N0cxivASADKAkSIQoYbWVtb3J5X3Jlc2VydmF0aW9uX2J5dGVzGLABIAEoBBIQCgdkZXZpY2VzGLEBIAMoCRIWCg1sb2dfbWF4X2J5dGVzGLIBIAEoDRIWCg1sb2dfbWF4X2ZpbGVzGLMBIAEoDRIRCghuZXR3b3Jrcxi0ASADKAkSEQoIaW50ZXJuYWwYvQEgASgIEjUKB3B1Ymxpc2gYtQEgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUHVibGlzaGVkUG9ydBIUCgtodHRwMl9wb3J0cxi5ASADKA0SJwoDam9iGL4BIAEoCzIZLmNsdXN0ZXIuc2VydmljZXMuYXBpLkpvYhIzCgZiYWNrdXAYwwEgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhYKDXZvbHVtZV9jb3BpZXMYhAIgASgNEhoKEXZvbHVtZV9taW5fY29waWVzGIUCIAEoDRIvCgdyZXBsaWNhGMgBIAEoCzIdLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJlcGxpY2ESMQoFZmlsZXMYyQEgAygLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQ29udGVudEZpbGUSSAoKc2VjcmV0X2VudhjKASADKAsyMy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5TZWNyZXRFbnZFbnRyeRISCglvd25fcG9ydHMYywEgAygNEhAKB2FsaWFzZXMYzAEgAygJEhkKEGV4Y2VlZHNfZGVmYXVsdHMYzQEgASgIEhUKDG9uZV9wZXJfbm9kZRjOASABKAgSEwoKcHJpdmlsZWdlZBjcASABKAgSFQoMbmV0d29ya19tb2RlGN0BIAEoCRIYCg9ob3N0X25hbWVzcGFjZXMY3gEgAygJEhkKEHVuY29uZmluZWRfcGF0aHMY3wEgASgIEjMKB3JvdXRpbmcYmAIgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSHR0cFJvdXRpbmcSGQoQaW1hZ2VfcG9ydF9iZWxvdxiZAiABKA0SFAoLdHRsX3NlY29uZHMYogIgASgNEhYKDWV4cGlyZXNfYXRfbXMYowIgASgDGiwKClBvcnRzRW50cnkSCwoDa2V5GAEgASgNEg0KBXZhbHVlGAIgASgNOgI4ARotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGi4KDFN5c2N0bHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjAKDlNlY3JldEVudkVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCEAoOX3N0b3BfZ3JhY2VfbXMiTAoLSHR0cFJvdXRpbmcSDAoEcG9ydBgBIAEoDRIvCgZyb3V0ZXMYAiADKAsyHy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5IdHRwUm91dGUi6QMKCUh0dHBSb3V0ZRIOCgZkb21haW4YASABKAkSDAoEcGF0aBgCIAEoCRINCgVtYXRjaBgDIAEoCRINCgVhbGxvdxgEIAMoCRINCgV1c2VycxgFIAMoCRI1CglyZWRpcmVjdHMYBiADKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5IdHRwUmVkaXJlY3QSEgoKaXNfcmVmdXNlZBgHIAEoCBIWCg5zdHJpcF9wcmVmaXhlcxgIIAMoCRIdChVyZW1vdmVzX2F1dGhvcml6YXRpb24YCSABKAgSMQoIZXhjbHVkZWQYCiADKAsyHy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5IdHRwUGF0aHMSOQoPcmVxdWVzdF9oZWFkZXJzGAsgAygLMiAuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSHR0cEhlYWRlchI6ChByZXNwb25zZV9oZWFkZXJzGAwgAygLMiAuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSHR0cEhlYWRlchIsCgRjb3JzGA0gASgLMh4uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSHR0cENvcnMSNwoNc3RpY2t5X2Nvb2tpZRgOIAEoCzIgLmNsdXN0ZXIuc2VydmljZXMuYXBpLkh0dHBDb29raWUiKAoJSHR0cFBhdGhzEgwKBHBhdGgYASABKAkSDQoFbWF0Y2gYAiABKAkiPgoKSHR0cEhlYWRlchIMCgRuYW1lGAEgASgJEg0KBXZhbHVlGAIgASgJEhMKC25lZWRzX2h0dHBzGAMgASgIIscBCghIdHRwQ29ycxIPCgdvcmlnaW5zGAEgAygJEhcKD29yaWdpbl9wYXR0ZXJucxgCIAMoCRIaChJhbGxvd3NfY3JlZGVudGlhbHMYAyABKAgSFwoPYWxsb3dlZF9tZXRob2RzGAQgASgJEhcKD2FsbG93ZWRfaGVhZGVycxgFIAEoCRIXCg9leHBvc2VkX2hlYWRlcnMYBiABKAkSFwoPbWF4X2FnZV9zZWNvbmRzGAcgASgNEhEKCWFkZHNfdmFyeRgIIAEoCCIuCgpIdHRwQ29va2llEgwKBG5hbWUYASABKAkSEgoKYXR0cmlidXRlcxgCIAEoCSJHCgxIdHRwUmVkaXJlY3QSDwoHcGF0dGVybhgBIAEoCRIQCghsb2NhdGlvbhgCIAEoCRIUCgxpc19wZXJtYW5lbnQYAyABKAgi5gEKB1JlcGxpY2ESEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCRIMCgRzbG90GAMgASgNEg8KB3Nsb3RfaWQYBCABKAkSDgoGc3RpY2t5GAUgASgIEhAKCHJldmlzaW9uGAYgASgJEg8KB3NoYXJlcnMYByADKAkSGgoSaGVhbHRoX2lzX29wdGlvbmFsGAogASgIEhEKCWlzX2dsb2JhbBgUIAEoCBIcChRoYXNfZGVmYXVsdF9ob3N0bmFtZRgVIAEoCBIWCg5hcHBsaWNhdGlvbl9pZBgoIAEoCSJrCgtDb250ZW50RmlsZRIOCgZyZWNvcmQYASABKAkSDgoGdGFyZ2V0GAIgASgJEgsKA3VpZBgDIAEoDRILCgNnaWQYBCABKA0SDAoEbW9kZRgFIAEoDRIUCgxpc19kaXJlY3RvcnkYBiABKAgifwoNUHVibGlzaGVkUG9ydBIRCglob3N0X3BvcnQYASABKA0SDAoEcG9ydBgCIAEoDRIQCghwcm90b2NvbBgDIAEoCRINCgVjb3VudBgEIAEoDRIUCgxob3N0X2FkZHJlc3MYBSABKAkSFgoOcHJveHlfcHJvdG9jb2wYBiABKAgiZAoDSm9iEhAKCGF0dGFjaGVkGAEgASgIEhEKCXRlbXBvcmFyeRgCIAEoCBITCgtzY2hlZHVsZV9pZBgDIAEoCRIOCgZkdWVfbXMYBCABKAMSEwoLYXBwbGljYXRpb24YBSABKAkiYgoMQmFja3VwUG9saWN5EhUKDWV2ZXJ5X3NlY29uZHMYASABKA0SDgoGc3RvcmVzGAIgASgNEgwKBGtlZXAYAyABKA0SHQoVcmVzdG9yZV9hZnRlcl9zZWNvbmRzGAQgASgNIrABCgtIZWFsdGhDaGVjaxIMCgR0ZXN0GAEgAygJEhEKCWh0dHBfcGF0aBgCIAEoCRITCgtpbnRlcnZhbF9tcxgDIAEoDRISCgp0aW1lb3V0X21zGAQgASgNEg8KB3JldHJpZXMYBSABKA0SFwoPc3RhcnRfcGVyaW9kX21zGAYgASgNEhkKEXN0YXJ0X2ludGVydmFsX21zGAcgASgNEhIKCm9uX2ZhaWx1cmUYCCABKAkiMgoGVWxpbWl0EgwKBG5hbWUYASABKAkSDAoEc29mdBgCIAEoAxIMCgRoYXJkGAMgASgDIvQBCgVNb3VudBIMCgR0eXBlGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSEQoJcmVhZF9vbmx5GAQgASgIEhIKCnNpemVfYnl0ZXMYBSABKAQSEwoGcGlubmVkGAYgASgISACIAQESDwoHc3VicGF0aBgHIAEoCRIPCgdub19jb3B5GAggASgIEhUKDWNyZWF0ZV9zb3VyY2UYCSABKAgSEwoLcHJvcGFnYXRpb24YCiABKAkSFQoNdG1wZnNfb3B0aW9ucxgLIAMoCRIRCglzbmFwc2hvdHMYDCABKAhCCQoHX3Bpbm5lZCKWAQoQUnVudGltZVNlbGVjdGlvbhIMCgRuYW1lGAEgASgJEkQKB29wdGlvbnMYAiADKAsyMy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5SdW50aW1lU2VsZWN0aW9uLk9wdGlvbnNFbnRyeRouCgxPcHRpb25zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASK+AQoPVm1TcGF3blJlc3BvbnNlEgoKAmlkGAEgASgJEgsKA3VybBgCIAEoCRIMCgRub2RlGGQgASgJEioKBW9mZmVyGGUgASgLMhsuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuT2ZmZXISEAoId2FybmluZ3MYZiADKAkSGAoQaGFzX2hlYWx0aF9jaGVjaxhnIAEoCBIUCgx0b29rX3ZvbHVtZXMYeCABKAgSFgoNZXhwaXJlc19hdF9tcxiiAiABKAMiigEKBU9mZmVyEg8KB25vZGVfaWQYASABKAkSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhEKCXdvcmtsb2FkcxgEIAEoDRIVCg1pbWFnZV9wcmVzZW50GAUgASgIEhIKCnNhbWVfaW1hZ2UYBiABKA0iVwoNVm1TdG9wUmVxdWVzdBIKCgJpZBgBIAEoCRIVCghncmFjZV9tcxhkIAEoDUgAiAEBEhYKDnJlbW92ZV92b2x1bWVzGGUgASgIQgsKCV9ncmFjZV9tcyIpCg1WbUxvZ3NSZXF1ZXN0EgoKAmlkGAEgASgJEgwKBHRhaWwYZCABKA0iHgoOVm1Mb2dzUmVzcG9uc2USDAoEbG9ncxgBIAEoCSIQCg5WbVF1ZXJ5UmVxdWVzdCKgAQoPVm1RdWVyeVJlc3BvbnNlEjsKA3ZtcxgBIAMoCzIuLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtUXVlcnlSZXNwb25zZS5WbXNFbnRyeRpQCghWbXNFbnRyeRILCgNrZXkYASABKAkSMwoFdmFsdWUYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdDoCOAEiYgoETm9kZRIKCgJpZBgBIAEoCRIKCgJpcBgCIAEoCRIMCgRuYW1lGGQgASgJEjQKB3ZvbHVtZXMYZSADKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Wb2x1bWVPdXRjb21lIkwKDVZvbHVtZU91dGNvbWUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEg8KB2RlbGV0ZWQYAyABKAgSDgoGcmVhc29uGAQgASgJIqEGCg1Xb3JrbG9hZFN0YXRlEgoKAmlkGAEgASgJEjwKDnNvdXJjZV9yZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSMgoFcHJvb2YYAyABKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Xb3JrbG9hZFByb29mEg4KBnN0YXR1cxhkIAEoCRISCgpnZW5lcmF0aW9uGGUgASgEEhAKCHJlc3RhcnRzGGYgASgNEgsKA3VybBhnIAEoCRIVCg1jcmVhdGVkX2F0X21zGGggASgDEhUKDXN0YXJ0ZWRfYXRfbXMYaSABKAMSFgoJZXhpdF9jb2RlGGogASgNSACIAQESDgoGcmVhc29uGGsgASgJEhUKDWNoYW5nZWRfYXRfbXMYbCABKAMSFgoOcmVxdWVzdF9pc19jdXQYbSABKAgSEwoLZXhpdF9yZWFzb24YdSABKAkSDgoGbm90aWNlGHYgASgJEhUKDXJlc3RhcnRfYXRfbXMYdyABKAMSDwoGaGVhbHRoGIwBIAEoCRIWCg1oZWFsdGhfcmVhc29uGI0BIAEoCRIQCgdhZGRyZXNzGI4BIAEoCRIbChJtZW1vcnlfc2hhcmVfYnl0ZXMYqgEgASgEEhwKE2hhc19ob3N0X3ByaXZpbGVnZXMYqwEgASgIEhUKDGJhY2t1cF9hdF9tcxibASABKAMSFwoOYmFja3VwX3Byb2JsZW0YnAEgASgJEhEKCG1pcnJvcmVkGIQCIAEoCBITCgpsYXN0X3NsZWVwGN8CIAEoCRIQCgdjcmFzaGVzGJADIAEoDRIRCghnaXZlbl91cBikAyABKAkSKAoEcmFuaxhvIAEoDjIaLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJhbmsSNgoIc2NoZWR1bGUYlgEgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuU2NoZWR1bGVTdGF0ZRIrCgVzdGFsbBiuAyABKAsyGy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5TdGFsbEIMCgpfZXhpdF9jb2RlIioKBVN0YWxsEg4KBnJlYXNvbhgBIAEoCRIRCgl3YWl0ZWRfbXMYAiABKA0imQEKDVNjaGVkdWxlU3RhdGUSDAoEY3JvbhgBIAEoCRIRCgl0aW1lX3pvbmUYAiABKAkSEwoLbmV4dF9ydW5fbXMYAyABKAMSEwoLbGFzdF9ydW5fbXMYBCABKAMSEwoLbGFzdF9zdGF0dXMYBSABKAkSFAoMbGFzdF9wcm9ibGVtGAYgASgJEhIKCmNyZWF0ZWRfYnkYByABKAkiQgoJVG9tYnN0b25lEgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoNc3RvcHBlZF9hdF9tcxgDIAEoAyJoCghDYXBhY2l0eRISCgptaWxsaV9jcHVzGAEgASgNEhQKDG1lbW9yeV9ieXRlcxgCIAEoBBIXCg91c2VkX21pbGxpX2NwdXMYAyABKA0SGQoRdXNlZF9tZW1vcnlfYnl0ZXMYBCABKAQiwQUKEU5vZGVTdGF0ZVJlc3BvbnNlEigKBG5vZGUYASABKAsyGi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2RlEjYKCXdvcmtsb2FkcxgCIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLldvcmtsb2FkU3RhdGUSNAoGYmVhY29uGAMgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmVhY29uTWV0YWRhdGESMwoGcG9saWN5GAQgASgLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUG9saWN5Q29udGV4dBIXCg9zdGF0ZV9zaWduYXR1cmUYBSABKAkSEwoLaW5jYXJuYXRpb24YZCABKAQSDwoHdmVyc2lvbhhlIAEoBBIUCgxzdGF0ZWRfYXRfbXMYZiABKAMSMwoKdG9tYnN0b25lcxhnIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIwCghjYXBhY2l0eRhoIAEoCzIeLmNsdXN0ZXIuc2VydmljZXMuYXBpLkNhcGFjaXR5EhAKCGNvcmRvbmVkGGkgASgIEj8KBHRhZ3MYaiADKAsyMS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2RlU3RhdGVSZXNwb25zZS5UYWdzRW50cnkSFQoNYWdlbnRfdmVyc2lvbhhrIAEoCRISCgpwdWJsaWNfa2V5GGwgASgMEhEKCXJvdGF0aW9ucxhtIAMoCRI7CgxvYnNlcnZhdGlvbnMYbiADKAsyJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5QZWVyT2JzZXJ2YXRpb24SKAoEcmFuaxhvIAEoDjIaLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJhbmsaKwoJVGFnc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiQQoPUGVlck9ic2VydmF0aW9uEg8KB25vZGVfaWQYASABKAwSDQoFc2NvcmUYAiABKA0SDgoGd2VpZ2h0GAMgASgNIk0KEk5vZGVzU3RhdGVSZXNwb25zZRI3CgZzdGF0ZXMYASADKAsyJy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2RlU3RhdGVSZXNwb25zZSIsCg1FcnJvclJlc3BvbnNlEg0KBWVycm9yGAEgASgJEgwKBG5vZGUYZCABKAkijAIKDkJlYWNvbk1ldGFkYXRhEhYKDmJlYWNvbl9ub2RlX2lkGAEgASgJEhYKDm5vZGVfc2lnbmF0dXJlGAIgASgMEhEKCXRpbWVzdGFtcBgDIAEoAxIYChByZXB1dGF0aW9uX3Njb3JlGAQgASgJEhkKEW5vZGVfY2FwYWJpbGl0aWVzGAUgAygJEhIKCmxhdGVuY3lfbXMYBiABKAESEQoJaml0dGVyX21zGAcgASgBEhMKC3BhY2tldF9sb3NzGAggASgBEhMKC3F1ZXVlX2RlcHRoGAkgASgNEhQKDHByaWNlX3Blcl9nYhgKIAEoARIbChNzdGFydGluZ19yZXB1dGF0aW9uGGQgASgBIlgKEUJlYWNvbkF0dGVzdGF0aW9uEg8KB25vZGVfaWQYASABKAkSGAoQYXR0ZXN0YXRpb25fdHlwZRgCIAEoCRIYChBhdHRlc3RhdGlvbl9kYXRhGAMgASgMIksKDVBvbGljeUNvbnRleHQSEQoJcG9saWN5X2lkGAEgASgJEgwKBHRhZ3MYAiADKAkSGQoRZW5mb3JjZW1lbnRfbGV2ZWwYAyABKAkiqAEKC1BvbGljeVF1ZXJ5EhMKC3dvcmtsb2FkX2lkGAEgASgJEhMKC3BvbGljeV90eXBlGAIgASgJEj8KB2NvbnRleHQYAyADKAsyLi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Qb2xpY3lRdWVyeS5Db250ZXh0RW50cnkaLgoMQ29udGV4dEVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEi4QEKDVdvcmtsb2FkUHJvb2YSEgoKcHJvb2ZfaGFzaBgBIAEoCRIXCg9wcm9vZl9zaWduYXR1cmUYAiABKAwSQQoHbWV0cmljcxgDIAMoCzIwLmNsdXN0ZXIuc2VydmljZXMuYXBpLldvcmtsb2FkUHJvb2YuTWV0cmljc0VudHJ5EhcKD3Byb29mX3RpbWVzdGFtcBgEIAEoAxIXCg9oeXBlcnZpc29yX3R5cGUYBSABKAkaLgoMTWV0cmljc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEimAEKEVByb29mVmVyaWZpY2F0aW9uEhMKC3dvcmtsb2FkX2lkGAEgASgJEhIKCnByb29mX2hhc2gYAiABKAkSGwoTdmVyaWZpY2F0aW9uX3Jlc3VsdBgDIAEoCRIcChRiZWFjb25fcmVnaXN0cnlfaGFzaBgEIAEoCRIOCgZyZWFzb24YZCABKAkSDwoHYmFkX3NlcRhlIAEoBCplCgxDbHVzdGVyRXZlbnQSCQoFRVJST1IQABIJCgVTUEFXThABEggKBFNUT1AQAhIRCg1CRUFDT05fQVRURVNUEAMSEAoMUE9MSUNZX1FVRVJZEAQSEAoMUFJPT0ZfVkVSSUZZEAUqVAoEUmFuaxIUChBSQU5LX1VOU1BFQ0lGSUVEEAASEQoNUkFOS19NQUpPUklUWRABEhEKDVJBTktfTUlOT1JJVFkQAhIQCgxSQU5LX1JFU1VNRUQQAzLaAgoOQ2x1c3RlclNlcnZpY2USVAoFU3Bhd24SJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJHCgRTdG9wEiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TdG9wUmVxdWVzdBoaLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGUSVgoETGlzdBIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtUXVlcnlSZXF1ZXN0GiguY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZXNTdGF0ZVJlc3BvbnNlElEKBExvZ3MSIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbUxvZ3NSZXF1ZXN0GiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1Mb2dzUmVzcG9uc2ViBnByb3RvMw", [file_google_protobuf_any]);
 
 /**
  * @generated from message cluster.services.api.ClusterMessage
@@ -577,6 +577,13 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   routing?: HttpRouting | undefined;
 
   /**
+   * For a service: if the lowest TCP port that its image exposes is below this number, the host ports 80 and 443 lead to that one.
+   *
+   * @generated from field: uint32 image_port_below = 281;
+   */
+  imagePortBelow: number;
+
+  /**
    * Time to live from its first start, seconds. Then it is removed with its anonymous volumes, unless WorkloadService.Extend was called.
    * Zero means no limit. Not for the services of applications.
    *
@@ -628,7 +635,7 @@ export const HttpRoutingSchema: GenMessage<HttpRouting> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 2);
 
 /**
- * What the proxy does with the requests for a path of a domain, in the order of the fields.
+ * What the proxy does with the requests for a path of a domain. It checks addresses, then passwords, and then redirects.
  *
  * @generated from message cluster.services.api.HttpRoute
  */
@@ -695,6 +702,39 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
    * @generated from field: bool removes_authorization = 9;
    */
   removesAuthorization: boolean;
+
+  /**
+   * Paths below `path` that are left to other routes.
+   *
+   * @generated from field: repeated cluster.services.api.HttpPaths excluded = 10;
+   */
+  excluded: HttpPaths[];
+
+  /**
+   * @generated from field: repeated cluster.services.api.HttpHeader request_headers = 11;
+   */
+  requestHeaders: HttpHeader[];
+
+  /**
+   * For the service's responses, and for redirects.
+   *
+   * @generated from field: repeated cluster.services.api.HttpHeader response_headers = 12;
+   */
+  responseHeaders: HttpHeader[];
+
+  /**
+   * If set, the proxy answers preflight requests, also without a password.
+   *
+   * @generated from field: cluster.services.api.HttpCors cors = 13;
+   */
+  cors?: HttpCors | undefined;
+
+  /**
+   * Replaces the default cookie of a sticky service. The first one in its routes counts for all.
+   *
+   * @generated from field: cluster.services.api.HttpCookie sticky_cookie = 14;
+   */
+  stickyCookie?: HttpCookie | undefined;
 };
 
 /**
@@ -703,6 +743,149 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
  */
 export const HttpRouteSchema: GenMessage<HttpRoute> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 3);
+
+/**
+ * As in HttpRoute.
+ *
+ * @generated from message cluster.services.api.HttpPaths
+ */
+export type HttpPaths = Message<"cluster.services.api.HttpPaths"> & {
+  /**
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * @generated from field: string match = 2;
+   */
+  match: string;
+};
+
+/**
+ * Describes the message cluster.services.api.HttpPaths.
+ * Use `create(HttpPathsSchema)` to create a new message.
+ */
+export const HttpPathsSchema: GenMessage<HttpPaths> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 4);
+
+/**
+ * Replaces the header fields with a name. Host, and those for framing, connections and the client's address are refused.
+ *
+ * @generated from message cluster.services.api.HttpHeader
+ */
+export type HttpHeader = Message<"cluster.services.api.HttpHeader"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * Printable ASCII. If empty, the fields are only removed.
+   *
+   * @generated from field: string value = 2;
+   */
+  value: string;
+
+  /**
+   * Applies only to responses by HTTPS.
+   *
+   * @generated from field: bool needs_https = 3;
+   */
+  needsHttps: boolean;
+};
+
+/**
+ * Describes the message cluster.services.api.HttpHeader.
+ * Use `create(HttpHeaderSchema)` to create a new message.
+ */
+export const HttpHeaderSchema: GenMessage<HttpHeader> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 5);
+
+/**
+ * Cross-origin resource sharing. Methods and headers are lists with commas.
+ *
+ * @generated from message cluster.services.api.HttpCors
+ */
+export type HttpCors = Message<"cluster.services.api.HttpCors"> & {
+  /**
+   * Such as "https://example.org", or "*" for all.
+   *
+   * @generated from field: repeated string origins = 1;
+   */
+  origins: string[];
+
+  /**
+   * Regular expressions (RE2) for further origins.
+   *
+   * @generated from field: repeated string origin_patterns = 2;
+   */
+  originPatterns: string[];
+
+  /**
+   * @generated from field: bool allows_credentials = 3;
+   */
+  allowsCredentials: boolean;
+
+  /**
+   * @generated from field: string allowed_methods = 4;
+   */
+  allowedMethods: string;
+
+  /**
+   * @generated from field: string allowed_headers = 5;
+   */
+  allowedHeaders: string;
+
+  /**
+   * @generated from field: string exposed_headers = 6;
+   */
+  exposedHeaders: string;
+
+  /**
+   * @generated from field: uint32 max_age_seconds = 7;
+   */
+  maxAgeSeconds: number;
+
+  /**
+   * Adds "Vary: Origin" to responses.
+   *
+   * @generated from field: bool adds_vary = 8;
+   */
+  addsVary: boolean;
+};
+
+/**
+ * Describes the message cluster.services.api.HttpCors.
+ * Use `create(HttpCorsSchema)` to create a new message.
+ */
+export const HttpCorsSchema: GenMessage<HttpCors> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 6);
+
+/**
+ * @generated from message cluster.services.api.HttpCookie
+ */
+export type HttpCookie = Message<"cluster.services.api.HttpCookie"> & {
+  /**
+   * Empty for the default name.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * What follows the value in Set-Cookie, such as "Path=/; Secure".
+   *
+   * @generated from field: string attributes = 2;
+   */
+  attributes: string;
+};
+
+/**
+ * Describes the message cluster.services.api.HttpCookie.
+ * Use `create(HttpCookieSchema)` to create a new message.
+ */
+export const HttpCookieSchema: GenMessage<HttpCookie> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 7);
 
 /**
  * @generated from message cluster.services.api.HttpRedirect
@@ -735,7 +918,7 @@ export type HttpRedirect = Message<"cluster.services.api.HttpRedirect"> & {
  * Use `create(HttpRedirectSchema)` to create a new message.
  */
 export const HttpRedirectSchema: GenMessage<HttpRedirect> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 4);
+  messageDesc(file_cluster_services_api_cluster, 8);
 
 /**
  * The place of a workload in its application.
@@ -822,7 +1005,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
  * Use `create(ReplicaSchema)` to create a new message.
  */
 export const ReplicaSchema: GenMessage<Replica> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 5);
+  messageDesc(file_cluster_services_api_cluster, 9);
 
 /**
  * A read-only file or directory whose content is in a record.
@@ -874,7 +1057,7 @@ export type ContentFile = Message<"cluster.services.api.ContentFile"> & {
  * Use `create(ContentFileSchema)` to create a new message.
  */
 export const ContentFileSchema: GenMessage<ContentFile> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 6);
+  messageDesc(file_cluster_services_api_cluster, 10);
 
 /**
  * A port of the nodes that leads to a port of a workload.
@@ -926,7 +1109,7 @@ export type PublishedPort = Message<"cluster.services.api.PublishedPort"> & {
  * Use `create(PublishedPortSchema)` to create a new message.
  */
 export const PublishedPortSchema: GenMessage<PublishedPort> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 7);
+  messageDesc(file_cluster_services_api_cluster, 11);
 
 /**
  * Properties of a command that runs once.
@@ -973,7 +1156,7 @@ export type Job = Message<"cluster.services.api.Job"> & {
  * Use `create(JobSchema)` to create a new message.
  */
 export const JobSchema: GenMessage<Job> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 8);
+  messageDesc(file_cluster_services_api_cluster, 12);
 
 /**
  * How often volumes are backed up, and how many backups are kept.
@@ -1016,7 +1199,7 @@ export type BackupPolicy = Message<"cluster.services.api.BackupPolicy"> & {
  * Use `create(BackupPolicySchema)` to create a new message.
  */
 export const BackupPolicySchema: GenMessage<BackupPolicy> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 9);
+  messageDesc(file_cluster_services_api_cluster, 13);
 
 /**
  * A periodic check of a workload. Unset fields have the image's values, then Docker's defaults.
@@ -1086,7 +1269,7 @@ export type HealthCheck = Message<"cluster.services.api.HealthCheck"> & {
  * Use `create(HealthCheckSchema)` to create a new message.
  */
 export const HealthCheckSchema: GenMessage<HealthCheck> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 10);
+  messageDesc(file_cluster_services_api_cluster, 14);
 
 /**
  * Resource limit of a process, as in setrlimit(2). -1 means unlimited.
@@ -1117,7 +1300,7 @@ export type Ulimit = Message<"cluster.services.api.Ulimit"> & {
  * Use `create(UlimitSchema)` to create a new message.
  */
 export const UlimitSchema: GenMessage<Ulimit> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 11);
+  messageDesc(file_cluster_services_api_cluster, 15);
 
 /**
  * A mount in a container.
@@ -1214,7 +1397,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
  * Use `create(MountSchema)` to create a new message.
  */
 export const MountSchema: GenMessage<Mount> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 12);
+  messageDesc(file_cluster_services_api_cluster, 16);
 
 /**
  * A containerd runtime and its options.
@@ -1242,7 +1425,7 @@ export type RuntimeSelection = Message<"cluster.services.api.RuntimeSelection"> 
  * Use `create(RuntimeSelectionSchema)` to create a new message.
  */
 export const RuntimeSelectionSchema: GenMessage<RuntimeSelection> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 13);
+  messageDesc(file_cluster_services_api_cluster, 17);
 
 /**
  * @generated from message cluster.services.api.VmSpawnResponse
@@ -1306,7 +1489,7 @@ export type VmSpawnResponse = Message<"cluster.services.api.VmSpawnResponse"> & 
  * Use `create(VmSpawnResponseSchema)` to create a new message.
  */
 export const VmSpawnResponseSchema: GenMessage<VmSpawnResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 14);
+  messageDesc(file_cluster_services_api_cluster, 18);
 
 /**
  * Facts about a node that could run a workload.
@@ -1354,7 +1537,7 @@ export type Offer = Message<"cluster.services.api.Offer"> & {
  * Use `create(OfferSchema)` to create a new message.
  */
 export const OfferSchema: GenMessage<Offer> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 15);
+  messageDesc(file_cluster_services_api_cluster, 19);
 
 /**
  * @generated from message cluster.services.api.VmStopRequest
@@ -1385,7 +1568,7 @@ export type VmStopRequest = Message<"cluster.services.api.VmStopRequest"> & {
  * Use `create(VmStopRequestSchema)` to create a new message.
  */
 export const VmStopRequestSchema: GenMessage<VmStopRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 16);
+  messageDesc(file_cluster_services_api_cluster, 20);
 
 /**
  * @generated from message cluster.services.api.VmLogsRequest
@@ -1409,7 +1592,7 @@ export type VmLogsRequest = Message<"cluster.services.api.VmLogsRequest"> & {
  * Use `create(VmLogsRequestSchema)` to create a new message.
  */
 export const VmLogsRequestSchema: GenMessage<VmLogsRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 17);
+  messageDesc(file_cluster_services_api_cluster, 21);
 
 /**
  * @generated from message cluster.services.api.VmLogsResponse
@@ -1426,7 +1609,7 @@ export type VmLogsResponse = Message<"cluster.services.api.VmLogsResponse"> & {
  * Use `create(VmLogsResponseSchema)` to create a new message.
  */
 export const VmLogsResponseSchema: GenMessage<VmLogsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 18);
+  messageDesc(file_cluster_services_api_cluster, 22);
 
 /**
  * @generated from message cluster.services.api.VmQueryRequest
@@ -1439,7 +1622,7 @@ export type VmQueryRequest = Message<"cluster.services.api.VmQueryRequest"> & {
  * Use `create(VmQueryRequestSchema)` to create a new message.
  */
 export const VmQueryRequestSchema: GenMessage<VmQueryRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 19);
+  messageDesc(file_cluster_services_api_cluster, 23);
 
 /**
  * @generated from message cluster.services.api.VmQueryResponse
@@ -1456,7 +1639,7 @@ export type VmQueryResponse = Message<"cluster.services.api.VmQueryResponse"> & 
  * Use `create(VmQueryResponseSchema)` to create a new message.
  */
 export const VmQueryResponseSchema: GenMessage<VmQueryResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 20);
+  messageDesc(file_cluster_services_api_cluster, 24);
 
 /**
  * @generated from message cluster.services.api.Node
@@ -1490,7 +1673,7 @@ export type Node = Message<"cluster.services.api.Node"> & {
  * Use `create(NodeSchema)` to create a new message.
  */
 export const NodeSchema: GenMessage<Node> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 21);
+  messageDesc(file_cluster_services_api_cluster, 25);
 
 /**
  * Whether the removal of a workload or application has deleted a volume or kept it.
@@ -1528,7 +1711,7 @@ export type VolumeOutcome = Message<"cluster.services.api.VolumeOutcome"> & {
  * Use `create(VolumeOutcomeSchema)` to create a new message.
  */
 export const VolumeOutcomeSchema: GenMessage<VolumeOutcome> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 22);
+  messageDesc(file_cluster_services_api_cluster, 26);
 
 /**
  * @generated from message cluster.services.api.WorkloadState
@@ -1744,7 +1927,7 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
  * Use `create(WorkloadStateSchema)` to create a new message.
  */
 export const WorkloadStateSchema: GenMessage<WorkloadState> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 23);
+  messageDesc(file_cluster_services_api_cluster, 27);
 
 /**
  * @generated from message cluster.services.api.Stall
@@ -1770,7 +1953,7 @@ export type Stall = Message<"cluster.services.api.Stall"> & {
  * Use `create(StallSchema)` to create a new message.
  */
 export const StallSchema: GenMessage<Stall> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 24);
+  messageDesc(file_cluster_services_api_cluster, 28);
 
 /**
  * Times are in milliseconds since the epoch.
@@ -1827,7 +2010,7 @@ export type ScheduleState = Message<"cluster.services.api.ScheduleState"> & {
  * Use `create(ScheduleStateSchema)` to create a new message.
  */
 export const ScheduleStateSchema: GenMessage<ScheduleState> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 25);
+  messageDesc(file_cluster_services_api_cluster, 29);
 
 /**
  * Record of a permanently stopped workload, which prevents its return. It expires.
@@ -1856,7 +2039,7 @@ export type Tombstone = Message<"cluster.services.api.Tombstone"> & {
  * Use `create(TombstoneSchema)` to create a new message.
  */
 export const TombstoneSchema: GenMessage<Tombstone> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 26);
+  messageDesc(file_cluster_services_api_cluster, 30);
 
 /**
  * Total and allocated resources of a node.
@@ -1890,7 +2073,7 @@ export type Capacity = Message<"cluster.services.api.Capacity"> & {
  * Use `create(CapacitySchema)` to create a new message.
  */
 export const CapacitySchema: GenMessage<Capacity> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 27);
+  messageDesc(file_cluster_services_api_cluster, 31);
 
 /**
  * @generated from message cluster.services.api.NodeStateResponse
@@ -2004,7 +2187,7 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
  * Use `create(NodeStateResponseSchema)` to create a new message.
  */
 export const NodeStateResponseSchema: GenMessage<NodeStateResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 28);
+  messageDesc(file_cluster_services_api_cluster, 32);
 
 /**
  * A node's score by the observations of another.
@@ -2039,7 +2222,7 @@ export type PeerObservation = Message<"cluster.services.api.PeerObservation"> & 
  * Use `create(PeerObservationSchema)` to create a new message.
  */
 export const PeerObservationSchema: GenMessage<PeerObservation> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 29);
+  messageDesc(file_cluster_services_api_cluster, 33);
 
 /**
  * @generated from message cluster.services.api.NodesStateResponse
@@ -2056,7 +2239,7 @@ export type NodesStateResponse = Message<"cluster.services.api.NodesStateRespons
  * Use `create(NodesStateResponseSchema)` to create a new message.
  */
 export const NodesStateResponseSchema: GenMessage<NodesStateResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 30);
+  messageDesc(file_cluster_services_api_cluster, 34);
 
 /**
  * @generated from message cluster.services.api.ErrorResponse
@@ -2080,7 +2263,7 @@ export type ErrorResponse = Message<"cluster.services.api.ErrorResponse"> & {
  * Use `create(ErrorResponseSchema)` to create a new message.
  */
 export const ErrorResponseSchema: GenMessage<ErrorResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 31);
+  messageDesc(file_cluster_services_api_cluster, 35);
 
 /**
  * @generated from message cluster.services.api.BeaconMetadata
@@ -2149,7 +2332,7 @@ export type BeaconMetadata = Message<"cluster.services.api.BeaconMetadata"> & {
  * Use `create(BeaconMetadataSchema)` to create a new message.
  */
 export const BeaconMetadataSchema: GenMessage<BeaconMetadata> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 32);
+  messageDesc(file_cluster_services_api_cluster, 36);
 
 /**
  * @generated from message cluster.services.api.BeaconAttestation
@@ -2178,7 +2361,7 @@ export type BeaconAttestation = Message<"cluster.services.api.BeaconAttestation"
  * Use `create(BeaconAttestationSchema)` to create a new message.
  */
 export const BeaconAttestationSchema: GenMessage<BeaconAttestation> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 33);
+  messageDesc(file_cluster_services_api_cluster, 37);
 
 /**
  * @generated from message cluster.services.api.PolicyContext
@@ -2205,7 +2388,7 @@ export type PolicyContext = Message<"cluster.services.api.PolicyContext"> & {
  * Use `create(PolicyContextSchema)` to create a new message.
  */
 export const PolicyContextSchema: GenMessage<PolicyContext> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 34);
+  messageDesc(file_cluster_services_api_cluster, 38);
 
 /**
  * @generated from message cluster.services.api.PolicyQuery
@@ -2234,7 +2417,7 @@ export type PolicyQuery = Message<"cluster.services.api.PolicyQuery"> & {
  * Use `create(PolicyQuerySchema)` to create a new message.
  */
 export const PolicyQuerySchema: GenMessage<PolicyQuery> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 35);
+  messageDesc(file_cluster_services_api_cluster, 39);
 
 /**
  * @generated from message cluster.services.api.WorkloadProof
@@ -2271,7 +2454,7 @@ export type WorkloadProof = Message<"cluster.services.api.WorkloadProof"> & {
  * Use `create(WorkloadProofSchema)` to create a new message.
  */
 export const WorkloadProofSchema: GenMessage<WorkloadProof> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 36);
+  messageDesc(file_cluster_services_api_cluster, 40);
 
 /**
  * @generated from message cluster.services.api.ProofVerification
@@ -2319,7 +2502,7 @@ export type ProofVerification = Message<"cluster.services.api.ProofVerification"
  * Use `create(ProofVerificationSchema)` to create a new message.
  */
 export const ProofVerificationSchema: GenMessage<ProofVerification> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 37);
+  messageDesc(file_cluster_services_api_cluster, 41);
 
 /**
  * @generated from enum cluster.services.api.ClusterEvent
