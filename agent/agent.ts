@@ -1,7 +1,7 @@
 import { Allowlist } from "../runtime/allowlist.ts";
 import { Ballast } from "../runtime/ballast.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
-import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
+import { moveToCgroup, shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { TimeSlices } from "../runtime/deno/time_slices.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
@@ -31,7 +31,9 @@ import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
 import { agentPorts } from "./spec/agent_ports.ts";
-import { AccessLogFile, openProxy } from "./proxy/mod.ts";
+import { AccessLogFile } from "./proxy/mod.ts";
+import { stopProxies } from "./proxy/process/child.ts";
+import { ProxyClient } from "./proxy/process/client.ts";
 import { classifyRoutes } from "./cluster/subnets/core/ranges.ts";
 import { hostRoutes } from "./cluster/subnets/host_routes.ts";
 import {
@@ -126,7 +128,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   return "stop";
 }
 
-/** Starts an agent. Disposing of the returned node stops the agent, but not its containers. */
+/** Starts an agent. Disposing of the returned node stops the agent, but neither its containers nor their proxy. */
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
@@ -154,42 +156,37 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const ownSubnet = await OwnSubnet.open(config, { ...routes, assigned: keys.enrolment?.subnet });
   const { cidr: subnet, virtualNetwork } = ownSubnet;
   await leaveFormerSubnet(config, { ...options, ownSubnet });
+  const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
-  const [proxy, { engine, images, networks, check: runtimeCheck, processes, adopted, watchResolvers }] =
-    await openTogether(stack, [
-      openProxy({
-        bindHosts: config.proxyBindHosts,
-        nameServer: parseSubnet(subnet).gateway,
-        workers: config.proxyWorkers,
-        tls: config.proxyTls,
-        baseDomain: config.baseUrl,
-        trustedProxies: config.trustedProxies,
-        hstsSeconds: config.hstsSeconds,
-        accessLog: config.accessLog && {
-          hasQueries: config.accessLog.hasQueries,
-          write: (lines) => accessLog?.write(lines),
-        },
-        // Deno raises the soft limit to the hard one.
-        openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
-        onStale: ({ node }) => void own.node?.cluster.states.fetch({ nodeId: node }),
-        onPorts: (ports) => own.access?.proxyListens(ports),
-        log,
-      }),
-      openRuntime<NodeImages>({
-        ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
-        virtualNetwork,
-        diskReserve: config.diskReserve,
-        isService: options.isService,
-        log,
-        ...options.openImages && { openImages: options.openImages },
-      }, signal),
-    ]);
+  const proxy = stack.use(
+    new ProxyClient({
+      stateDir,
+      fixed: { ...proxySettings(config), nameServer: parseSubnet(subnet).gateway },
+      tls: config.proxyTls,
+      onAccess: (lines) => accessLog?.write(lines),
+      onStale: ({ node }) => void own.node?.cluster.states.fetch({ nodeId: node }),
+      onPorts: (ports) => own.access?.proxyListens(ports),
+      detach: cgroup === undefined ? undefined : (pid) => moveToCgroup(pid, cgroup),
+      log,
+    }),
+  );
+  proxy.open().catch(() => {}); // starts beside the runtime, and is awaited after it
+  const { engine, images, networks, check: runtimeCheck, processes, adopted, watchResolvers } = stack.use(
+    await openRuntime<NodeImages>({
+      ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
+      virtualNetwork,
+      diskReserve: config.diskReserve,
+      isService: options.isService,
+      log,
+      ...options.openImages && { openImages: options.openImages },
+    }, signal),
+  );
+  await proxy.open();
   stack.use(followResolvers(proxy, { dns: config.dns, log }));
   runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new FirewallPorts({ networks, agentPorts: agentPorts(config), log });
   stack.use(access.follow(new Allowlist({ dataDir })));
-  const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const fence = new WatchdogFence({ stateDir, containerdNamespace, cgroup });
   const tunnel = stack.use(new KernelTunnel({ table: networks.table("tunnel"), cgroup, log }));
   const afterNode = stack.use(new AsyncDisposableStack());
@@ -216,21 +213,30 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         domainNetwork: DOMAIN_NETWORK,
         token,
         version,
-        stop,
+        stop() {
+          proxy.endWithAgent();
+          stop();
+        },
         restart,
-        crash: () => Deno.kill(Deno.pid, "SIGKILL"),
+        crash() {
+          proxy.kill();
+          Deno.kill(Deno.pid, "SIGKILL");
+        },
         log,
         onReload,
       },
       signal,
     ),
   );
+  stack.defer(() => proxy.freeze());
   const { membership } = node.cluster;
-  const membersAre = () =>
+  const membersAre = () => {
+    proxy.setAlone(membership.participants().size <= 1 && node.knownHosts().length === 0);
     access.membersAre([...membership.participants().values()], [
       ...node.knownHosts(),
       ...config.entry?.addresses ?? [],
     ]);
+  };
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
   stack.use(watchResolvers());
@@ -247,16 +253,24 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     ...(!config.insecure && config.token === undefined && { tokenFile: `${dataDir}/${TOKEN_FILE}` }),
   });
   const owned = stack.move();
-  return { ...node, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  return {
+    ...node,
+    shutDown() {
+      proxy.endWithAgent();
+      return node.shutDown();
+    },
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
 }
 
 /**
- * Stops the workloads that an earlier agent left running, as for a shutdown of the machine. The next agent starts them again. Throws
+ * Stops the workloads and the proxy that an earlier agent left running, as for a shutdown of the machine. The next agent starts them again. Throws
  * if an agent runs, or if containerd cannot be started.
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
   try {
+    await stopProxies(config.stateDir);
     await endProcesses(config, { log });
   } finally {
     await endMirrorDaemons(config, log);
@@ -340,18 +354,18 @@ function runtimeSettings(config: AgentConfig, subnets: MachineSubnets) {
   return { ...config, ...subnets, proxyHosts: config.proxyBindHosts, logLimits, openImages };
 }
 
-/**
- * Waits for resources that are opened concurrently, and returns them. Adds each opened resource to the stack for disposal, even if
- * another one fails to open.
- */
-async function openTogether<const T extends readonly Promise<AsyncDisposable>[]>(
-  stack: AsyncDisposableStack,
-  opening: T,
-) {
-  for (const result of await Promise.allSettled(opening)) {
-    if (result.status === "fulfilled") stack.use(result.value);
-  }
-  return await Promise.all(opening);
+function proxySettings(config: AgentConfig) {
+  return {
+    bindHosts: config.proxyBindHosts,
+    // The proxy cannot read the limits of its cgroup.
+    workers: config.proxyWorkers || navigator.hardwareConcurrency,
+    baseDomain: config.baseUrl,
+    trustedProxies: config.trustedProxies,
+    hstsSeconds: config.hstsSeconds,
+    accessLog: config.accessLog && { hasQueries: config.accessLog.hasQueries },
+    // Deno raises the soft limit to the hard one.
+    openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
+  };
 }
 
 /** Returns the path of Docker's configuration, which contains registry credentials. */

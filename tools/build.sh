@@ -63,6 +63,7 @@ bundle() {
   mkdir "$dir"
   {
     bundle_code cli/bundle_main.ts >"$dir/main.js" &&
+      bundle_code agent/proxy/process/main.ts >"$dir/proxy.js" &&
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
       bundle_script >"$dir/agent.script" &&
       bundle_script --external ../../../agent/agent.ts >"$dir/commands.script" &&
@@ -128,7 +129,8 @@ pack() {
     check_sha256 "the download of Deno" "$deno_binary" "${target_arch}_deno"
   fi
   chmod 400 "$dir"/*
-  install -m 500 "$deno_binary" "$dir/hypercore"
+  # The proxy's user runs it too.
+  install -m 555 "$deno_binary" "$dir/hypercore"
   (cd "$dir" && tar --format=ustar --owner=0 --group=0 --numeric-owner --mtime=@0 --sort=name -cf "$work/tar" -- *)
   # xz would double the time of the first start, and minimal systems lack zstd.
   gzip -6 -n -c "$work/tar" >"$work/payload"

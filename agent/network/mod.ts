@@ -199,6 +199,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     async serve() {
       discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
       await manager.syncRoutes();
+      await options.proxy.commit?.(() => manager.syncRoutes());
       await entry.serve();
     },
     async prepareStop() {

@@ -23,7 +23,7 @@ const SWEPT_FOLDERS = {
     "vm-disks",
     "vm-memory",
   ],
-  state: ["disks", "files", "io", "layers", "mirrors", "probe", "runtimes", "vms"],
+  state: ["disks", "files", "io", "layers", "mirrors", "probe", "proxies", "runtimes", "vms"],
 } as const;
 
 const SYMBOLS = {

@@ -29,7 +29,8 @@ export interface FirewallPortsOptions {
  */
 export class FirewallPorts {
   readonly #options: FirewallPortsOptions;
-  #proxyPorts: readonly number[] = [];
+  /** Absent until the proxy has this agent's routes. Until then, what an earlier agent has opened stays open. */
+  #proxyPorts?: readonly number[];
   /** Absent until the members are known. Until then, what an earlier agent has closed stays closed. */
   #members?: { ports: readonly number[]; addresses: readonly string[] };
   #allowedPorts: readonly number[] = [];
@@ -75,9 +76,9 @@ export class FirewallPorts {
   #update(): void {
     const { networks, agentPorts } = this.#options, openPorts = this.#proxyPorts, members = this.#members;
     // Proxy ports stay open: they are the same on all nodes, and closing one would block workload URLs.
-    const closedPorts = members?.ports.filter((port) => !openPorts.includes(port)) ?? [];
+    const closedPorts = members?.ports.filter((port) => !openPorts?.includes(port)) ?? [];
     networks.setHostAccess({
-      openPorts,
+      ...openPorts && { openPorts },
       nodePorts: tcpPortNumbers(agentPorts.filter(({ isForNodes }) => isForNodes)),
       ...members && {
         allowedPorts: this.#allowedPorts.filter((port) => !closedPorts.includes(port)),

@@ -1,11 +1,12 @@
 /**
  * The node's proxy: forwards HTTP requests to workloads on this node or, in one hop, on another, and relays what the kernel cannot forward.
- * This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
+ * It runs in a process of its own (`process/`). This file is its main thread, which supervises the workers (`workers/`) and sends them the routes. A request goes from
  * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
  */
 
 import { isDeepStrictEqual } from "node:util";
 import { Mutex } from "async-mutex";
+import type { KeyPair } from "../../runtime/deno/listeners.ts";
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
@@ -18,7 +19,7 @@ import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
-import { CertificateFiles } from "./tls/certificate_files.ts";
+import { followCertificateFiles } from "./tls/certificate_files.ts";
 import { HandOvers } from "./tls/hand_overs.ts";
 import type {
   ApplyOptions,
@@ -44,10 +45,9 @@ export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from ".
 export type { NameClient, NameTable } from "./names/table.ts";
 export { parseNetwork } from "./routing/forwarded.ts";
 export { AccessLogFile } from "./telemetry/access_log_file.ts";
-export { percentileMs } from "./telemetry/counters.ts";
+export { percentileMs, sumByWorkload } from "./telemetry/counters.ts";
 export type * from "./types.ts";
 
-const TLS_POLL_MS = 2_000;
 const DNS_PORT = 53;
 const MAX_WORKERS = 64;
 /**
@@ -103,7 +103,8 @@ class Supervisor implements Proxy {
    * retries it.
    */
   #appliedRelays?: string;
-  #certificate?: CertificateFiles;
+  #certificateFiles?: Disposable;
+  #defaultCertificate?: KeyPair;
   #domains: readonly DomainCertificate[] = [];
   #challenges: ReadonlyMap<string, string> = new Map();
   #addresses?: ClusterAddresses;
@@ -136,23 +137,7 @@ class Supervisor implements Proxy {
   }
 
   async start(): Promise<void> {
-    const { tls, log } = this.options;
-    if (tls) {
-      this.#certificate = await CertificateFiles.open({
-        certFile: tls.certFile,
-        keyFile: tls.keyFile,
-        pollMs: this.options.tlsPollMs ?? TLS_POLL_MS,
-        onChange: () => {
-          this.#handOvers.request().then(
-            () => log.info("proxy certificate renewed", { file: tls.certFile }),
-            (error) =>
-              log.error("proxy certificate not renewed", { file: tls.certFile, error: String(error) }),
-          );
-        },
-        onRefused: (error) =>
-          log.error("new proxy certificate refused, the old one stays", { error: error.message }),
-      });
-    }
+    this.#certificateFiles = await followCertificateFiles(this, this.options);
     await Promise.all(this.#slots.map((slot) => this.#startWorker(slot)));
   }
 
@@ -274,6 +259,13 @@ class Supervisor implements Proxy {
     await Promise.all(this.#running().map((handle) => handle.drain(address, timeoutMs)));
   }
 
+  async setDefaultCertificate(pair: KeyPair | undefined): Promise<void> {
+    if (isDeepStrictEqual(pair, this.#defaultCertificate)) return;
+    this.#defaultCertificate = pair;
+    if (this.#ports.size > 0) await this.#handOvers.request();
+    else await this.#queue.runExclusive(() => this.#replaceListeners());
+  }
+
   setCertificates(certificates: readonly DomainCertificate[]): Promise<void> {
     this.#domains = certificates;
     return this.#handOvers.request();
@@ -314,7 +306,7 @@ class Supervisor implements Proxy {
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
-    this.#certificate?.[Symbol.dispose]();
+    this.#certificateFiles?.[Symbol.dispose]();
     await this.#handOvers[Symbol.asyncDispose]();
     await this.#queue.runExclusive(() => {}); // waits for earlier changes only
     await Promise.all(this.#slots.map(async (slot) => {
@@ -392,7 +384,7 @@ class Supervisor implements Proxy {
   #sendCertificates({ remote }: WorkerHandle): Sent {
     return remote.setCertificates({
       version: this.#version,
-      files: this.#certificate?.pair,
+      files: this.#defaultCertificate,
       domains: this.#domains,
     });
   }

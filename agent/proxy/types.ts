@@ -1,3 +1,4 @@
+import type { KeyPair } from "../../runtime/deno/listeners.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ProxyLimits } from "./limits.ts";
 import type { NameTable } from "./names/table.ts";
@@ -259,10 +260,17 @@ export interface SleepingWorkloads {
 
 /**
  * Proxy of a node, for HTTP and for relayed connections of other protocols. The agent supplies the routes; the proxy itself does
- * not depend on gossip or containerd. Implemented by `Supervisor` in mod.ts.
+ * not depend on gossip or containerd. Implemented by `Supervisor` in mod.ts, which the agent reaches through `ProxyClient`.
  */
 export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;
+  /**
+   * Says that the agent's view is complete. Until then, a proxy that has outlived the last agent serves what that one gave it. `resync` is
+   * called whenever a process has got the whole state, to find and retry the ports that it could not open.
+   */
+  commit?(resync: () => Promise<unknown>): Promise<void>;
+  /** Replaces the certificate of {@linkcode ProxyOptions.tls}. No connection is refused or cut. */
+  setDefaultCertificate(pair: KeyPair | undefined): Promise<void>;
   /**
    * Changes the route table, at the cost of the changed groups. Resolves once every worker serves the new table, and the listeners were opened and closed to match
    * it. Ports of unavailable workloads stay open. Requests in flight complete. Returns the ports that could not be opened; they do

@@ -160,6 +160,8 @@ export class FakeProxy {
     return Promise.reject(new Error(`Cannot publish host port "${hostPort}": address in use`));
   }
 
+  async setDefaultCertificate(): Promise<void> {}
+
   setCertificates(certificates: readonly DomainCertificate[]): Promise<void> {
     this.certificates = certificates;
     return Promise.resolve();

@@ -8,6 +8,7 @@ import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
+import { parseStat } from "../lib/processes.ts";
 
 /** The program of all daemons. */
 export const DAEMON_PROGRAM = "qemu-storage-daemon";
@@ -284,10 +285,4 @@ export function bootId(): string {
 /** Returns a pause that grows with the wait. The agent has the higher priority, so on a slow machine frequent polls would starve the daemon. */
 function pollPauseMs(beganMs: number): number {
   return Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, POLL_SHARE * (performance.now() - beganMs)));
-}
-
-/** Parses proc_pid_stat(5). */
-function parseStat(text: string): { state: string; threads: number; startedAt?: string } {
-  const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
-  return { state: fields[0], threads: Number(fields[17]), startedAt: fields[19] };
 }

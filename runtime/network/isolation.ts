@@ -70,9 +70,9 @@ export class Isolation {
     routed = this.#routed,
   ): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
-      // Until the agent has received the cluster's members, the closed and allowed ports of an earlier agent remain in effect.
+      // Until the agent has received the cluster's members, the ports of an earlier agent remain in effect.
       const earlier = parseListing(await this.#nft.list({ signal }) ?? "");
-      this.#access = { ...earlier.access, openPorts: [] };
+      this.#access = earlier.access;
     }
     this.#containers = new Map(containers.map((container) => [container.address, container]));
     await this.#nft.change(

@@ -19,6 +19,7 @@ import {
   setOf,
   type Table,
 } from "./tables.ts";
+import { PROXY_USER } from "../lib/processes.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Both ends of the loop have this MAC address, so that they need no ARP. */
@@ -155,13 +156,13 @@ export class PortForwarding {
 
   /** Returns the sockets of other processes and of the kernel for which `matters` is true. Throws `failed`. */
   async foreignSockets(matters: (socket: ListeningSocket) => boolean): Promise<ListeningSocket[]> {
-    const own = `,pid=${Deno.readLinkSync("/proc/self")},`;
+    const own = new RegExp(`,pid=${Deno.readLinkSync("/proc/self")},| uid:${PROXY_USER} ino:`);
     const list = async (flags: string) => {
       const lines = (await this.#run("ss", [flags])).split("\n");
-      return lines.filter((line) => !line.includes(own)).flatMap(parseSocket).filter(matters);
+      return lines.filter((line) => !own.test(line)).flatMap(parseSocket).filter(matters);
     };
     // To name the processes, ss reads all open files of the machine.
-    return (await list("-Hlntu")).length === 0 ? [] : await list("-Hlntup");
+    return (await list("-Hlntue")).length === 0 ? [] : await list("-Hlntuep");
   }
 
   async #write(rules: PortRules): Promise<void> {

@@ -20,6 +20,7 @@ import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
 import { DEFAULT_VIRTUAL_NETWORK, nftNetworks, type Subnet } from "./subnet.ts";
 import { IS_ADMITTED, IS_PRIVATE, MAY_BE_VIRTUAL, OPEN_PORT_MARK } from "./tables.ts";
+import { PROXY_USER } from "../lib/processes.ts";
 
 /** A container's entry in the nft table. */
 export interface IsolatedContainer extends VethLink, LimitedContainer {
@@ -220,7 +221,7 @@ ${ipv6Chains(proxyHosts)}  chain from_tunnel {
     ct state new ct status dnat jump by_ingress
     oifname != ${ours} accept
     oifname != @veths oifname != ${tunnel} accept
-    meta skuid != 0 jump other_users
+    meta skuid != 0 meta skuid != ${PROXY_USER} jump other_users
     ct state established,related accept
     meta mark ${PROBE_MARK} accept
     icmpv6 type ${NEIGHBOR_DISCOVERY} accept

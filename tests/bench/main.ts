@@ -1,3 +1,4 @@
+import { agentsBench } from "./agents.ts";
 import { appsBench } from "./apps.ts";
 import { cyclesBench, nodeBench } from "./node.ts";
 import { certificatesBench } from "./certificates.ts";
@@ -37,6 +38,7 @@ import { wakeBench } from "./wake.ts";
 const BENCHES = {
   spawn: { title: "Spawn", run: () => spawnBench() },
   before: { title: "Spawn, compared with an earlier build", run: spawnChangeBench },
+  agents: { title: "Requests, deploys and memory, compared with an earlier build", run: agentsBench },
   vm: { title: "Start of a microVM", run: vmBench },
   suspend: { title: "Sleep of a microVM", run: vmSleepBench },
   node: { title: "Node", run: nodeBench },

@@ -9,7 +9,7 @@ import type { ContainerEngine, ContainerUsage } from "../../../runtime/engine.ts
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { percentileMs, type Proxy, type WorkloadRequests } from "../../proxy/mod.ts";
+import { percentileMs, type Proxy, sumByWorkload, type WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
 const MINUTE_MS = 60_000;
@@ -124,22 +124,8 @@ export class LocalMetrics implements Disposable {
     );
     const atMs = performance.now();
     const [usage, requests] = await Promise.all([engine.usage(running), proxy.requests()]);
-    return { atMs, machine: measureMachine(), usage, requests: sumById(requests) };
+    return { atMs, machine: measureMachine(), usage, requests: sumByWorkload(requests) };
   }
-}
-
-/** Sums the counters of all proxy threads by workload. */
-function sumById(all: readonly WorkloadRequests[]): Measurement["requests"] {
-  const sums = new Map<string, Omit<WorkloadRequests, "id">>();
-  for (const { id, count, errors, durations } of all) {
-    const sum = sums.get(id);
-    sums.set(id, {
-      count: count + (sum?.count ?? 0),
-      errors: errors + (sum?.errors ?? 0),
-      durations: sum === undefined ? durations : durations.map((each, i) => each + sum.durations[i]),
-    });
-  }
-  return sums;
 }
 
 function measureMachine(): Measurement["machine"] {

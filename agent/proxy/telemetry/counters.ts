@@ -107,7 +107,7 @@ export function sumStats(all: readonly ProxyStats[]): ProxyStats {
 
 /** Number of histogram buckets per power of two. With four, a calculated percentile is at most 25 % too high. */
 const STEPS = 4;
-const BUCKETS = 32 * STEPS;
+export const BUCKETS = 32 * STEPS;
 
 /** Counts the requests to each workload. Only the first request to a workload allocates memory. */
 export class RequestCounters {
@@ -163,4 +163,18 @@ function bucketOf(durationMs: number): number {
 /** Returns the upper bound of a bucket, microseconds. */
 function endUs(bucket: number): number {
   return 2 ** Math.floor(bucket / STEPS) * (1 + (bucket % STEPS + 1) / STEPS);
+}
+
+/** Sums the counters of all proxy threads by workload. */
+export function sumByWorkload(all: readonly WorkloadRequests[]): Map<string, Omit<WorkloadRequests, "id">> {
+  const sums = new Map<string, Omit<WorkloadRequests, "id">>();
+  for (const { id, count, errors, durations } of all) {
+    const sum = sums.get(id);
+    sums.set(id, {
+      count: count + (sum?.count ?? 0),
+      errors: errors + (sum?.errors ?? 0),
+      durations: sum === undefined ? durations : durations.map((each, i) => each + sum.durations[i]),
+    });
+  }
+  return sums;
 }

@@ -1,4 +1,28 @@
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
+import type { Proxy, ProxyOptions } from "../types.ts";
+
+const POLL_MS = 2_000;
+
+/** Gives a proxy the certificate of `tls`, now and after each change until disposal. Throws like {@linkcode CertificateFiles.open}. */
+export async function followCertificateFiles(
+  proxy: Pick<Proxy, "setDefaultCertificate">,
+  { tls, tlsPollMs = POLL_MS, log }: Pick<ProxyOptions, "tls" | "tlsPollMs" | "log">,
+): Promise<Disposable | undefined> {
+  if (tls === undefined) return undefined;
+  const files = await CertificateFiles.open({
+    ...tls,
+    pollMs: tlsPollMs,
+    onChange: (pair) =>
+      proxy.setDefaultCertificate(pair).then(
+        () => log.info("proxy certificate renewed", { file: tls.certFile }),
+        (error) => log.error("proxy certificate not renewed", { file: tls.certFile, error: String(error) }),
+      ),
+    onRefused: (error) =>
+      log.error("new proxy certificate refused, the old one stays", { error: error.message }),
+  });
+  await proxy.setDefaultCertificate(files.pair);
+  return files;
+}
 
 export interface CertificateOptions {
   certFile: string;

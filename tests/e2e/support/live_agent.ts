@@ -12,6 +12,7 @@ import { childrenOf, commandLine, killAndWait, mountNamespace } from "./processe
 import { makeStateDir } from "../../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 import { type LocalRequest, localRequest, type LocalResponse } from "../../support/local_request.ts";
+import { ProxyChild, stopProxies } from "../../../agent/proxy/process/child.ts";
 
 /** Port of an agent's inspector within the agent's network. */
 export const INSPECTOR_PORT = 9229;
@@ -184,10 +185,11 @@ export class LiveAgent implements AsyncDisposable {
     return await this.cli(this.agentArgs);
   }
 
-  /** Simulates a power cut: kills agent, containerd, shims and containers at once. */
+  /** Simulates a power cut: kills agent, proxy, containerd, shims and containers at once. */
   async killMachine(): Promise<void> {
     const { containerdPid } = this;
     await this.end("SIGKILL");
+    await stopProxies(this.stateDir, 0);
     await killAndWait(containerdPid);
     const pids = this.#shims().flatMap(({ pid }) => [pid, ...childrenOf(pid)]);
     for (const pid of pids) await killAndWait(pid);
@@ -206,6 +208,11 @@ export class LiveAgent implements AsyncDisposable {
   /** Pid of the agent. */
   get pid(): number | undefined {
     return this.#process?.pid;
+  }
+
+  /** Returns the pids of the node's proxies: usually one, two during a takeover. */
+  async proxyPids(): Promise<number[]> {
+    return (await ProxyChild.all(this.stateDir)).flatMap(({ pid }) => pid ?? []);
   }
 
   /** Ends the agent's process and returns its exit code; undefined if it does not run. */
@@ -441,6 +448,7 @@ export class LiveAgent implements AsyncDisposable {
     } finally {
       this.#cli?.kill();
       await this.end("SIGKILL");
+      await stopProxies(this.stateDir, 0);
       const pidFile = `${this.dataDir}/containerd/containerd.pid`;
       const pid = Number(await Deno.readTextFile(pidFile).catch(() => "0")); // there may be none
       if (pid > 1 && commandLine(pid).some((word) => word.startsWith(this.dataDir))) await killAndWait(pid);

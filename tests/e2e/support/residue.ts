@@ -13,7 +13,7 @@ const SHIM_SOCKETS = "/run/containerd/s";
 export async function residueOf(agent: LiveAgent, ids: readonly string[]): Promise<Residue> {
   return {
     ...await agent.inventory(),
-    agentFds: openFiles(agentPid(agent)),
+    agentFds: [agentPid(agent), ...await agent.proxyPids()].reduce((sum, pid) => sum + openFiles(pid), 0),
     containerdFds: openFiles(agent.containerdPid),
     shims: shims(agent.namespace),
     cgroups: cgroups(agent.namespace),

@@ -21,10 +21,12 @@ const HISTORY = [
 /** Paths whose size depends on what the clients write, and on where the copies are. */
 const UNMEASURED = ["volumes", BALLAST_DIR];
 
-/** Measures a running agent, which must have an inspector. */
+/** Measures a running agent, which must have an inspector. Resident memory and descriptors include its proxy. */
 export async function takeSample(agent: LiveAgent): Promise<Sample> {
   const pid = agent.pid!;
-  const [residentMiB, descriptors] = [rssMiB(pid), readdirSync(`/proc/${pid}/fd`).length];
+  const pids = [pid, ...await agent.proxyPids()];
+  const residentMiB = pids.reduce((sum, each) => sum + rssMiB(each), 0);
+  const descriptors = pids.flatMap((each) => readdirSync(`/proc/${each}/fd`)).length;
   const { heapUsed, external } = await collectedHeap(agent);
   const diskMiB = await usedMiB(agent, [...UNMEASURED, ...HISTORY]);
   const historyMiB = await usedMiB(agent, UNMEASURED) - diskMiB;

@@ -58,7 +58,8 @@ Deno.test({
     assert.deepEqual(areShort(), [true, false]);
 
     assert.equal(hasShortSlice(agent.pid!), false);
-    const threads = [...Deno.readDirSync(`/proc/${agent.pid}/task`)].map(({ name }) => Number(name));
+    const [proxy] = await agent.proxyPids();
+    const threads = [...Deno.readDirSync(`/proc/${proxy}/task`)].map(({ name }) => Number(name));
     assert.ok(threads.some(hasShortSlice));
   },
 });

@@ -1,0 +1,127 @@
+import { isDeepStrictEqual } from "node:util";
+import type { KeyPair } from "../../../runtime/deno/listeners.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { storeGroups } from "../routing/route_groups.ts";
+import { sumByWorkload } from "../telemetry/counters.ts";
+import type { ListenOptions, Proxy, RelayPort, RouteChanges } from "../types.ts";
+import {
+  EARLY_SETTERS,
+  emptyState,
+  LATE_SETTERS,
+  type ProxyState,
+  type Setter,
+  type Settings,
+} from "./protocol.ts";
+
+/** Maximum number of workloads whose requests are reported, so that their counters fit into a message. The busiest go first. */
+const MAX_REPORTED_WORKLOADS = 10_000;
+
+/** What an agent can call in the proxy's process: the methods of {@linkcode Proxy} with plain data, and those for an adoption. */
+export class ProxyCalls {
+  readonly #state = emptyState();
+  /** Addresses of the sleeping workloads for which requests wait. */
+  readonly #wanted = new Set<string>();
+  readonly #reservations = new Map<string, { release(): Promise<void> }>();
+
+  constructor(
+    private readonly proxy: Proxy,
+    private readonly options: { onWanted(address: string): void; log: Log },
+  ) {}
+
+  /** Reports whether there is anything to serve without an agent. */
+  hasWork(): boolean {
+    const { groups, settings, names } = this.#state;
+    return groups.size > 0 || Boolean(settings.applyRelays?.published.length || names.clients?.length);
+  }
+
+  /** Replaces the whole state. What the old and the new one have in common is served throughout. */
+  async restore({ groups, listening, settings, names, defaultCertificate, held }: ProxyState): Promise<void> {
+    const restore = async (name: Setter) => {
+      if (!(name in settings) || isDeepStrictEqual(settings[name], this.#state.settings[name])) return;
+      await this.set(name, settings[name]).catch((error) =>
+        this.options.log.error("cannot restore a setting of the proxy", { name, reason: reasonOf(error) })
+      );
+    };
+    await this.setNames(names);
+    await Promise.all([...held].map((address) => this.hold(address)));
+    await Promise.all([this.setDefaultCertificate(defaultCertificate), ...EARLY_SETTERS.map(restore)]);
+    const removals = this.#state.groups.keys().map((key) => [key, { routes: [] }] as const);
+    await this.update(new Map([...removals, ...groups]), listening);
+    for (const name of LATE_SETTERS) await restore(name);
+    for (const address of this.#state.held.difference(held)) await this.release(address);
+    for (const id of this.#reservations.keys()) await this.unreserve(id);
+  }
+
+  update(changes: RouteChanges, options: ListenOptions) {
+    storeGroups(this.#state.groups, changes);
+    return this.proxy.update(changes, options);
+  }
+
+  async set(name: Setter, value: Settings[Setter]): Promise<unknown> {
+    Object.assign(this.#state.settings, { [name]: value });
+    return await this.proxy[name](value as never);
+  }
+
+  setNames(change: ProxyState["names"]) {
+    Object.assign(this.#state.names, change);
+    return this.proxy.setNames(change);
+  }
+
+  setDefaultCertificate(pair: KeyPair | undefined) {
+    return this.proxy.setDefaultCertificate(pair);
+  }
+
+  async reserve(id: string, hostPort: number): Promise<void> {
+    this.#reservations.set(id, await this.proxy.reserve(hostPort));
+  }
+
+  async unreserve(id: string): Promise<void> {
+    await this.#reservations.get(id)?.release();
+    this.#reservations.delete(id);
+  }
+
+  checkPort(port: RelayPort) {
+    return this.proxy.checkPort(port);
+  }
+
+  drain(address: string, timeoutMs: number) {
+    return this.proxy.drain(address, timeoutMs);
+  }
+
+  use(address: string) {
+    return this.proxy.sleeping.use(address);
+  }
+
+  hold(address: string) {
+    const { onWanted } = this.options;
+    this.#state.held.add(address);
+    // The workers report only the first request, which an earlier agent may have missed.
+    if (this.#wanted.has(address)) onWanted(address);
+    return this.proxy.sleeping.hold(address, () => {
+      this.#wanted.add(address);
+      onWanted(address);
+    });
+  }
+
+  release(address: string, to?: string) {
+    this.#state.held.delete(address);
+    this.#wanted.delete(address);
+    return this.proxy.sleeping.release(address, to);
+  }
+
+  refuse(address: string, reason: string) {
+    this.#wanted.delete(address);
+    return this.proxy.sleeping.refuse(address, reason);
+  }
+
+  stats() {
+    return this.proxy.stats();
+  }
+
+  async requests() {
+    return [...sumByWorkload(await this.proxy.requests())]
+      .map(([id, sum]) => ({ ...sum, id, durations: [...sum.durations] }))
+      .sort((a, b) => b.count - a.count).slice(0, MAX_REPORTED_WORKLOADS);
+  }
+}

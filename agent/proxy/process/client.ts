@@ -1,0 +1,238 @@
+import type { KeyPair } from "../../../runtime/deno/listeners.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { PLAIN_HTTP_PORT } from "../limits.ts";
+import { destinationsOf, storeGroups, UNGROUPED } from "../routing/route_groups.ts";
+import { sumStats } from "../telemetry/counters.ts";
+import { followCertificateFiles } from "../tls/certificate_files.ts";
+import type { Proxy, ProxyOptions, SleepingWorkloads } from "../types.ts";
+import type { HostCalls } from "./host.ts";
+import { type KeeperOptions, ProxyKeeper, type ProxyProcess } from "./keeper.ts";
+import { type ArgumentsOf, LinkClosed } from "./link.ts";
+import { emptyState, type Setter, type Settings } from "./protocol.ts";
+import { parseActivity, parseFailures, parseRequests, parseStats } from "./reports.ts";
+
+/** Interval at which the agent and the process show each other that they are alive, milliseconds. */
+const PING_MS = 2_000;
+/** Activity of a workload while there is no process. It does not count as idle. */
+const UNKNOWN_ACTIVITY = { inUse: 0, idleMs: 0 };
+
+export interface ProxyClientOptions
+  extends Omit<KeeperOptions, "agent" | "restore">, Pick<ProxyOptions, "tls" | "onStale" | "onPorts"> {
+  /** Receives complete lines of the access log. */
+  onAccess?(lines: string): void;
+}
+
+/**
+ * The agent's side of a proxy that runs in a process of its own. It keeps the desired state, and gives it to each new process. Disposal
+ * leaves the process running if that has anything to serve.
+ */
+export class ProxyClient implements Proxy {
+  readonly #keeper: ProxyKeeper;
+  readonly #state = emptyState();
+  /** Callbacks for requests to sleeping workloads, by address. */
+  readonly #onRequest = new Map<string, () => void>();
+  readonly #timers = new DisposableStack();
+  #opening?: Promise<void>;
+  /** Whether the process has this agent's state. An adopted one keeps that of the last agent until `commit`. */
+  #isRestored = false;
+  #isFrozen = false;
+  #isFinal = false;
+  #isAlone?: boolean;
+  /** The ports on which the process claims to listen. */
+  #ports: readonly number[] = [];
+  #acceptedPorts?: string;
+  #resync?: () => Promise<unknown>;
+
+  constructor(private readonly options: ProxyClientOptions) {
+    this.#keeper = new ProxyKeeper({
+      ...options,
+      restore: (process) => this.#restore(process),
+      agent: {
+        log: (level, message, fields) => options.log[level](message, fields),
+        access: (lines) => options.onAccess?.(lines),
+        stale: (route) => options.onStale?.(route),
+        wanted: (address) => this.#onRequest.get(address)?.(),
+        ports: (ports) => void (this.#ports = ports),
+      },
+    });
+  }
+
+  /** Adopts or starts the process; further calls wait for the first. Throws an Error if that fails, or if the certificate is not usable. */
+  open(): Promise<void> {
+    return this.#opening ??= this.#open();
+  }
+
+  async commit(resync: () => Promise<unknown>): Promise<void> {
+    if (!this.#isRestored) {
+      await this.#insist((process) => this.#restore(process));
+      await resync();
+    }
+    this.#resync = resync;
+    this.#reportPorts();
+  }
+
+  /** Says whether this node is the only one. Only then does the process serve without an agent for any length of time. */
+  setAlone(isAlone: boolean): void {
+    if (isAlone === this.#isAlone) return;
+    this.#isAlone = isAlone;
+    this.#ping();
+  }
+
+  /** Sends no more changes. An agent that stops loses its view of the cluster, and the process must keep the last complete one. */
+  freeze(): void {
+    this.#isFrozen = true;
+  }
+
+  /** Makes disposal end the process, because no agent will follow. */
+  endWithAgent(): void {
+    this.#isFinal = true;
+  }
+
+  /** Kills the process, for an agent that is about to kill itself. */
+  kill(): void {
+    void this.#keeper.current?.child.stop(0);
+  }
+
+  readonly sleeping: SleepingWorkloads = {
+    use: async (address) => parseActivity(await this.#ask("use", address) ?? UNKNOWN_ACTIVITY),
+    hold: async (address, onRequest) => {
+      this.#state.held.add(address);
+      this.#onRequest.set(address, onRequest);
+      return parseActivity(await this.#ask("hold", address) ?? UNKNOWN_ACTIVITY);
+    },
+    release: async (address, to) => {
+      this.#state.held.delete(address);
+      this.#onRequest.delete(address);
+      await this.#ask("release", address, to);
+    },
+    refuse: async (address, reason) => void await this.#ask("refuse", address, reason),
+  };
+
+  readonly update: Proxy["update"] = async (changes, options = {}) => {
+    storeGroups(this.#state.groups, changes);
+    this.#state.listening = options;
+    return parseFailures(await this.#change((process) => process.call("update", changes, options)));
+  };
+
+  readonly apply: Proxy["apply"] = (routes, { outages, services, ...options } = {}) =>
+    this.update(new Map([[UNGROUPED, { routes, outages, services }]]), options);
+
+  readonly reserve: Proxy["reserve"] = async (hostPort) => {
+    const id = crypto.randomUUID();
+    await this.#insist((process) => process.call("reserve", id, hostPort));
+    return { release: async () => void await this.#ask("unreserve", id) };
+  };
+
+  readonly checkPort: Proxy["checkPort"] = async (port) =>
+    void await this.#insist((process) => process.call("checkPort", port));
+
+  readonly drain: Proxy["drain"] = async (address, timeoutMs) =>
+    void await this.#ask("drain", address, timeoutMs);
+
+  readonly applyRelays: Proxy["applyRelays"] = (table) => this.#set("applyRelays", table).then(parseFailures);
+
+  readonly setChallenges: Proxy["setChallenges"] = (all) =>
+    this.#set("setChallenges", all).then(parseFailures);
+
+  readonly setCertificates: Proxy["setCertificates"] = async (all) =>
+    void await this.#set("setCertificates", all);
+
+  readonly setClusterAddresses: Proxy["setClusterAddresses"] = async (addresses) =>
+    void await this.#set("setClusterAddresses", addresses);
+
+  /** Does not wait for `commit`: the node announces the port when it joins. */
+  readonly setHop: Proxy["setHop"] = async (hop) => {
+    this.#state.settings.setHop = hop;
+    await this.#insist((process) => process.call("set", "setHop", hop));
+  };
+
+  /** Does not wait for `commit`: each part is complete, and containers that start meanwhile need their names. */
+  readonly setNames: Proxy["setNames"] = async (change) => {
+    Object.assign(this.#state.names, change);
+    if (!this.#isFrozen) await this.#ask("setNames", change);
+  };
+
+  async setDefaultCertificate(pair: KeyPair | undefined): Promise<void> {
+    this.#state.defaultCertificate = pair;
+    await this.#change((process) => process.call("setDefaultCertificate", this.#state.defaultCertificate));
+  }
+
+  readonly stats: Proxy["stats"] = async () => parseStats(await this.#ask("stats") ?? sumStats([]));
+
+  readonly requests: Proxy["requests"] = async () => parseRequests(await this.#ask("requests") ?? []);
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#opening?.catch(() => {}); // the caller of `open` gets the error
+    const process = await this.#keeper.close();
+    const isNeeded = !this.#isFinal && await process?.call("hasWork").catch(() => false) === true;
+    this.#timers.dispose();
+    if (!isNeeded) await process?.child.stop();
+    process?.link.close("the agent has stopped");
+  }
+
+  async #open(): Promise<void> {
+    this.#timers.use(await followCertificateFiles(this, this.options));
+    await this.#keeper.open();
+    this.#timers.use(everyTick(PING_MS, () => this.#ping()));
+  }
+
+  #ping(): void {
+    const process = this.#keeper.current;
+    process?.call("ping", this.#isAlone).catch((error) => process.link.close(reasonOf(error)));
+  }
+
+  async #restore(process: ProxyProcess): Promise<void> {
+    this.#isRestored = true;
+    this.#ping();
+    await process.call("restore", this.#state);
+    this.#resync?.().catch((error) =>
+      this.options.log.error("cannot update the routes", { error: reasonOf(error) })
+    );
+  }
+
+  #set<Name extends Setter>(name: Name, value: Settings[Name]): Promise<unknown> {
+    const { settings } = this.#state;
+    settings[name] = value;
+    return this.#change((process) => process.call("set", name, settings[name]));
+  }
+
+  /** Sends a change of the state, and returns the result. Returns an empty list if the process must not get it now. */
+  async #change(send: (process: ProxyProcess) => Promise<unknown>): Promise<unknown> {
+    if (!this.#isRestored || this.#isFrozen) return [];
+    const result = await this.#insist(send);
+    this.#reportPorts();
+    return result;
+  }
+
+  /** Calls the process, or its replacement if it fails meanwhile. Throws if that one fails too. */
+  async #insist(send: (process: ProxyProcess) => Promise<unknown>): Promise<unknown> {
+    try {
+      return await send(this.#keeper.current ?? await this.#keeper.ready);
+    } catch (error) {
+      if (!(error instanceof LinkClosed)) throw error;
+      return await send(await this.#keeper.ready);
+    }
+  }
+
+  /** Makes a call that concerns only the current process. Returns undefined if there is none, or if it fails meanwhile. */
+  async #ask<Name extends keyof HostCalls>(
+    name: Name,
+    ...args: ArgumentsOf<HostCalls[Name]>
+  ): Promise<unknown> {
+    return await this.#keeper.current?.call(name, ...args).catch((error) => {
+      if (!(error instanceof LinkClosed)) throw error;
+    });
+  }
+
+  /** Reports the open ports after a change. The firewall opens them to containers, so only those count that the agent has asked for. */
+  #reportPorts(): void {
+    if (this.#resync === undefined || this.#ports.join() === this.#acceptedPorts) return;
+    const { groups, listening: { closedPorts }, settings } = this.#state;
+    const asked = new Set(groups.values().flatMap(destinationsOf).map(({ hostPort }) => hostPort));
+    if (settings.setChallenges?.size) asked.add(PLAIN_HTTP_PORT);
+    const ports = [...new Set(this.#ports)].filter((port) => asked.has(port) && !closedPorts?.includes(port));
+    if (ports.join() !== this.#acceptedPorts) this.options.onPorts?.(ports);
+    this.#acceptedPorts = ports.join();
+  }
+}

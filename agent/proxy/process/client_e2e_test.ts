@@ -1,0 +1,114 @@
+import assert from "node:assert/strict";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { freePort } from "../../../tests/support/free_port.ts";
+import { until } from "../../../tests/support/until.ts";
+import { writeCertificate } from "../testing/certificate.ts";
+import { RawConnection } from "../testing/support.ts";
+import { ProxyChild, stopProxies } from "./child.ts";
+import { ProxyClient, type ProxyClientOptions } from "./client.ts";
+
+const HOST = "127.0.0.1";
+
+Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: false }, async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const stateDir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  stack.defer(() => stopProxies(stateDir, 0));
+  const site = stack.use(Deno.serve({ hostname: HOST, port: 0, onListen() {} }, () => new Response("hi")));
+  const upstream = { kind: "tcp", hostname: HOST, port: site.addr.port } as const, hostPort = freePort();
+  const groups = (...ids: string[]) =>
+    new Map(ids.map((id) => [id, { routes: [{ id, aliases: [], hostPort, upstream }] }]));
+  const pids = async () => (await ProxyChild.all(stateDir)).flatMap(({ pid }) => pid ?? []);
+  const status = async (host: string, path = "/") => {
+    using connection = await RawConnection.open(hostPort);
+    await connection.send(`GET ${path} HTTP/1.1\r\nHost: ${host}\r\nConnection: close\r\n\r\n`);
+    return Number((await connection.rest()).split(" ")[1]);
+  };
+  let accessLog = "", ports: readonly number[] = [];
+  const open = async (options: Partial<ProxyClientOptions> = {}) => {
+    const client = new ProxyClient({
+      stateDir,
+      fixed: { bindHosts: [HOST], workers: 1, accessLog: { hasQueries: false } },
+      onAccess: (lines) => accessLog += lines,
+      onPorts: (open) => ports = open,
+      hangMs: 2_000,
+      log: silentLog,
+      ...options,
+    });
+    await client.open();
+    return client;
+  };
+  let proxy = await open();
+  stack.defer(() => proxy[Symbol.asyncDispose]());
+  const commit = () => proxy.commit(() => Promise.resolve());
+  const first = await pids();
+
+  await t.step("serves routes, and reports ports, counters and errors", async () => {
+    assert.deepEqual(await proxy.update(groups("kept", "old")), []);
+    await commit();
+    assert.equal(await status("kept"), 200);
+    assert.deepEqual(ports, [hostPort]);
+    assert.equal((await proxy.stats()).requests["2xx"], 1);
+    assert.deepEqual((await proxy.requests()).map(({ id, count }) => [id, count]), [["kept", 1]]);
+    await assert.rejects(proxy.reserve(site.addr.port), /taken by another program/);
+  });
+
+  await t.step("outlives its agent, and keeps its routes until the next one knows all", async () => {
+    proxy.freeze();
+    await proxy.update(new Map([["old", { routes: [] }]]));
+    await proxy[Symbol.asyncDispose]();
+    assert.equal(await status("old", "/meanwhile"), 200);
+    proxy = await open();
+    await proxy.update(groups("new"), { isInternal: true });
+    assert.deepEqual([await status("kept"), await status("old"), await status("new")], [200, 200, 404]);
+    await proxy.update(groups("kept"));
+    await commit();
+    assert.deepEqual([await status("kept"), await status("old"), await status("new")], [200, 404, 200]);
+    assert.deepEqual(await pids(), first);
+    await until("the access log has the request", () => accessLog.includes("/meanwhile"));
+  });
+
+  for (const [signal, fault] of [["SIGKILL", "crashes"], ["SIGSTOP", "hangs"]] as const) {
+    await t.step(`is replaced if it ${fault}, and no change is lost`, async () => {
+      const [pid] = await pids();
+      Deno.kill(pid, signal);
+      assert.deepEqual(await proxy.update(groups(fault)), []);
+      assert.deepEqual([await status("kept"), await status(fault)], [200, 200]);
+      assert.deepEqual((await pids()).map((each) => each === pid), [false]);
+    });
+  }
+
+  await t.step("asks the next agent to wake a workload that the last one has not woken", async () => {
+    const wanted = Promise.withResolvers<void>();
+    await proxy.sleeping.hold(HOST, wanted.resolve);
+    const answer = status("kept");
+    await wanted.promise;
+    await proxy[Symbol.asyncDispose]();
+    proxy = await open({ tls: await writeCertificate(stateDir, "kept") });
+    await proxy.sleeping.hold(HOST, () => proxy.sleeping.release(HOST));
+    assert.equal(await answer, 200);
+  });
+
+  await t.step("serves HTTP/2 with a certificate that only root can read", async () => {
+    const port = freePort();
+    await proxy.apply([{ id: "kept", aliases: [], hostPort: port, upstream }]);
+    await commit();
+    const args = [
+      "-sk",
+      "--noproxy",
+      "*",
+      "-w",
+      " %{http_version}",
+      "-H",
+      "Host: kept",
+      `https://${HOST}:${port}`,
+    ];
+    const { stdout } = await new Deno.Command("curl", { args }).output();
+    assert.equal(new TextDecoder().decode(stdout), "hi 2");
+  });
+
+  await t.step("ends with its agent if it has nothing to serve", async () => {
+    await proxy.apply([]);
+    await proxy[Symbol.asyncDispose]();
+    assert.deepEqual(await ProxyChild.all(stateDir), []);
+  });
+});

@@ -1,0 +1,145 @@
+import { sleep } from "../../../runtime/lib/async.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { everyTick } from "../../../runtime/lib/ticks.ts";
+import type { Proxy, ProxyOptions } from "../types.ts";
+import { ProxyCalls } from "./calls.ts";
+import { type ArgumentsOf, Link, MAX_MESSAGE_BYTES } from "./link.ts";
+import { type AgentCalls, type FixedOptions, MAX_UNATTENDED_MS } from "./protocol.ts";
+
+/** Interval at which a proxy without an agent looks for one, milliseconds. */
+const CONNECT_MS = 100;
+/** Interval at which the proxy checks whether it must end, milliseconds. */
+const CHECK_MS = 2_000;
+/** Maximum size of the log and access log that is kept for the next agent, characters. Further entries are counted and dropped. */
+export const MAX_BACKLOG_CHARS = MAX_MESSAGE_BYTES / 2;
+
+/** All that an agent can call. */
+export type HostCalls = ProxyCalls & Pick<ProxyHost, "start" | "ping">;
+
+export interface HostOptions {
+  /** Connects to the agent. Throws if none listens. */
+  connect(): Promise<Pick<Deno.Conn, "read" | "write" | "close">>;
+  /** Reports whether the process's folder is gone, so that no agent can find it any more. */
+  isAbandoned(): boolean;
+  openProxy(options: ProxyOptions): Promise<Proxy>;
+}
+
+/** The main thread of the proxy's process. It serves one agent after the other, and decides when the process ends. */
+export class ProxyHost {
+  readonly log: Log = {
+    debug: (...entry) => this.#record("log", "debug", ...entry),
+    info: (...entry) => this.#record("log", "info", ...entry),
+    warn: (...entry) => this.#record("log", "warn", ...entry),
+    error: (...entry) => this.#record("log", "error", ...entry),
+  };
+  readonly #ended = Promise.withResolvers<string>();
+  #isEnding = false;
+  #link?: Link<AgentCalls>;
+  #opening?: Promise<void>;
+  #proxy?: Proxy;
+  #calls?: ProxyCalls;
+  /** Resolves once the last `restore` has ended. Later calls wait for it, because it would undo them. */
+  #restored: Promise<unknown> = Promise.resolve();
+  #ports: readonly number[] = [];
+  #isAlone = false;
+  #heardMs = performance.now();
+  #backlog = { entries: [] as (() => void)[], chars: 0, dropped: 0 };
+
+  constructor(private readonly options: HostOptions) {}
+
+  /** Serves until the proxy must end, and finishes its requests. Returns the reason. */
+  async run(): Promise<string> {
+    using _checks = everyTick(CHECK_MS, () => this.#check());
+    const attending = this.#attend();
+    const reason = await this.#ended.promise;
+    await this.#proxy?.[Symbol.asyncDispose]();
+    this.#link?.close(reason);
+    await attending;
+    return reason;
+  }
+
+  end(reason: string): void {
+    this.#isEnding = true;
+    this.#ended.resolve(reason);
+  }
+
+  /** The first call of each agent. Starts the workers, unless an earlier agent has. */
+  async start(options: FixedOptions): Promise<void> {
+    await (this.#opening ??= this.#open(options));
+    this.#link?.notify("ports", this.#ports);
+    this.#flush();
+  }
+
+  /** Shows that the agent is alive. `isAlone` says whether its node is the only one, and is undefined while it does not know. */
+  ping(isAlone: boolean | undefined): void {
+    this.#isAlone = isAlone ?? this.#isAlone;
+    // An agent that fails during each start brings no new routes.
+    if (isAlone !== undefined) this.#heardMs = performance.now();
+    this.#flush();
+  }
+
+  async #open({ accessLog, ...options }: FixedOptions): Promise<void> {
+    const { log } = this;
+    this.#proxy = await this.options.openProxy({
+      ...options,
+      accessLog: accessLog && { ...accessLog, write: (lines) => this.#record("access", lines) },
+      onStale: (route) => this.#link?.isCongested || this.#link?.notify("stale", route),
+      onPorts: (ports) => {
+        this.#ports = ports;
+        this.#link?.notify("ports", ports);
+      },
+      log,
+    });
+    const onWanted = (address: string) => this.#link?.notify("wanted", address);
+    this.#calls = new ProxyCalls(this.#proxy, { onWanted, log });
+  }
+
+  async #attend(): Promise<void> {
+    while (!this.#isEnding) {
+      const conn = await this.options.connect().catch(() => undefined);
+      if (this.#isEnding) return conn?.close();
+      if (conn !== undefined) {
+        this.#link = new Link(conn, { serve: (method, args) => this.#serve(method, args), isTrusted: true });
+        await this.#link.closed;
+        this.#link = undefined;
+        await this.#calls?.setNames({ isUpdating: false, probes: [] });
+      }
+      if (!this.#calls?.hasWork()) this.end("it has no agent and nothing to serve");
+      if (!this.#isEnding) await sleep(CONNECT_MS);
+    }
+  }
+
+  #serve(method: string, args: unknown[]): unknown {
+    if (method === "start" || method === "ping") return Reflect.apply(this[method], this, args);
+    const calls = this.#calls!;
+    const result = this.#restored.then(() => Reflect.apply(calls[method as keyof ProxyCalls], calls, args));
+    if (method === "restore") this.#restored = result.catch(() => {}); // the agent gets the error
+    return result;
+  }
+
+  #check(): void {
+    if (this.options.isAbandoned()) this.end("its folder is gone");
+    if (!this.#isAlone && performance.now() - this.#heardMs >= MAX_UNATTENDED_MS) {
+      this.end(`its agent was away for ${MAX_UNATTENDED_MS / 60_000} minutes`);
+    }
+  }
+
+  /** Sends an entry of a log, or keeps it until an agent reads. */
+  #record<Name extends "log" | "access">(name: Name, ...args: ArgumentsOf<AgentCalls[Name]>): void {
+    const send = () => this.#link?.notify(name, ...args), backlog = this.#backlog;
+    if (this.#link?.isCongested === false && backlog.chars === 0) return send();
+    backlog.chars += JSON.stringify(args).length;
+    if (backlog.chars <= MAX_BACKLOG_CHARS) backlog.entries.push(send);
+    else backlog.dropped++;
+  }
+
+  #flush(): void {
+    if (this.#link?.isCongested !== false) return;
+    const { entries, dropped } = this.#backlog;
+    this.#backlog = { entries: [], chars: 0, dropped: 0 };
+    if (dropped > 0) {
+      this.log.warn("the proxy has dropped parts of its logs while no agent read them", { dropped });
+    }
+    for (const send of entries) send();
+  }
+}

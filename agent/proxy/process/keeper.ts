@@ -1,0 +1,155 @@
+import { resolve } from "node:path";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { ProxyChild } from "./child.ts";
+import type { HostCalls } from "./host.ts";
+import { type ArgumentsOf, Link } from "./link.ts";
+import type { AgentCalls, FixedOptions } from "./protocol.ts";
+import { checkedCalls } from "./reports.ts";
+import { type ProxyProgram, proxyProgram } from "./sandbox.ts";
+
+/** Time after which a process that does not answer a ping counts as hanging, milliseconds. */
+const HANG_MS = 10_000;
+/** The same for its start and all other calls, which can wait for the start of a worker. */
+const CALL_MS = 120_000;
+/** Delays between starts that follow each other within `STABLE_MS`, milliseconds. The first one has none. */
+const BACKOFF = { firstMs: 100, maxMs: 5_000 }, STABLE_MS = 60_000;
+
+export interface KeeperOptions {
+  stateDir: string;
+  fixed: FixedOptions;
+  agent: AgentCalls;
+  /** Gives the state to a new process, which has just become the current one. */
+  restore(process: ProxyProcess): Promise<void>;
+  /** Called with each new pid, to move it out of the agent's cgroup. */
+  detach?(pid: number): Promise<void>;
+  /** Replaces {@linkcode HANG_MS}; for tests. */
+  hangMs?: number;
+  log: Log;
+}
+
+/** A process with its link to this agent. */
+export class ProxyProcess {
+  constructor(readonly child: ProxyChild, readonly link: Link<HostCalls>, private readonly hangMs: number) {}
+
+  /** Like {@linkcode Link.call}, but ends the link if the process hangs. */
+  call<Name extends keyof HostCalls>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>): Promise<unknown> {
+    const timeoutMs = name === "ping" ? this.hangMs : CALL_MS;
+    const cancel = this.child.setTimeout(() => this.link.close(`it does not answer "${name}"`), timeoutMs);
+    return this.link.call(name, ...args).finally(cancel);
+  }
+}
+
+/** Keeps one proxy process running: adopts that of an earlier agent or starts one, and replaces it when its link ends. */
+export class ProxyKeeper {
+  /** Undefined while the process is replaced. */
+  current?: ProxyProcess;
+  /** The latest attempt to get a process with the state. */
+  ready!: Promise<ProxyProcess>;
+  #program!: ProxyProgram;
+  /** What a process must have in common with this agent to be adopted. */
+  #kind = "";
+  readonly #hangMs: number;
+  readonly #closing = new AbortController();
+  #restarts = 0;
+
+  constructor(private readonly options: KeeperOptions) {
+    this.#hangMs = options.hangMs ?? HANG_MS;
+  }
+
+  /** Adopts or starts a process. Throws if none can be started. */
+  async open(): Promise<void> {
+    await (this.ready = this.#first());
+  }
+
+  /** Replaces no process any more. Returns the current one. */
+  async close(): Promise<ProxyProcess | undefined> {
+    this.#closing.abort();
+    await this.ready?.catch(() => {}); // reported by `open` or `#replace`
+    return this.current;
+  }
+
+  async #first(): Promise<ProxyProcess> {
+    const { stateDir, fixed } = this.options;
+    this.#program = await proxyProgram(resolve(stateDir, "proxy-code"));
+    this.#kind = JSON.stringify([this.#program.digest, Deno.readLinkSync("/proc/self/ns/net"), fixed]);
+    return this.#watch(await this.#adopt() ?? await this.#start());
+  }
+
+  /** Returns the running process if it has this agent's build and options. Ends all others. */
+  async #adopt(): Promise<ProxyProcess | undefined> {
+    const { stateDir, log } = this.options;
+    for (const child of await ProxyChild.all(stateDir)) {
+      if (child.pid === undefined) log.info("the last proxy has ended", { output: child.lastWords });
+      if (this.current !== undefined || child.pid === undefined || child.kind !== this.#kind) {
+        await child.stop();
+        continue;
+      }
+      try {
+        this.current = await this.#attach(child, { timeoutMs: this.#hangMs });
+        log.info("adopted the running proxy", { pid: child.pid });
+      } catch (error) {
+        log.warn("cannot adopt the running proxy, starting another", { reason: reasonOf(error) });
+        await child.stop(0);
+      }
+    }
+    return this.current;
+  }
+
+  async #start(): Promise<ProxyProcess> {
+    const { stateDir, restore, detach } = this.options;
+    const child = ProxyChild.create(stateDir, this.#kind);
+    try {
+      const process = this.current = await this.#attach(child, {
+        program: this.#program,
+        timeoutMs: CALL_MS,
+      });
+      await Promise.all([restore(process), ...child.pids.map((pid) => detach?.(pid))]);
+      return process;
+    } catch (cause) {
+      this.current = undefined;
+      const reason = [reasonOf(cause), child.lastWords].filter(Boolean).join(": ");
+      await child.stop(0);
+      throw new Error(`Cannot start the proxy: ${reason}`, { cause });
+    }
+  }
+
+  async #attach(child: ProxyChild, how: Parameters<ProxyChild["connect"]>[0]): Promise<ProxyProcess> {
+    const { agent, fixed } = this.options;
+    const link = new Link<HostCalls>(await child.connect(how), {
+      serve: checkedCalls(agent),
+      isTrusted: false,
+    });
+    const process = new ProxyProcess(child, link, this.#hangMs);
+    await process.call("start", fixed);
+    return process;
+  }
+
+  #watch(process: ProxyProcess): ProxyProcess {
+    const { child, link } = process, startedMs = performance.now();
+    void link.closed.then((reason) => {
+      if (this.#closing.signal.aborted) return;
+      this.current = undefined;
+      if (performance.now() - startedMs > STABLE_MS) this.#restarts = 0;
+      this.options.log.error("the proxy has failed, starting another", { reason, output: child.lastWords });
+      this.#replace(child);
+    });
+    return process;
+  }
+
+  #replace(failed?: ProxyChild): void {
+    const { signal } = this.#closing, restarts = this.#restarts++;
+    this.ready = Promise.try(async () => {
+      await failed?.stop(0);
+      await sleep(restarts === 0 ? 0 : backoffMs(restarts - 1, BACKOFF), signal);
+      return this.#watch(await this.#start());
+    });
+    this.ready.catch((error) => {
+      if (signal.aborted) return;
+      this.options.log.error("the node has no proxy", { reason: reasonOf(error) });
+      this.#replace();
+    });
+  }
+}

@@ -1,0 +1,110 @@
+/**
+ * Checks of what the proxy's process sends. It faces the internet, so the agent takes only values of the expected types and sizes. Each
+ * parser throws an Error for any other.
+ *
+ * @module
+ */
+import type { Log } from "../../../runtime/lib/log.ts";
+import { BUCKETS, sumStats } from "../telemetry/counters.ts";
+import type { PortFailure, ProxyStats, WorkloadActivity, WorkloadRequests } from "../types.ts";
+import type { AgentCalls } from "./protocol.ts";
+
+/** Length at which texts are cut, characters. */
+const MAX_TEXT_CHARS = 2_000;
+const MAX_LOG_FIELDS = 16;
+/** Maximum number of log entries, and of stale routes, per second. Further ones are dropped. */
+export const MAX_REPORTS_PER_SECOND = 200;
+const LEVELS: readonly (keyof Log)[] = ["debug", "info", "warn", "error"];
+
+/** Returns a function that checks a call of the process, and passes it to `agent`. */
+export function checkedCalls(agent: AgentCalls): (method: string, args: unknown[]) => unknown {
+  const mayLog = rateLimit(), mayReport = rateLimit();
+  const calls: Record<keyof AgentCalls, (...args: unknown[]) => unknown> = {
+    log(level, message, fields) {
+      if (mayLog()) agent.log(oneOf(LEVELS, level), like("", message), parseFields(fields));
+    },
+    access: (lines) => agent.access(typeof lines === "string" ? lines : malformed()),
+    stale(value) {
+      const route = like({ id: "", hostPort: 0, node: "", reason: "", detail: "" }, value);
+      const reason = oneOf(["not-here", "unreachable", "refused"], route.reason);
+      if (mayReport()) agent.stale({ ...route, reason });
+    },
+    wanted: (address) => agent.wanted(like("", address)),
+    ports: (ports) => agent.ports(list(ports).map((port) => like(0, port))),
+  };
+  const names = Object.keys(calls) as (keyof AgentCalls)[];
+  return (method, args) => calls[oneOf(names, method)](...args);
+}
+
+export function parseFailures(value: unknown): PortFailure[] {
+  return list(value).map((each) => {
+    const { protocol, isPartial } = record(each);
+    return {
+      ...like({ hostPort: 0, reason: "" }, each),
+      ...protocol !== undefined && { protocol: oneOf(["tcp", "udp"], protocol) },
+      ...isPartial === true && { isPartial },
+    };
+  });
+}
+
+export function parseActivity(value: unknown): WorkloadActivity {
+  return like({ inUse: 0, idleMs: 0 }, value);
+}
+
+export function parseStats(value: unknown): ProxyStats {
+  return like(sumStats([]), value);
+}
+
+export function parseRequests(value: unknown): WorkloadRequests[] {
+  const example = { id: "", count: 0, errors: 0, durations: new Array<number>(BUCKETS).fill(0) };
+  return list(value).map((each) => {
+    const { id, count, errors, durations } = like(example, each);
+    return { id, count, errors: Math.min(errors, count), durations: Uint32Array.from(durations) };
+  });
+}
+
+/** Returns the fields of a log entry. They cannot replace its own, and say where it comes from. */
+function parseFields(value: unknown = {}): Record<string, unknown> {
+  const fields = Object.entries(record(value)).slice(0, MAX_LOG_FIELDS)
+    .filter(([key]) => /^(?!(time|level|msg|message)$)[a-zA-Z]{1,32}$/.test(key))
+    .map(([key, each]) => [key, typeof each === "object" ? JSON.stringify(each) : each])
+    .map(([key, each]) => [key, typeof each === "string" ? like("", each) : each]);
+  return { ...Object.fromEntries(fields), process: "proxy" };
+}
+
+/** Returns a copy of a value with exactly the keys, types and array lengths of an example. Numbers are not negative, and texts printable. */
+function like<T>(example: T, value: unknown): T;
+function like(example: unknown, value: unknown): unknown {
+  if (typeof value !== typeof example) malformed();
+  if (typeof value === "string") return value.slice(0, MAX_TEXT_CHARS).replace(/\p{Cc}/gu, " ");
+  if (typeof value === "number") return value >= 0 && value < Infinity ? value : malformed();
+  if (Array.isArray(example)) return example.map((each, i) => like(each, list(value)[i]));
+  const entries = Object.entries(record(example));
+  return Object.fromEntries(entries.map(([key, each]) => [key, like(each, record(value)[key])]));
+}
+
+function oneOf<const T>(choices: readonly T[], value: unknown): T {
+  return choices.find((each) => each === value) ?? malformed();
+}
+
+function list(value: unknown): unknown[] {
+  return Array.isArray(value) ? value : malformed();
+}
+
+function record(value: unknown): Record<string, unknown> {
+  return typeof value === "object" && value !== null ? value as Record<string, unknown> : malformed();
+}
+
+function malformed(): never {
+  throw new Error("the proxy has sent a malformed message");
+}
+
+/** Returns a function that is true at most {@linkcode MAX_REPORTS_PER_SECOND} times a second. */
+function rateLimit(): () => boolean {
+  let second = 0, count = 0;
+  return () => {
+    const now = Math.floor(performance.now() / 1_000);
+    if (now !== second) [second, count] = [now, 0];
+    return ++count <= MAX_REPORTS_PER_SECOND;
+  };
+}

@@ -1,0 +1,109 @@
+import { createHash } from "node:crypto";
+import { fileURLToPath } from "node:url";
+import { openCLibrary } from "../../../runtime/deno/c_library.ts";
+import { moduleUrl } from "../../../runtime/deno/modules.ts";
+import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
+import { PROXY_USER } from "../../../runtime/lib/processes.ts";
+import { OWN_FOLDER, STAT_FILE } from "./protocol.ts";
+
+/** File in a process's folder with its error output. */
+export const ERRORS_FILE = "errors";
+/** The proxy's scripts in a build, with their sources. */
+const SCRIPTS = { "proxy.js": "./main.ts", "proxy_worker.js": "../workers/worker.ts" };
+/** Those of tools/deno-flags. */
+export const DENO_FLAGS = [
+  ...["--allow-all", "--no-config", "--no-lock", "--no-remote", "--no-npm"],
+  ...["--unstable-net", "--unstable-no-legacy-abort"],
+  "--v8-flags=--initial-heap-size=256,--initial-old-space-size=32",
+];
+const BUNDLE_TIMEOUT_MS = 120_000;
+/** From <fcntl.h>. */
+const F_SETFD = 2, FD_CLOEXEC = 1;
+
+/**
+ * Shell script that builds a root directory with only the system's programs and libraries, enters it, and runs the executable as the proxy's
+ * user. $1 is the process's folder, $2 the executable, $3 the directory of the scripts or empty, and the rest are arguments. The executable is
+ * mounted if that user may read it, so that it shares its memory with the agent. The script needs new namespaces for mounts and pids.
+ */
+const ENTER = /* sh */ `set -e; umask 022
+read -r stat </proc/self/stat; echo "$stat" >"$1/${STAT_FILE}"
+mount -nci -t tmpfs -o nosuid,nodev,mode=755 proxy /sys; cd /sys
+mkdir -p .${OWN_FOLDER} bin dev lib lib64 old proc tmp usr/bin usr/lib usr/lib64; : >dev/null; : >hypercore
+show() { mount -nci -o bind,ro,nosuid "$1" "./$2"; }
+for path in bin dev/null lib lib64 usr/bin usr/lib usr/lib64; do [ ! -e /$path ] || show /$path $path; done
+show "$1" ${OWN_FOLDER}
+case $(stat -c %A "$2") in -*r?x) show "$2" hypercore ;; *) install -m 555 "$2" hypercore ;; esac
+[ -z "$3" ] || install -m 444 "$3/proxy.js" "$3/proxy_worker.js" .
+mount -nci -t tmpfs -o nosuid,nodev,noexec,size=1m tmp tmp
+mount -nci -t proc -o ro,nosuid,nodev,noexec,subset=pid proc proc
+pivot_root . old; umount -ncil /old; cd /; shift 3
+ulimit -f 2048
+only=-all,+net_bind_service
+exec setpriv --reuid=${PROXY_USER} --regid=${PROXY_USER} --clear-groups --no-new-privs \\
+  --bounding-set=$only --inh-caps=$only --ambient-caps=$only /hypercore "$@"`;
+
+/** The code of the proxy. */
+export interface ProxyProgram {
+  /** Directory with its scripts. */
+  dir: string;
+  /** Differs between builds. */
+  digest: string;
+}
+
+/** Returns the proxy of this build. In a checkout, bundles it into `scratchDir`, because the sandbox has no sources. Throws if that fails. */
+export async function proxyProgram(scratchDir: string): Promise<ProxyProgram> {
+  const url = moduleUrl(import.meta), isSource = url.endsWith(".ts");
+  const here = fileURLToPath(new URL(".", url)), dir = isSource ? scratchDir : here;
+  const hash = createHash("sha256").update([Deno.execPath(), Deno.version.deno, here, ENTER].join());
+  for (const [script, source] of Object.entries(SCRIPTS)) {
+    if (isSource) await bundle(source, { cwd: here, to: `${dir}/${script}` });
+    hash.update(Deno.readFileSync(`${dir}/${script}`));
+  }
+  if (!isSource) hash.update(Deno.readFileSync(`${dir}/build.json`));
+  return { dir, digest: hash.digest("hex") };
+}
+
+/** Starts the proxy in a session of its own. It inherits no variables and no open files. Returns its parent, which ends with it. */
+export function spawnSandboxed({ dir }: ProxyProgram, folder: string): Deno.ChildProcess {
+  const command = Deno.build.standalone
+    ? ["", "proxy"]
+    : [dir, "run", ...DENO_FLAGS, "--no-code-cache", "/proxy.js"];
+  const unshare = ["setsid", "unshare", "--mount", "--ipc", "--pid", "--fork"];
+  const enter = ["sh", "-c", ENTER, "hypercore-proxy", folder, executable()];
+  closeFilesOnExec();
+  return new Deno.Command("sh", {
+    args: ["-c", 'exec "$@" 2>>"$0"', `${folder}/${ERRORS_FILE}`, ...unshare, ...enter, ...command],
+    cwd: "/",
+    clearEnv: true,
+    env: { ...helperEnvironment(), DENO_DIR: "/dev/null", DENO_NO_UPDATE_CHECK: "1", NO_COLOR: "1" },
+    stdin: "null",
+    stdout: "null",
+    stderr: "null",
+  }).spawn();
+}
+
+/** Returns a path of this process's executable, also after an upgrade has replaced the file. */
+function executable(): string {
+  const link = `${Deno.realPathSync("/proc/self")}/exe`, path = Deno.readLinkSync(link);
+  return path.endsWith(" (deleted)") ? link : path;
+}
+
+/** Keeps this process's files from its children, also those that it has inherited itself. */
+function closeFilesOnExec(): void {
+  const library = openCLibrary({ fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" } });
+  for (const { name } of Deno.readDirSync("/proc/self/fd")) {
+    if (Number(name) > 2) library.symbols.fcntl(Number(name), F_SETFD, FD_CLOEXEC);
+  }
+  library.close();
+}
+
+async function bundle(source: string, { cwd, to }: { cwd: string; to: string }): Promise<void> {
+  const { code, stderr } = await runCommand({
+    program: Deno.execPath(),
+    args: ["bundle", "--quiet", "--platform", "deno", "-o", to, source],
+    env: Deno.env.toObject(),
+    cwd,
+    timeoutMs: BUNDLE_TIMEOUT_MS,
+  });
+  if (code !== 0) throw new Error(`Cannot bundle the proxy's "${source}": ${stderr.trim()}`);
+}

@@ -1,0 +1,102 @@
+import { sleep } from "../../runtime/lib/async.ts";
+import type { LiveAgent } from "../e2e/support/live_agent.ts";
+import { until } from "../support/until.ts";
+import { BENCH_IMAGE, machineFacts, startBenchAgent } from "./support/agent.ts";
+import { wrk } from "./support/measure.ts";
+import { median } from "./support/stats.ts";
+
+/** Default number of turns of each measurement; overridden by ROUNDS. */
+const ROUNDS = 21;
+/** Time after which an idle agent has returned its free memory, milliseconds. */
+const SETTLE_MS = 40_000;
+const NGINX = `daemon off; master_process off; events {}
+http { access_log off; keepalive_requests 1000000; server { listen 81; return 200 "${"x".repeat(100)}"; } }`;
+
+interface Build {
+  agent: LiveAgent;
+  bundle: string;
+}
+
+/**
+ * Compares whole agents of two builds, with two proxy workers each, in turns. $HYPERCORE_BUNDLE and $HYPERCORE_BEFORE are the directories
+ * of the bundles. Returns a Markdown table of medians.
+ */
+export async function agentsBench(): Promise<string> {
+  const [now, before] = ["HYPERCORE_BUNDLE", "HYPERCORE_BEFORE"].map((name) => Deno.env.get(name));
+  if (!now || !before) return "Not measured: HYPERCORE_BUNDLE and HYPERCORE_BEFORE must name two bundles.";
+  const rounds = Number(Deno.env.get("ROUNDS") ?? ROUNDS);
+  await using stack = new AsyncDisposableStack();
+  const builds = [await start(before, stack), await start(now, stack)];
+  const row = async (name: string, turns: number, measure: (build: Build) => Promise<number>) => {
+    const values: number[][] = [[], []];
+    // The first turn warms up.
+    for (let turn = 0; turn <= turns; turn++) {
+      for (const i of turn % 2 ? [0, 1] : [1, 0]) values[i].push(await measure(builds[i]));
+    }
+    const [old, current] = values.map((each) => median(each.slice(1)));
+    return `| ${name} | ${old.toFixed(0)} | ${current.toFixed(0)} | ${(current / old).toFixed(2)} |`;
+  };
+  await sleep(SETTLE_MS);
+  return [
+    `${machineFacts()}; medians of ${rounds} turns\n\n| | before | now | ÷ before |\n|---|---|---|---|`,
+    await row("idle memory (PSS), MiB", 1, pssMiB),
+    await row("requests per second", rounds, requestsPerSecond),
+    await row("`deploy` of a changed service, ms", rounds, deployMs),
+  ].join("\n");
+}
+
+/** Starts an agent with one site. It runs a copy of Deno, so that it shares that memory with no other process of the machine. */
+async function start(bundle: string, stack: AsyncDisposableStack): Promise<Build> {
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  await Deno.copyFile(Deno.execPath(), `${dir}/deno`);
+  const wrapper = ["sh", "-c", 'shift; exec "$0" "$@"', `${dir}/deno`];
+  const flags = ["--proxy-workers", "2", "--base-url", "test"];
+  const agent = stack.use(await startBenchAgent({ bundle, wrapper, flags }));
+  // The first start of a bundle compiles it, which takes more memory.
+  await agent.end("SIGTERM");
+  await agent.run();
+  const id = await agent.spawn("--name", "app", "--image", BENCH_IMAGE, "--ports", "80:81");
+  // BusyBox's server would be slower than the proxy.
+  await Deno.writeTextFile(`${dir}/nginx.conf`, `pid ${dir}/pid; ${NGINX}`);
+  agent.host.spawn("nsenter", [
+    "-n",
+    "-t",
+    `${agent.workloadPids(id)[0]}`,
+    "nginx",
+    "-c",
+    `${dir}/nginx.conf`,
+  ], {});
+  const request = { port: 80, headers: { host: "app.test" } };
+  await until("the site answers", async () => (await agent.request(request)).status === 200);
+  return { agent, bundle };
+}
+
+/** Returns the proportional memory of the agent, its proxy, and the process that waits for that. */
+async function pssMiB({ agent }: Build): Promise<number> {
+  const field = (path: string, name: string) =>
+    Number(new RegExp(`^${name}:\\s+(\\d+)`, "m").exec(Deno.readTextFileSync(`/proc/${path}`))![1]);
+  const proxies = (await agent.proxyPids()).flatMap((pid) => [pid, field(`${pid}/status`, "PPid")]);
+  return [agent.pid!, ...proxies].reduce((sum, pid) => sum + field(`${pid}/smaps_rollup`, "Pss"), 0) / 1024;
+}
+
+async function requestsPerSecond({ agent }: Build): Promise<number> {
+  const wrapper = ["nsenter", "-n", "-t", `${agent.pid}`];
+  return (await wrk("http://127.0.0.1/", { seconds: 1, connections: 64, wrapper })).requestsPerSecond;
+}
+
+async function deployMs({ agent, bundle }: Build): Promise<number> {
+  const web = {
+    image: BENCH_IMAGE,
+    environment: { REVISION: crypto.randomUUID() },
+    ports: ["8080"],
+    healthcheck: { test: "wget -qO- 127.0.0.1:8080" },
+    stop_grace_period: "0s",
+  };
+  await Deno.writeTextFile(`${agent.dir}/compose.yaml`, JSON.stringify({ services: { web } }));
+  const beganMs = performance.now();
+  const { code, err } = await agent.cli(["deploy", "-p", "shop"], { bundle });
+  const tookMs = performance.now() - beganMs;
+  if (code !== 0) throw new Error(`Cannot measure "deploy": ${err}`);
+  await until("the old replica has ended", () => agent.shimIds().length === 2);
+  return tookMs;
+}
