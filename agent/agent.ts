@@ -15,7 +15,7 @@ import { parseSubnet } from "../runtime/network/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
-import { raiseKernelLimits } from "../runtime/kernel_limits.ts";
+import { enableListenerMigration, raiseKernelLimits } from "../runtime/kernel_limits.ts";
 import { hasContainers, removeSubnet } from "../runtime/traces.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
@@ -142,6 +142,11 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   await checkConverted(dataDir);
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
+  await enableListenerMigration().catch((error) =>
+    log.warn("connections that arrive during an upgrade or a change of certificates may be reset", {
+      reason: reasonOf(error),
+    })
+  );
   if (options.isService) {
     await raiseKernelLimits().catch((error) =>
       log.warn("cannot raise the kernel's limits", { reason: reasonOf(error) })

@@ -11,9 +11,11 @@ const NEIGHBOURS = "net.ipv4.neigh.default.gc_thresh3";
  *
  * - The inotify instances of a user namespace also count for the user who created it, so all containers share root's 128.
  * - One table has the neighbours of all network namespaces, 1,024 by default, and each link of a container takes two.
+ * - All containers share the receive buffer of the name server, which may not exceed the maximum.
  */
 export const KERNEL_MINIMUMS: Readonly<Record<string, number>> = {
   [INOTIFY]: 16_384,
+  "net.core.rmem_max": 8 << 20,
   "net.ipv4.neigh.default.gc_thresh2": 8_192,
   [NEIGHBOURS]: 16_384,
   "net.ipv6.neigh.default.gc_thresh2": 8_192,
@@ -40,6 +42,15 @@ export async function raiseKernelLimits(root = ""): Promise<void> {
     const value = await read(parameter, root);
     if (value !== undefined && value < least) await Deno.writeTextFile(pathOf(parameter, root), `${least}`);
   }
+}
+
+/**
+ * Makes the kernel move the waiting connections of a listener that closes to another one of its port, until the next boot. The proxy
+ * replaces its listeners, and may not set this itself. Does nothing before Linux 5.14. Throws if the file cannot be written.
+ */
+export async function enableListenerMigration(): Promise<void> {
+  const parameter = "net.ipv4.tcp_migrate_req";
+  if (await read(parameter, "") === 0) await Deno.writeTextFile(pathOf(parameter, ""), "1");
 }
 
 /** Returns the use of those limits that this process can see, on a machine with this number of containers. */

@@ -40,6 +40,8 @@ export interface WorkerContext {
   /** Replaced after each change of the cluster's addresses. */
   clients: Clients;
   readonly passwords: PasswordChecks;
+  /** Whether another process takes over. Each HTTP/1.1 response then tells its client to use a new connection. */
+  isRetiring?: boolean;
 }
 
 /** Properties of an accepted client connection. */

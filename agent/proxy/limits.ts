@@ -136,6 +136,8 @@ export interface ProxyLimits {
   maxStreamResets: number;
   /** Time for which a replaced TLS listener stays open, so that TCP handshakes in progress complete, milliseconds. */
   replacedListenerMs: number;
+  /** Time for which a replaced process keeps its listeners and idle connections, milliseconds. */
+  handOverMs: number;
   /** Grace period of a draining connection for its first request, which may be in flight, milliseconds. */
   firstRequestGraceMs: number;
   /** Grace period for requests in flight when the proxy shuts down, milliseconds. */
@@ -182,6 +184,7 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxOpenStreams: 32_768,
   maxStreamResets: 200,
   replacedListenerMs: 1_000,
+  handOverMs: 2_000,
   firstRequestGraceMs: 500,
   shutdownGraceMs: 5_000,
 };

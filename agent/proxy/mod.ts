@@ -14,7 +14,7 @@ import { DnsServer } from "./dns/dns_server.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { NameResolver } from "./names/name_resolver.ts";
 import type { NameTable } from "./names/table.ts";
-import { PortChecks, portKey, portsOf, without } from "./ports.ts";
+import { PortChecks, portKey, portsOf, without, withoutUdp } from "./ports.ts";
 import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
@@ -28,11 +28,11 @@ import type {
   HopSettings,
   ListenOptions,
   PortFailure,
-  Proxy,
   ProxyOptions,
   ProxyStats,
   RelayPort,
   RelayTable,
+  ReplaceableProxy,
   Route,
   RouteChanges,
   RouteGroup,
@@ -59,7 +59,7 @@ const MAX_BACKOFF_MS = 10_000;
 const STABLE_AFTER_MS = 60_000;
 
 /** Starts the proxy with its workers; no port is open yet. Throws an Error if the certificate is not usable. */
-export async function openProxy(options: ProxyOptions): Promise<Proxy> {
+export async function openProxy(options: ProxyOptions): Promise<ReplaceableProxy> {
   const supervisor = new Supervisor(options);
   try {
     await supervisor.start();
@@ -85,7 +85,7 @@ interface Slot {
  * The main thread's part of the proxy: distributes the route table, sums counters and restarts crashed
  * workers. It also runs the name server, but forwards no other traffic.
  */
-class Supervisor implements Proxy {
+class Supervisor implements ReplaceableProxy {
   readonly #slots: Slot[];
   readonly #limits: ProxyLimits;
   readonly sleeping = new SleepingInWorkers(() => this.#running());
@@ -119,6 +119,7 @@ class Supervisor implements Proxy {
   #hop?: HopSettings;
   /** Queue of changes, which are applied one at a time. */
   readonly #queue = new Mutex();
+  #isRetired = false;
   #closed = false;
 
   constructor(private readonly options: ProxyOptions) {
@@ -249,10 +250,8 @@ class Supervisor implements Proxy {
 
   /** Sends the relay table to a worker. Only the first worker receives the UDP ports, because workers cannot share them. */
   #sendRelays(handle: WorkerHandle): Sent {
-    const { published } = this.#relays;
     const isFirst = handle === this.#slots[0].handle;
-    const own = { published: published.filter(({ protocol }) => protocol === "tcp") };
-    return handle.remote.applyRelays(isFirst ? this.#relays : { ...this.#relays, ...own });
+    return handle.remote.applyRelays(isFirst ? this.#relays : withoutUdp(this.#relays));
   }
 
   async drain(address: string, timeoutMs: number): Promise<void> {
@@ -296,6 +295,40 @@ class Supervisor implements Proxy {
       this.#dns.start();
     }
     return Promise.resolve();
+  }
+
+  offerPorts(): number[] {
+    if (this.#isRetired) return [];
+    this.#dns?.share(true);
+    const relayed = withoutUdp(this.#relays).published.map(({ hostPort }) => hostPort);
+    return [...this.#ports, ...relayed, ...this.#hop ? [this.#hop.port] : []];
+  }
+
+  inheritPorts(ports: readonly number[]): void {
+    this.#checks.inherited = new Set(ports.map((hostPort) => portKey({ hostPort, protocol: "tcp" })));
+  }
+
+  async closeUdpPorts(): Promise<void> {
+    if (!this.#isRetired) await this.applyRelays(withoutUdp(this.#relays));
+  }
+
+  retire(): Promise<void> {
+    return this.#queue.runExclusive(async () => {
+      if (this.#isRetired) return;
+      await Promise.all(this.#running().map(({ remote }) => remote.retire()));
+      this.#isRetired = true;
+      void this.#dns?.retire();
+    });
+  }
+
+  ownPorts(): void {
+    this.inheritPorts([]);
+    this.#dns?.share(false);
+  }
+
+  async isBusy(): Promise<boolean> {
+    const workers = await Promise.all(this.#running().map(({ remote }) => remote.isBusy()));
+    return workers.includes(true) || this.#dns?.isBusy === true;
   }
 
   async stats(): Promise<ProxyStats> {
@@ -448,7 +481,7 @@ class Supervisor implements Proxy {
 
   #replace(slot: Slot): void {
     this.#queue.runExclusive(async () => {
-      if (this.#closed) return;
+      if (this.#closed || this.#isRetired) return;
       await this.#startWorker(slot);
       const { handle } = slot;
       if (!handle) return;

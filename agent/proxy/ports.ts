@@ -7,6 +7,8 @@ export const PORT_TAKEN = "the port is taken by another program";
 
 /** Checks whether the proxy can open ports. */
 export class PortChecks {
+  /** Keys of the ports that an earlier proxy holds and shares. They pass without a check. */
+  inherited: ReadonlySet<string> = new Set();
   /** Keys of the ports that were in use at their last check. */
   readonly #inUse = new Set<string>();
 
@@ -36,6 +38,7 @@ export class PortChecks {
   async problem(port: RelayPort, bindHosts: readonly string[]): Promise<string | undefined> {
     const { hostPort, protocol, hosts = bindHosts } = port;
     const key = portKey(port);
+    if (this.inherited.has(key)) return undefined;
     const wasInUse = this.#inUse.delete(key);
     try {
       for (const hostname of hosts) {
@@ -69,4 +72,9 @@ export function portsOf({ published }: RelayTable): Set<string> {
 export function without(table: RelayTable, failures: readonly PortFailure[]): RelayTable {
   const failed = new Set(failures.map(({ hostPort, protocol = "tcp" }) => portKey({ hostPort, protocol })));
   return { ...table, published: table.published.filter((port) => !failed.has(portKey(port))) };
+}
+
+/** Returns a copy of a relay table with only its TCP ports. */
+export function withoutUdp(table: RelayTable): RelayTable {
+  return { ...table, published: table.published.filter(({ protocol }) => protocol === "tcp") };
 }

@@ -325,6 +325,22 @@ export interface Proxy extends AsyncDisposable {
   requests(): Promise<WorkloadRequests[]>;
 }
 
+/** A proxy that can pass its ports to another one of the same user without refusing a connection. The methods are in their order. */
+export interface ReplaceableProxy extends Proxy {
+  /** Lets a successor open the name server's port. Returns the open TCP ports, which it can open too. */
+  offerPorts(): number[];
+  /** Tells the successor which TCP ports are not taken by another program. It gets all new connections to those that it opens. */
+  inheritPorts(ports: readonly number[]): void;
+  /** Closes the published UDP ports, which cannot be shared. */
+  closeUdpPorts(): Promise<void>;
+  /** Closes all other ports, and resolves once no new request is accepted. Requests, WebSockets and relayed connections go on. */
+  retire(): Promise<void>;
+  /** Tells the successor that it has all ports to itself. */
+  ownPorts(): void;
+  /** Reports whether a connection is open, or a name query unanswered. */
+  isBusy(): Promise<boolean>;
+}
+
 export interface ProxyStats {
   /** Number of finished requests by status class: "1xx" … "5xx". */
   requests: Record<string, number>;

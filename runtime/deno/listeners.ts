@@ -99,10 +99,10 @@ export function listenPlain(
 }
 
 /**
- * Sets whether further sockets can be bound to a UDP port that this process has on a wildcard address. They must set `reuseAddress`.
+ * Sets whether further sockets can be bound to a UDP port that this process has. They must set `reuseAddress`.
  * Share a port only for the moment of a bind: sockets of other users could otherwise receive its datagrams.
  */
-export function shareUdpPort(port: number, isShared: boolean): void {
+export function shareUdpPort(port: number | Bound, isShared: boolean): void {
   setOptionsOnListeners(port, [[SOL_SOCKET, SO_REUSEADDR, isShared ? 1 : 0]], "udp");
 }
 

@@ -31,7 +31,7 @@ const WITH_REAL_PARTS = [
   "cli/(client/tls|commands/completion)",
   "runtime/(oci/(layer_files|mod)|vm/vm)",
   // They start proxies with their workers.
-  "agent/proxy/(first_bytes|idle_timeout|mod|shares)",
+  "agent/proxy/(first_bytes|idle_timeout|mod|shares|takeover)",
   "agent/proxy/hop/(hop|membership|sessions|websocket)",
   "agent/proxy/http1/(connection|cut|early_response|limits)",
   "agent/proxy/http2/(connection|faults|grpc_interop|passthrough)",

@@ -1,10 +1,10 @@
-import { setOptionsOnListeners, type SocketOption } from "../../../runtime/deno/listeners.ts";
+import { setOptionsOnListeners, shareUdpPort, type SocketOption } from "../../../runtime/deno/listeners.ts";
 import { nextTurn, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { accept } from "../io/accepting.ts";
 import { closeQuietly } from "../io/conn.ts";
-import { Forwarder } from "./forwarder.ts";
+import { Forwarder, RESPONSE_MS } from "./forwarder.ts";
 import {
   addressRecords,
   type DnsQuery,
@@ -30,6 +30,8 @@ export const MAX_CONTAINER_DNS_CONNECTIONS = 8;
 const IDLE_MS = 10_000;
 /** Delay before retrying to open the port, in milliseconds. */
 const RETRY_MS = 1_000;
+/** Interval at which a retired server looks whether it is done, milliseconds. */
+const RETIRE_POLL_MS = 50;
 const MAX_QUERY_BYTES = 4_096;
 /** Cost of a query by its protocol, and what forwarding adds, in plain queries. That of TCP covers the packets of a whole connection. */
 const COSTS = { udp: 1, tcp: 8, forwarding: 3 };
@@ -40,10 +42,10 @@ const MAX_QUERIES_PER_TURN = 32;
 /** Shortest interval between two warnings about delayed queries, milliseconds. */
 const WARN_MS = 60_000;
 /**
- * UDP_GRO, with which a batch of datagrams stays the one packet as which the firewall has counted it, and SO_RCVBUFFORCE, so that the
- * burst of one container leaves room for the queries of others. The second needs root.
+ * UDP_GRO, with which a batch of datagrams stays the one packet as which the firewall has counted it, and SO_RCVBUF, so that the
+ * burst of one container leaves room for the queries of others. `net.core.rmem_max` limits the second.
  */
-const UDP_OPTIONS: readonly SocketOption[] = [[17, 104, 1], [1, 33, 8 << 20]];
+const UDP_OPTIONS: readonly SocketOption[] = [[17, 104, 1], [1, 8, 8 << 20]];
 
 /**
  * Result of resolving a name for a container: its records, that it does not exist, or the name servers to which the query is forwarded, in
@@ -109,7 +111,7 @@ export class DnsServer implements AsyncDisposable {
         this.#setUdpOptions();
         this.#loops.push(this.#receive(this.#udp));
       }
-      this.#tcp = Deno.listen({ hostname, port });
+      this.#tcp = Deno.listen({ hostname, port, reusePort: true });
       this.#loops.push(accept(this.#tcp, (connection) => void this.#serve(connection)).ended);
       if (this.#problem !== "") log.info("the name server of workloads runs now", { address: hostname });
     } catch (error) {
@@ -127,13 +129,28 @@ export class DnsServer implements AsyncDisposable {
     }
   }
 
+  get isBusy(): boolean {
+    return [this.#queries, this.#forwarded, this.#connections].some((counts) => !counts.isEmpty);
+  }
+
+  /** Sets whether a successor may open the UDP port, which then gets all queries. Beside dnsmasq, the port stays shared. */
+  share(isShared: boolean): void {
+    if (this.#udp !== undefined && (isShared || this.#tcp !== undefined)) {
+      shareUdpPort(this.#options, isShared);
+    }
+  }
+
+  /** Closes the ports for a successor, after answering the queries that have arrived. */
+  async retire(): Promise<void> {
+    if (this.#tcp) closeQuietly(this.#tcp);
+    for (let ms = 0; this.isBusy && ms < RESPONSE_MS; ms += RETIRE_POLL_MS) await sleep(RETIRE_POLL_MS);
+    await this[Symbol.asyncDispose]();
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     clearTimeout(this.#retry);
-    if (this.#loops.length === 0) return;
-    this.#udp?.close();
-    this.#tcp?.close();
-    for (const connection of this.#open) closeQuietly(connection);
+    for (const socket of [this.#udp, this.#tcp, ...this.#open]) if (socket) closeQuietly(socket);
     await Promise.all(this.#loops);
   }
 
@@ -269,6 +286,10 @@ class Counts {
   readonly #counts = new Map<string, number>();
 
   constructor(readonly max: number) {}
+
+  get isEmpty(): boolean {
+    return this.#counts.size === 0;
+  }
 
   /** Reports whether the count of a container has reached the limit. */
   isFull(key: string): boolean {

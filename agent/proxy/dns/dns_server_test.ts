@@ -24,17 +24,38 @@ const HOST = "127.0.0.1";
 /** A query for the address of `db` with id 0x1234 that asks for recursion. */
 const QUERY = new Uint8Array([0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 100, 98, 0, 0, 1, 0, 1]);
 
-function start(resolve: DnsServerOptions["resolve"], upstreamPort?: number) {
-  const port = freePort();
+function start(resolve: DnsServerOptions["resolve"], upstreamPort?: number, port = freePort()) {
   const server = new DnsServer({ hostname: HOST, port, resolve, upstreamPort, log: silentLog });
   server.start();
   return {
     port,
+    server,
     ask: (name: string, type: "A" | "AAAA" = "A") =>
       Deno.resolveDns(name, type, { nameServer: { ipAddr: HOST, port } }),
     [Symbol.asyncDispose]: () => server[Symbol.asyncDispose](),
   };
 }
+
+Deno.test("a successor gets all new queries, while the old server answers its own", async () => {
+  const slow = Promise.withResolvers<void>();
+  await using old = start(() => slow.promise.then(() => ({ type: "A", data: ["192.0.2.1"] })));
+  const pending = old.ask("db.");
+  await until("the query has arrived", () => old.server.isBusy);
+  old.server.share(true);
+  await using next = start(() => ({ type: "A", data: ["192.0.2.2"] }), undefined, old.port);
+  assert.deepEqual(await next.ask("db."), ["192.0.2.2"]);
+  const retired = old.server.retire();
+  slow.resolve();
+  assert.deepEqual(await pending, ["192.0.2.1"]);
+  await retired;
+  next.server.share(false);
+  const address = { hostname: HOST, port: old.port };
+  (await Deno.connect(address)).close();
+  assert.throws(
+    () => Deno.listenDatagram({ transport: "udp", ...address, reuseAddress: true }),
+    Deno.errors.AddrInUse,
+  );
+});
 
 Deno.test("names of workloads are answered, others by a name server on loopback", async () => {
   await using upstream = start(() => Promise.resolve({ type: "A", data: ["192.0.2.7"] }));

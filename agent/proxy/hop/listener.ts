@@ -16,6 +16,7 @@ import {
 import type { Closer } from "../io/closer.ts";
 import { closeQuietly, type WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
+import { preferNewest } from "../io/prefer_newest.ts";
 import { Source } from "../io/source.ts";
 import { Shares } from "../io/shares.ts";
 import type { HopSettings } from "../types.ts";
@@ -29,6 +30,8 @@ import { HOP_ALPN } from "./protocol.ts";
 export interface HopListenerOptions {
   context: WorkerContext;
   members: HopMembers;
+  /** Number of workers that share the port. */
+  workers: number;
   /** Maximum number of connections in this worker. The same limit applies to the total number of streams on these connections. */
   maxConnections: number;
   /** Maximum number of unauthenticated connections in this worker. */
@@ -80,11 +83,20 @@ export class HopListener {
 
   /** Stops accepting connections, waits up to `graceMs` for requests in flight, then closes all connections. */
   async stop(graceMs: number): Promise<void> {
+    await this.stopListening();
+    await closeAll(this.#connections, graceMs);
+  }
+
+  get hasConnections(): boolean {
+    return this.#connections.size > 0;
+  }
+
+  /** Stops accepting connections, and drains the open ones. */
+  async stopListening(): Promise<void> {
     const accepting = this.#accepting;
     this.#accepting = [];
     for (const connection of this.#connections.keys()) connection.drain();
     await stopAccepting(accepting);
-    await closeAll(this.#connections, graceMs);
   }
 
   #endIfInvalid(connection: HopConnection, member: Member): void {
@@ -104,7 +116,7 @@ export class HopListener {
           ...certificate,
           alpnProtocols: [HOP_ALPN],
         };
-        listeners.push(await whenFree(() => listenTls(options)));
+        listeners.push(await whenFree(() => listenTls(options, [preferNewest(this.options.workers)])));
       }
     } catch (error) {
       for (const listener of listeners) closeQuietly(listener);

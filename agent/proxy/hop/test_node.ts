@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { type HopSettings, openProxy, type PeerUpstream, type Proxy, type ProxyOptions } from "../mod.ts";
+import {
+  type HopSettings,
+  openProxy,
+  type PeerUpstream,
+  type ProxyOptions,
+  type ReplaceableProxy,
+} from "../mod.ts";
 import { recordingLog } from "../testing/support.ts";
 import type { LocalUpstream, Route, StaleRoute, Upstream } from "../types.ts";
 import { HOP_SERVER_NAME } from "./protocol.ts";
@@ -49,7 +55,7 @@ export class TestNode implements AsyncDisposable {
   #disposed = false;
 
   private constructor(
-    readonly proxy: Proxy,
+    readonly proxy: ReplaceableProxy,
     readonly identity: HopSettings,
     /** Host port of the workloads. */
     readonly port: number,

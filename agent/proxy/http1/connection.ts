@@ -70,6 +70,11 @@ export class Http1Connection implements Connection, Watched {
     return this.#phase === "idle";
   }
 
+  /** Whether the connection closes after the current response. */
+  get #isLast(): boolean {
+    return this.#draining || this.#context.isRetiring === true;
+  }
+
   /** Serves requests until either side closes the connection. */
   async run(): Promise<void> {
     this.#context.deadlines.add(this);
@@ -320,7 +325,7 @@ export class Http1Connection implements Connection, Watched {
     const isOld = request.minor === 0;
     const rechunk = framing.kind === "until-close" && !isOld;
     // If a final response to `Expect: 100-continue` precedes the body, the next bytes can be the body or another request.
-    const close = isOld || request.close || this.#draining || (request.expectsContinue && !exchange.sent);
+    const close = isOld || request.close || this.#isLast || (request.expectsContinue && !exchange.sent);
     const fields = this.#router.editResponse(exchange.route, response, source.buffer);
     const most = headEnd - source.start + fields.length + REWRITE_SLACK_BYTES;
     const sink = new ConnectionSink(this.conn, this.#context.buffers, most);
@@ -421,7 +426,7 @@ export class Http1Connection implements Connection, Watched {
     const request = this.#request, { status } = failure;
     const isParsed = status < 400 || PARSED_REFUSALS.includes(status) || status >= 502;
     const next = isParsed ? this.#nextRequest() : CONSUMED;
-    const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#draining;
+    const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#isLast;
     if (goesOn) this.source.start = next;
     this.#tally.status = status;
     this.#phase = goesOn ? "body" : "linger";

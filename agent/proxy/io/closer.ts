@@ -48,6 +48,11 @@ export class Closer implements Watched {
 
   constructor(private readonly options: CloserOptions) {}
 
+  /** Whether closing connections still wait for their last writes. */
+  get isBusy(): boolean {
+    return this.#ending.size > 0;
+  }
+
   /**
    * Closes a connection gracefully: writes `last`, if given, and waits for pending writes to complete. After `lingerTimeoutMs`, the
    * connection is closed forcibly.

@@ -2,6 +2,7 @@ import { listenPlain } from "../../../runtime/deno/listeners.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { accept, stopAccepting, whenFree } from "../io/accepting.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";
+import { preferNewest } from "../io/prefer_newest.ts";
 import { portKey } from "../ports.ts";
 import type { PortFailure, RelayedPort, RelayTable } from "../types.ts";
 import type { Destination, Relays } from "./relays.ts";
@@ -9,6 +10,8 @@ import { type ClientDatagrams, type Endpoint, PublishedUdp } from "./udp_ports.t
 
 export interface RelayListenersOptions {
   relays: Relays;
+  /** Number of workers that share the ports. */
+  workers: number;
   /** Addresses that published ports listen on by default. */
   bindHosts: readonly string[];
 }
@@ -59,10 +62,12 @@ export class RelayListeners {
   }
 
   async #listen(key: string, addresses: Endpoint[]): Promise<() => Promise<void>> {
-    const listeners: Deno.Listener[] = [];
+    const listeners: Deno.Listener[] = [], options = [preferNewest(this.options.workers)];
     try {
       for (const address of addresses) {
-        listeners.push(await whenFree(() => listenPlain({ ...address, reusePort: true, tcpBacklog: 4096 })));
+        listeners.push(
+          await whenFree(() => listenPlain({ ...address, reusePort: true, tcpBacklog: 4096 }, options)),
+        );
       }
     } catch (error) {
       for (const listener of listeners) closeQuietly(listener);

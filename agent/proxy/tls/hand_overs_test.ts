@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import tls from "node:tls";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { migrateConnections } from "./hand_overs.ts";
 import {
   appRoute,
   echo,
@@ -10,14 +9,13 @@ import {
   listenersOf,
   proxyTo,
   RawConnection,
-  recordingLog,
   TestUpstream,
 } from "../testing/support.ts";
 import { writeCertificate } from "../testing/certificate.ts";
 import { until } from "../../../tests/support/until.ts";
 
 const LAST_GET = "GET / HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
-const SHORT = { shutdownGraceMs: 200, replacedListenerMs: 20 };
+const SHORT = { shutdownGraceMs: 200, replacedListenerMs: 200 };
 
 /** Returns a text with its length in front of it, as an integer of `bytes` bytes. */
 function sized(text: string, bytes: number): string {
@@ -94,6 +92,7 @@ Deno.test("a renewed certificate loses no connections, an invalid one is reporte
     };
     await Promise.all([load, renewals()]);
     assert.ok(served > 0);
+    await until("the replaced listeners are closed", () => listenersOf(proxied.port) === 2);
 
     await Deno.writeTextFile(files.certFile, "no certificate");
     await until(
@@ -121,37 +120,6 @@ Deno.test("clients without TLS 1.2 are refused", async () => {
       const answer = await client.until(/^[^]{7}/);
       assert.equal(answer.slice(0, expected.length), expected);
     }
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
-});
-
-Deno.test("a proxy that stops does not wait for another one to close its listeners", async () => {
-  using setting = await Deno.open("/proc/sys/net/ipv4/tcp_migrate_req");
-  await setting.lock(true);
-  const stopping = new AbortController();
-  const migration = migrateConnections(recordingLog(), stopping.signal);
-  stopping.abort(new Error("stopping"));
-  await assert.rejects(migration, /stopping/);
-});
-
-Deno.test("proxies on one machine close replaced listeners one after the other", async () => {
-  await using upstream = new TestUpstream(echo);
-  const dir = await Deno.makeTempDir();
-  try {
-    const files = await writeCertificate(dir, "first");
-    await using proxied = await proxyTo(upstream, { limits: SHORT, tls: files, tlsPollMs: 20 });
-    const name = async () => (await getOverTls(proxied.port)).name;
-    {
-      using setting = await Deno.open("/proc/sys/net/ipv4/tcp_migrate_req");
-      await setting.lock(true);
-      await writeCertificate(dir, "second");
-      await until("the new certificate is used", async () => await name() === "second");
-      const waits = new RegExp(`-> FLOCK +ADVISORY +WRITE ${Deno.pid} `);
-      await until("the proxy waits", async () => waits.test(await Deno.readTextFile("/proc/locks")));
-      assert.equal(listenersOf(proxied.port), 2);
-    }
-    await until("the replaced listener is closed", () => listenersOf(proxied.port) === 1);
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

@@ -1,4 +1,5 @@
 import { TimeSlices } from "../../../runtime/deno/time_slices.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Tally } from "../../../runtime/lib/tally.ts";
 import type { WorkerContext } from "../context.ts";
@@ -181,7 +182,7 @@ export class ProxyWorker {
       context,
       balancer: new Balancer({ now, random: Math.random }),
     });
-    this.#relayListeners = new RelayListeners({ relays, bindHosts });
+    this.#relayListeners = new RelayListeners({ relays, bindHosts, workers: settings.workers });
     this.#listeners = new Listeners({
       context,
       bindHosts,
@@ -191,6 +192,7 @@ export class ProxyWorker {
     this.#hopListener = new HopListener({
       context,
       members: this.#members,
+      workers: settings.workers,
       maxConnections: limits.maxHopConnections,
       maxOpenings: limits.maxHopOpenings,
       budget,
@@ -303,6 +305,23 @@ export class ProxyWorker {
 
   requests(): WorkloadRequests[] {
     return this.#context.counters.workloads.snapshot();
+  }
+
+  /** Closing an idle connection at once would fail a request that is just being sent, so busy clients are first told to leave. */
+  async retire(): Promise<void> {
+    this.#context.isRetiring = true;
+    await sleep(this.#context.limits.handOverMs);
+    await Promise.all([
+      this.#listeners.apply([]),
+      this.#relayListeners.stop(),
+      this.#hopListener.stopListening(),
+    ]);
+  }
+
+  isBusy(): boolean {
+    const { counters, closer } = this.#context;
+    return counters.openConnections + counters.openRelays > 0 || this.#hopListener.hasConnections ||
+      closer.isBusy;
   }
 
   /** Closes the listeners, waits up to the grace period for requests in flight, then closes all connections. */
