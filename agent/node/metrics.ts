@@ -95,6 +95,8 @@ export function proxyText(stats: ProxyStats): string {
   lines.push(`hypercore_proxy_sent_bytes_total ${stats.bytesOut}`);
   metric("hypercore_proxy_open_connections", "gauge", "Client connections open");
   lines.push(`hypercore_proxy_open_connections ${stats.openConnections}`);
+  metric("hypercore_proxy_waiting_requests", "gauge", "Requests that wait for a switching workload");
+  lines.push(`hypercore_proxy_waiting_requests ${stats.waitingRequests}`);
   const counter = (name: string, help: string, count: number) => {
     metric(name, "counter", help);
     lines.push(`${name} ${count}`);

@@ -5,6 +5,7 @@ import type { ProxyLimits } from "./limits.ts";
 import type { TrustedProxies } from "./routing/forwarded.ts";
 import type { RouteTable } from "./routing/route_table.ts";
 import type { StaleRoutes } from "./routing/stale_routes.ts";
+import type { WaitingRequests } from "./routing/waiting.ts";
 import type { Clients } from "./rules/clients.ts";
 import type { PasswordChecks } from "./rules/password_checks.ts";
 import type { Place, Shares } from "./io/shares.ts";
@@ -28,6 +29,7 @@ export interface WorkerContext {
   readonly upstreams: UpstreamPool;
   readonly workloads: LocalWorkloads;
   readonly stale: StaleRoutes;
+  readonly waiting: WaitingRequests;
   /** Parent of the pools whose places need file descriptors, see {@linkcode ProxyLimits.maxTotal}. */
   readonly total: Shares;
   /** Pool of the streams of all HTTP/2 connections. */

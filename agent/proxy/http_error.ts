@@ -30,10 +30,32 @@ export const REASON_PHRASES = {
 export type OwnStatus = keyof typeof REASON_PHRASES;
 
 /**
- * Reason why a node refused a request that another node forwarded; sent in the `Hypercore-Hop` header of the response. `closed`
- * means that the workload refuses connections to its port.
+ * Reason why a node refused a request that another node forwarded; sent in the `Hypercore-Hop` header of the response.
+ *
+ * - `closed`: the workload refuses connections to its port.
+ * - `dropped`: the workload got a safe request, and closed the connection without a response.
+ * - `asleep`: the workload cannot be woken.
+ * - `busy`: the workload is waking or starting, and its node holds no more requests for it.
+ * - `protected`: the request was admitted under other protections than the node knows.
  */
-export type HopRefusal = "not-here" | "unreachable" | "closed" | "asleep";
+export type HopRefusal = "not-here" | "unreachable" | "closed" | "dropped" | "asleep" | "busy" | "protected";
+
+/** Why a failed request may succeed later, and what it waits for. */
+export interface Retry {
+  hostPort: number;
+  /** Id of the workload or service. */
+  workload: string;
+  /**
+   * - `switching`: the routes say so, or the node in them is unreachable, disagrees, or is starting the workload.
+   * - `rerouted`: the routes have changed during the attempt.
+   * - `refused`: the failure may last, unless the container has just ended and the routes do not say so yet.
+   */
+  reason: "switching" | "rerouted" | "refused";
+  /** Whether the workload got the request, and closed the connection without a response. */
+  wasDropped?: boolean;
+  /** Whether the workload is known to speak HTTP/2, so that a connection waits for it instead of its streams. */
+  isHttp2?: boolean;
+}
 
 export interface HttpErrorOptions extends ErrorOptions {
   /** Value of Retry-After for status 429 and 503, seconds; 1 by default. */
@@ -42,6 +64,7 @@ export interface HttpErrorOptions extends ErrorOptions {
   hop?: HopRefusal;
   /** Value of Location for a redirect. */
   location?: string;
+  retry?: Retry;
 }
 
 /**
@@ -53,6 +76,8 @@ export class HttpError extends Error {
   readonly hop?: HopRefusal;
   readonly retryAfterSeconds: number;
   readonly location?: string;
+  /** Set if the request may wait for another attempt: it has had no effect, and no part of its body is lost. */
+  retry?: Retry;
   /** Fields that the request's rule adds to the response. */
   headers: readonly Header[] = [];
 
@@ -61,6 +86,7 @@ export class HttpError extends Error {
     this.retryAfterSeconds = options.retryAfterSeconds ?? 1;
     this.location = options.location;
     this.hop = options.hop;
+    this.retry = options.retry;
   }
 
   /** Sets {@linkcode headers}, and returns this error. */
@@ -83,4 +109,10 @@ export class Undelivered extends HttpError {
 /** Returns the error for the client if the proxy cannot parse a workload's response. */
 export function malformed(cause: HttpError): HttpError {
   return new HttpError(502, `the workload's response is malformed: ${cause.message}`, { cause });
+}
+
+/** Returns the error for a request whose route was replaced before it could be sent. */
+export function rerouted(hostPort: number, workload: string): Undelivered {
+  const retry = { hostPort, workload, reason: "rerouted" } as const;
+  return new Undelivered(503, "the workload's routes have just changed", { hop: "not-here", retry });
 }

@@ -96,12 +96,19 @@ export interface ProxyLimits {
    */
   hopSilenceMs: number;
   /**
-   * Maximum time that a request with a stale route waits for a new one, in milliseconds. A route is stale if its node cannot serve
-   * the workload. When the time expires, the client gets 502, 503 or 504.
+   * Maximum time that a request waits for a new route after its container has refused it, in milliseconds. The client then gets 502.
    */
   staleRouteWaitMs: number;
-  /** Maximum number of requests per worker that wait for a new route; further ones fail immediately. */
-  maxStaleWaits: number;
+  /**
+   * Maximum time that a request waits for a workload that is switching or whose node is unreachable, in milliseconds. If a last attempt
+   * fails, the client gets 503 or 504.
+   */
+  switchWaitMs: number;
+  /**
+   * Maximum size of the requests that wait for another attempt across all workers, bytes. Each counts as at least 16 KiB. Those that get
+   * no place or lose theirs fail immediately.
+   */
+  maxWaitingBytes: number;
   /** Maximum time that a request waits for a sleeping workload to accept connections, in milliseconds. The client then gets 504. */
   wakeTimeoutMs: number;
   /**
@@ -109,7 +116,7 @@ export interface ProxyLimits {
    * period.
    */
   startTimeoutMs: number;
-  /** Maximum number of requests per worker that wait for sleeping or starting workloads; further ones get 503. */
+  /** Maximum number of requests per worker that wait for sleeping or starting workloads; further ones wait as for a switching one. */
   maxHeldRequests: number;
   /**
    * Grace period for the previous node's response after a workload has moved, in milliseconds. Applies only to retriable requests,
@@ -175,9 +182,10 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   maxDatagramClients: 8192,
   hopSilenceMs: 20_000,
   staleRouteWaitMs: 2_000,
-  maxStaleWaits: 1024,
+  switchWaitMs: 30_000,
+  maxWaitingBytes: 192 * 1024 ** 2,
   wakeTimeoutMs: 60_000,
-  startTimeoutMs: 10_000,
+  startTimeoutMs: 30_000,
   maxHeldRequests: 1024,
   elsewhereGraceMs: 2_000,
   maxStreams: 200,
@@ -211,6 +219,7 @@ export function workerLimits(
     maxHopConnections: share(limits.maxHopConnections),
     maxHopOpenings: share(Math.min(limits.maxHopOpenings, openFiles / FILES_PER_HOP_OPENING)),
     maxRelays: share(limits.maxRelays),
+    maxWaitingBytes: share(limits.maxWaitingBytes),
   };
 }
 

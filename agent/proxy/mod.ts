@@ -471,7 +471,7 @@ class Supervisor implements ReplaceableProxy {
   #onDeath(slot: Slot, handle: WorkerHandle, { reason, last }: { reason: string; last?: ProxyStats }): void {
     if (slot.handle !== handle) return;
     slot.handle = undefined;
-    if (last) this.#past = [sumStats([...this.#past, { ...last, openConnections: 0 }])];
+    if (last) this.#past = [sumStats([...this.#past, { ...last, openConnections: 0, waitingRequests: 0 }])];
     if (this.#closed) return;
     if (performance.now() - slot.startedMs > STABLE_AFTER_MS) slot.restarts = 0;
     const afterMs = backoffMs(slot.restarts++, { firstMs: FIRST_BACKOFF_MS, maxMs: MAX_BACKOFF_MS });

@@ -54,8 +54,11 @@ async function createApp(): Promise<App> {
       });
     }
     const heading = `${status} ${title}`;
+    const advice = status >= 502 && status <= 504
+      ? html`<p>This site is not available right now. Please try again later.</p>`
+      : "";
     // deno-fmt-ignore
-    return c.html(html`<!doctype html><html lang="en"><title>${heading}</title><h1>${heading}</h1><p>${message}</p></html>\n`);
+    return c.html(html`<!doctype html><html lang="en"><meta name="viewport" content="width=device-width"><title>${heading}</title><h1>${heading}</h1>${advice}<p>${message}</p></html>\n`);
   });
 }
 

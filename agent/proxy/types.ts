@@ -71,10 +71,14 @@ export interface Destination {
   /** Whether the workload has no host names of its own, so that only the {@linkcode Service.rules} lead to it. */
   isHidden?: boolean;
   /**
-   * Whether the workload or service was serving and is expected back. Requests that cannot be delivered then wait for it. A service
-   * also counts as switching if the outage of one of its replicas does.
+   * Whether the workload or service was serving and is expected back. While it has no route, requests wait for it.
    */
   isSwitching?: boolean;
+  /**
+   * Whether the workload speaks HTTP/2 without TLS (h2c). If so, HTTP/2 connections are passed through, as gRPC requires; otherwise
+   * they are converted to HTTP/1.1. HTTP/1.1 requests are never converted.
+   */
+  isHttp2?: boolean;
 }
 
 /** A workload's host names on a host port, and the upstreams that serve it. */
@@ -85,10 +89,10 @@ export interface Route extends Destination {
    */
   startedAtMs?: number;
   /**
-   * Whether the workload speaks HTTP/2 without TLS (h2c). If so, HTTP/2 connections are passed through, as gRPC requires; otherwise
-   * they are converted to HTTP/1.1. HTTP/1.1 requests are never converted.
+   * Version of the protections of the workload's service, at most 64 hexadecimal digits; absent if it has none. Requests that another
+   * node has admitted under another version are returned to it.
    */
-  isHttp2?: boolean;
+  protections?: string;
   upstream: Upstream;
   /**
    * Fallback upstreams, in order of preference. A request is retried on them only if the previous attempts cannot have had side
@@ -347,6 +351,8 @@ export interface ProxyStats {
   bytesIn: number;
   bytesOut: number;
   openConnections: number;
+  /** Number of requests that could not be delivered, and wait for another attempt or its response. */
+  waitingRequests: number;
   /** Number of client connections refused with 503 at the connection limit. */
   refusedConnections: number;
   /** Number of connections, streams of other nodes and UDP clients that were closed to make room for others. */

@@ -196,6 +196,7 @@ export class FakeProxy {
       bytesIn: 0,
       bytesOut: 0,
       openConnections: 0,
+      waitingRequests: 0,
       refusedConnections: 0,
       evictedConnections: 0,
       unrecognizedConnections: 0,

@@ -200,12 +200,17 @@ Deno.test("the next upstream is tried if a node or its container cannot serve", 
       }
     });
   }
-  await t.step("no other upstream is tried once part of a body was sent", async () => {
+  await t.step("a body that is still arriving goes to the next upstream in full", async () => {
     await other.proxy.apply([]);
     await nodes.a.serve(other.asUpstream(), good);
     using client = await RawConnection.open(nodes.port);
     await client.send("POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 6\r\n\r\nabc");
-    await client.until(/^HTTP\/1\.1 503 /);
+    await until(
+      "the request has arrived",
+      async () => (await nodes.b.proxy.sleeping.use("127.0.0.1")).inUse > 0,
+    );
+    await client.send("def");
+    await client.until(/^HTTP\/1\.1 200 [^]*abcdef/);
   });
 });
 
@@ -284,7 +289,7 @@ Deno.test("a response that arrives shortly after a route change is used", async 
 
 Deno.test("a request with a stale route waits for the new one", async () => {
   await using here = new TestUpstream(echo);
-  await using nodes = await pair(here, { limits: { staleRouteWaitMs: 60_000 } });
+  await using nodes = await pair(here, { limits: { switchWaitMs: 60_000 } });
   await nodes.b.proxy.apply([]);
   for (const request of [LAST_GET, POST]) {
     await nodes.a.serve(nodes.b.asUpstream());

@@ -24,18 +24,25 @@ export interface HopField extends Origin {
   hostPort: number;
   /** Whether the forwarding node requests a raw connection to the workload (tunnel) instead of a response. */
   isTunnel?: boolean;
+  /** Version of the protections under which the request was admitted; absent if there were none. */
+  protections?: string;
 }
+
+/**
+ * Interim response by which a node asks for the body of a forwarded request, once it has a connection to the workload. Until then the
+ * forwarding node leaves the body with the client, so that a refused request can be sent elsewhere.
+ */
+export const HOP_READY = new TextEncoder().encode("HTTP/1.1 100 Continue\r\nHypercore-Hop: ready\r\n\r\n");
 
 /**
  * Encodes the properties of a forwarded request as header lines: `Hypercore-Hop`, and `X-Forwarded-*` for a host or port that a
  * trusted proxy supplied, and `X-Forwarded-Set-*` for the overrides.
  */
 export function hopLine(
-  { id, hostPort, clientAddress, scheme, host, port, overrides = [], isTunnel }: HopField,
+  { id, hostPort, clientAddress, scheme, host, port, overrides = [], isTunnel, protections }: HopField,
 ): string {
-  return `Hypercore-Hop: ${id.toLowerCase()} ${hostPort} ${clientAddress} ${scheme}${
-    isTunnel ? " tunnel" : ""
-  }\r\n` +
+  return `Hypercore-Hop: ${id.toLowerCase()} ${hostPort} ${clientAddress} ${scheme}` +
+    `${isTunnel ? " tunnel" : ""}${protections ? ` protections=${protections}` : ""}\r\n` +
     (host === undefined ? "" : `X-Forwarded-Host: ${host}\r\n`) +
     headerLines(overrides).replace(/^x-forwarded-/gim, "$&Set-") +
     (port === hostPort ? "" : `X-Forwarded-Port: ${port}\r\n`);
@@ -50,6 +57,8 @@ export function parseOverrides(fields: ReadonlyMap<string, string>): Header[] {
 /** Parses the `Hypercore-Hop` header of a request from another node. Throws {@linkcode HttpError} 400 if it is malformed. */
 export function parseHopField(value: string): HopField {
   const [id, port, address, scheme, ...more] = value.split(" ");
+  const protections = /^protections=([0-9a-f]{1,64})$/.exec(more.at(-1) ?? "")?.[1];
+  if (protections) more.pop();
   const isTunnel = more.length === 1 && more[0] === "tunnel";
   const isGood = (more.length === 0 || isTunnel) && /^[^\s]{1,255}$/.test(id) &&
     /^[1-9]\d{0,4}$/.test(port ?? "") &&
@@ -58,5 +67,5 @@ export function parseHopField(value: string): HopField {
   if (!isGood) throw new HttpError(400, "malformed Hypercore-Hop field");
   const hostPort = Number(port);
   const origin = { id, hostPort, port: hostPort, clientAddress: address, scheme: scheme as "http" | "https" };
-  return isTunnel ? { ...origin, isTunnel } : origin;
+  return { ...origin, ...(isTunnel && { isTunnel }), ...(protections && { protections }) };
 }

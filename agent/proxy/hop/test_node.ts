@@ -73,7 +73,7 @@ export class TestNode implements AsyncDisposable {
       log: recordingLog(),
       onStale: (route) => stale.push(route),
       ...rest,
-      limits: { shutdownGraceMs: 200, staleRouteWaitMs: 0, ...rest.limits },
+      limits: { shutdownGraceMs: 200, staleRouteWaitMs: 0, switchWaitMs: 0, ...rest.limits },
     });
     const certificate = await (sharedCertificate ??= makeNodeCertificate());
     const members = Object.fromEntries(MEMBERS.map((id) => [id, certificate.cert]));

@@ -1,6 +1,7 @@
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
+import { HOP_READY } from "../hop/protocol.ts";
 import { HttpError, malformed } from "../http_error.ts";
 import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
@@ -9,11 +10,12 @@ import type { Source } from "../io/source.ts";
 import { tunnel } from "../io/tunnel.ts";
 import { lingerBound } from "../io/closer.ts";
 import { encodeResponse, ownResponse } from "../own_responses.ts";
+import { mayWait, Wait } from "../routing/waiting.ts";
 import type { Admission } from "../rules/admission.ts";
 import { loggedRequest } from "../telemetry/access_log.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
-import { CR, putBytes, splice } from "./bytes.ts";
+import { CR, joinBytes, putBytes, splice } from "./bytes.ts";
 import { moveContent } from "./content.ts";
 import { RequestHead, ResponseHead } from "./head.ts";
 import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
@@ -27,6 +29,12 @@ const PARSED_REFUSALS = [401, 403, 404, 421];
 
 type Phase = "idle" | "head" | "exchange" | "body" | "answered" | "linger";
 
+/** A copy of a request for further attempts: its head as the client has sent it, and its body if that has left the connection's buffer. */
+interface KeptRequest {
+  buffer: Uint8Array;
+  headEnd: number;
+}
+
 /**
  * An HTTP/1.x client connection. Forwards its requests sequentially and streams their bodies. A read is always pending, so that a
  * disconnect is detected while a request is served.
@@ -39,6 +47,8 @@ export class Http1Connection implements Connection, Watched {
   readonly #response = new ResponseHead();
   #phase: Phase = "idle";
   #exchange?: Exchange;
+  #kept?: KeptRequest;
+  #wait?: Wait;
   #served = 0;
   #draining = false;
   #expired = false;
@@ -84,10 +94,10 @@ export class Http1Connection implements Connection, Watched {
         try {
           goesOn = await this.#forwardOne();
         } catch (error) {
-          goesOn = await this.#fail(error);
+          goesOn = await this.#repeat(error).catch((last) => this.#fail(last));
         } finally {
           this.#count();
-          this.#exchange = undefined;
+          this.#exchange = this.#kept = this.#wait = undefined;
         }
       }
     } finally {
@@ -133,6 +143,7 @@ export class Http1Connection implements Connection, Watched {
     this.#closed = true;
     this.#context.deadlines.remove(this);
     this.#exchange?.abort();
+    this.#wait?.end();
     return true;
   }
 
@@ -154,6 +165,32 @@ export class Http1Connection implements Connection, Watched {
     this.#accept = "";
   }
 
+  /** Lets a failed request wait, and forwards it again. Throws if it may not wait. Forwarded requests wait on the client's node. */
+  async #repeat(error: unknown): Promise<boolean> {
+    if (!mayWait(error) || this.#client.hop || this.#closed) throw error;
+    const { source } = this, request = this.#request, client = this.#router.clientAddress;
+    const kept = this.#kept ??= this.#takeHead();
+    const bodyBytes = request.chunked ? Infinity : Math.max(0, request.contentLength);
+    const bytes = kept.buffer.length + Math.min(kept.headEnd + bodyBytes, source.buffer.length);
+    this.#accept = acceptField(kept.buffer, kept.headEnd);
+    this.#client.place?.assign(client, error.retry.workload);
+    this.#phase = "exchange";
+    this.deadlineMs = Infinity; // the wait has its own timeout
+    this.#wait = new Wait(this.#context.waiting, { client, bytes, source });
+    return await this.#wait.repeat(
+      error,
+      () => this.#forwardOne(kept).finally(() => this.deadlineMs = Infinity),
+    );
+  }
+
+  /** Removes the head of a request that has got no route from the connection's buffer. */
+  #takeHead(): KeptRequest {
+    const buffer = this.source.buffer.slice(this.source.start, this.#requestEnd);
+    this.source.start = this.#requestEnd;
+    this.#requestEnd = CONSUMED;
+    return { buffer, headEnd: buffer.length };
+  }
+
   /** Sends an error response unless a response was started. Returns whether the connection can serve further requests. */
   async #fail(error: unknown): Promise<boolean> {
     if (this.#closed) return false;
@@ -166,25 +203,28 @@ export class Http1Connection implements Connection, Watched {
     return await this.#answer(error);
   }
 
-  /** Forwards one request. Reports whether the connection can serve another one. */
-  async #forwardOne(): Promise<boolean> {
-    const { limits, counters, buffers, accessLog } = this.#context;
-    const { source } = this, request = this.#request;
-    const headEnd = await this.#readHead();
+  /** Forwards the next request, or one that has waited. Reports whether the connection can serve another one. */
+  async #forwardOne(kept?: KeptRequest): Promise<boolean> {
+    const { limits, counters, buffers, accessLog } = this.#context, request = this.#request;
+    const source = kept ? { buffer: kept.buffer, start: 0, end: kept.buffer.length } : this.source;
+    const headEnd = kept?.headEnd ?? await this.#readHead();
     if (headEnd < 0 || this.#expired || this.#closed) return false;
     request.parse(source.buffer, source.start, headEnd, limits);
-    if (accessLog !== undefined) this.#tally.request = loggedRequest(request, source.buffer);
     const headBytes = headEnd - source.start;
-    counters.bytesIn += headBytes;
-    this.#requestEnd = headEnd;
+    if (!kept) {
+      if (accessLog !== undefined) this.#tally.request = loggedRequest(request, source.buffer);
+      counters.bytesIn += headBytes;
+      this.#requestEnd = headEnd;
+    }
     const direct = this.#router.route(request, source.buffer);
-    const admission = direct ? undefined : await this.#admit();
+    const admission = direct ? undefined : await this.#admit(source.buffer);
     const route = direct ?? admission!.route, target = admission?.target;
     if (request.contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
     this.#idleTimeoutMs = route.idleTimeoutMs ?? this.#idleTimeoutMs;
     const pooled = buffers.takeSmall();
-    const most = headBytes + (target?.length ?? 0) + this.#router.mostForwarding + REWRITE_SLACK_BYTES;
-    const out = most <= pooled.length ? pooled : new Uint8Array(most);
+    const most = 2 * headBytes + (target?.length ?? 0) + this.#router.mostForwarding + REWRITE_SLACK_BYTES;
+    const needed = kept ? most + source.end - headEnd : most;
+    const out = needed <= pooled.length ? pooled : new Uint8Array(needed);
     // If the whole body is already buffered, it is sent with the head, so that both can be retried on another upstream.
     const isWhole = this.#isWhole = request.contentLength > 0 && !request.expectsContinue &&
       request.contentLength <= Math.min(source.end - headEnd, out.length - most);
@@ -192,14 +232,13 @@ export class Http1Connection implements Connection, Watched {
     const upgrade = request.upgrade && !hasBody && request.minor === 1;
     const forwarding = this.#router.forwarding(route.upstream, route);
     const headLength = rewriteRequest(out, source.buffer, request, { forwarding, upgrade, target });
-    source.start = headEnd;
+    const bodyBytes = isWhole ? request.contentLength : 0, length = headLength + bodyBytes;
+    if (isWhole) putBytes(out, headLength, source.buffer, headEnd, headEnd + bodyBytes);
+    // The next read may overwrite the client's own head, which another admission would need.
+    putBytes(out, length, source.buffer, source.start, headEnd);
+    source.start = headEnd + bodyBytes;
     this.#requestEnd = CONSUMED;
-    let length = headLength;
-    if (isWhole) {
-      length = putBytes(out, headLength, source.buffer, headEnd, headEnd + request.contentLength);
-      source.start += request.contentLength;
-      counters.bytesIn += request.contentLength;
-    }
+    if (!kept) counters.bytesIn += bodyBytes;
     this.#phase = "exchange";
     const first = out.subarray(0, length);
     const exchange = this.#exchange = new Exchange({
@@ -215,6 +254,7 @@ export class Http1Connection implements Connection, Watched {
       isSafe: request.isSafe && !request.hasBody,
       upgrade,
       sendBody: hasBody ? (sink) => this.#sendBody(sink) : undefined,
+      onReady: hasBody && this.#client.hop ? () => writeAll(this.conn, HOP_READY) : undefined,
       onInterim: this.#passInterim,
       owner: this,
       response: this.#response,
@@ -222,10 +262,18 @@ export class Http1Connection implements Connection, Watched {
     if (!hasBody) this.#watch();
     try {
       const responseEnd = await exchange.respond();
+      this.#wait?.end();
       if (this.#closed) return false;
       return await this.#forwardResponse(exchange, responseEnd);
     } catch (error) {
       if (this.#tally.status === 0) this.#accept = acceptField(out, headLength);
+      if (mayWait(error) && !kept) {
+        const buffer = joinBytes([
+          out.subarray(length, length + headBytes),
+          out.subarray(headLength, length),
+        ]);
+        this.#kept = { buffer, headEnd: headBytes };
+      }
       throw error;
     } finally {
       exchange.drop();
@@ -235,10 +283,10 @@ export class Http1Connection implements Connection, Watched {
   }
 
   /** Applies the rules of the request's host name. No read is pending meanwhile, so the head stays in its place in the buffer. */
-  async #admit(): Promise<Admission> {
+  async #admit(buffer: Uint8Array): Promise<Admission> {
     this.#phase = "exchange";
     this.deadlineMs = Infinity; // the check of a password has its own timeout
-    const admission = await this.#router.admit(this.#request, this.source.buffer);
+    const admission = await this.#router.admit(this.#request, buffer);
     if (this.#closed) throw new DOMException("The client is gone", "AbortError");
     return admission;
   }

@@ -138,10 +138,10 @@ export class Http1Router {
    * Returns the header lines that identify the client: `X-Forwarded-*` and `Forwarded` for a container,
    * `Hypercore-Hop` for another node's proxy.
    */
-  forwarding(upstream: Upstream, { id }: ChosenRoute): Uint8Array {
+  forwarding(upstream: Upstream, { id, protections }: ChosenRoute): Uint8Array {
     if (upstream.kind === "tcp") return this.#forwarding;
-    if (this.#origin.id !== id) {
-      this.#origin = { ...this.#origin, id };
+    if (this.#origin.id !== id || this.#origin.protections !== protections) {
+      this.#origin = { ...this.#origin, id, protections };
       this.#hopLine = latin1Bytes(this.#ownLines + hopLine(this.#origin));
     }
     return this.#hopLine;
@@ -167,12 +167,15 @@ export class Http1Router {
 
   /**
    * Returns the route of a request that another node has forwarded. Throws 421 if the workload has no container on this node,
-   * because such requests are not forwarded again.
+   * because such requests are not forwarded again, or if the other node has not applied its protections.
    */
   #localRoute(): ChosenRoute {
-    const { id, hostPort, isTunnel } = this.#origin;
+    const { id, hostPort, isTunnel, protections } = this.#origin;
     const route = this.context.routes.lookupLocal(hostPort, id);
     if (!route) throw new HttpError(421, "the workload does not run on this node", { hop: "not-here" });
+    if (route.protections !== undefined && route.protections !== protections) {
+      throw new HttpError(421, "the workload has other protections", { hop: "protected" });
+    }
     this.context.counters.hopsReceived++;
     return isTunnel ? { ...route, isTunnel } : route;
   }

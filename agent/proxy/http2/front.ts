@@ -7,9 +7,10 @@ import { type Connection, evict } from "../io/accepting.ts";
 import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
-import { parseAuthority } from "../routing/authority.ts";
+import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
-import { workloadOf } from "../routing/route_table.ts";
+import { unavailable, workloadOf } from "../routing/route_table.ts";
+import { Wait } from "../routing/waiting.ts";
 import type { Upstream } from "../types.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";
@@ -27,6 +28,7 @@ export class Http2Front implements Connection, Watched {
   deadlineMs: number;
   readonly #dialer: WorkloadDialer;
   #connection?: Http2Connection | Http2Passthrough;
+  #wait?: Wait;
   #isWaiting = true;
   #isDraining = false;
   #isClosed = false;
@@ -84,6 +86,7 @@ export class Http2Front implements Connection, Watched {
   close(): void {
     if (this.#connection) return this.#connection.close();
     this.#dialer.abort();
+    this.#wait?.end();
     this.#end();
   }
 
@@ -98,40 +101,47 @@ export class Http2Front implements Connection, Watched {
 
   async #select(host: string): Promise<Http2Connection | Http2Passthrough> {
     const { conn, source, options: { context, client } } = this;
-    const route = this.#route(host);
-    if (route) client.place?.assign(client.address, workloadOf(route));
-    if (!route?.isHttp2) return new Http2Connection(conn, source, { context, client, isGreeted: true });
+    const attempt = () => this.#passThrough(parseAuthority(host));
     try {
-      const { connection, upstream, route: reached } = await this.#dialer.dial(
-        route,
-        () => this.#route(host),
-      );
-      const router = new PassthroughRouter({ context, client, route: reached, upstream });
-      return new Http2Passthrough(conn, source, {
-        context,
-        client,
-        upstream: connection,
-        router,
-        workload: reached.id,
+      const passthrough = await attempt().catch((error) => {
+        this.#wait = new Wait(context.waiting, {
+          client: client.address,
+          bytes: source.buffer.length,
+          source,
+        });
+        return this.#wait.repeat(error, attempt);
       });
-    } catch (refusal) {
-      if (!(refusal instanceof HttpError)) throw refusal;
+      return passthrough ?? new Http2Connection(conn, source, { context, client, isGreeted: true });
+    } catch (error) {
+      if (!(error instanceof HttpError)) throw error;
+      // A malformed host is no reason to refuse later requests.
+      const refusal = error.status === 400
+        ? undefined
+        : new HttpError(error.status, error.message, { retryAfterSeconds: error.retryAfterSeconds });
       return new Http2Connection(conn, source, { context, client, isGreeted: true, refusal });
     }
   }
 
-  /**
-   * Returns the route of a host; undefined if the host is invalid or has no route. {@linkcode Http2Connection} then responds with
-   * an error.
-   */
-  #route(host: string): ChosenRoute | undefined {
-    const { context: { routes }, client: { hostPort } } = this.options;
-    try {
-      return routes.lookup(hostPort, parseAuthority(host));
-    } catch (error) {
-      if (error instanceof HttpError) return undefined;
-      throw error;
+  /** Connects to the workload of a host. Returns undefined unless that speaks HTTP/2. Throws {@linkcode HttpError}. */
+  async #passThrough(authority: Authority): Promise<Http2Passthrough | undefined> {
+    const { conn, source, options: { context, client } } = this;
+    const outage = context.routes.outage(client.hostPort, authority);
+    if (outage?.isHttp2) {
+      client.place?.assign(client.address, outage.id);
+      throw unavailable(authority.hostname, outage, Date.now());
     }
+    const currentRoute = () => context.routes.lookup(client.hostPort, authority), first = currentRoute();
+    if (first) client.place?.assign(client.address, workloadOf(first));
+    if (!first?.isHttp2) return undefined;
+    const { connection, upstream, route } = await this.#dialer.dial(first, currentRoute);
+    const router = new PassthroughRouter({ context, client, route, upstream });
+    return new Http2Passthrough(conn, source, {
+      context,
+      client,
+      upstream: connection,
+      router,
+      workload: route.id,
+    });
   }
 
   /** Closes the connection with a GOAWAY frame, which tells the client that no request was processed. */

@@ -51,7 +51,7 @@ export interface RoutedRequest {
    * Returns the HTTP/1.1 request head for an upstream of a route. `body` is the body's length in bytes, or `chunked`; undefined if
    * there is no body.
    */
-  head(upstream: Upstream, route: Pick<ChosenRoute, "id">, body: number | "chunked" | undefined): Uint8Array;
+  head(upstream: Upstream, route: ChosenRoute, body: number | "chunked" | undefined): Uint8Array;
 }
 
 /**
@@ -142,9 +142,9 @@ function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedR
     contentLength,
     transportSecurity: context.sites.transportSecurity(origin.scheme, authority.hostname),
     responseEdits: admission?.responseEdits,
-    head(upstream, { id }, body) {
+    head(upstream, { id, protections }, body) {
       const forwarding = upstream.kind === "peer"
-        ? hopLine({ ...origin, id })
+        ? hopLine({ ...origin, id, protections })
         : forwardingFields(origin, host);
       let text = line + fields + forwarding;
       if (body === "chunked") text += "Transfer-Encoding: chunked\r\n";

@@ -63,6 +63,8 @@ export class PassthroughRouter implements RequestRouter {
   #isHere(authority: Authority): boolean {
     const { context: { routes }, client: { hostPort }, route: { id, replica }, upstream } = this.options;
     const found = routes.lookup(hostPort, authority);
+    // The request waits on the client's next connection.
+    if (!found && routes.outage(hostPort, authority)?.isSwitching) return false;
     if (!found) throw routes.refusal(hostPort, authority, Date.now());
     const service = found.replica?.service;
     const route = service?.replicas.find((each) => each.route.id === id)?.route ?? found;

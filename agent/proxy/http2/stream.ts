@@ -1,14 +1,17 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
+import { joinBytes } from "../http1/bytes.ts";
 import { moveContent } from "../http1/content.ts";
 import { ResponseHead } from "../http1/head.ts";
-import { HttpError } from "../http_error.ts";
+import { HttpError, rerouted } from "../http_error.ts";
 import { lingerBound } from "../io/closer.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { ChunkingSink, type ContentSink } from "../io/sink.ts";
 import { ownResponse } from "../own_responses.ts";
 import { newCookie } from "../routing/replica_set.ts";
+import { workloadOf } from "../routing/route_table.ts";
+import { mayWait, Wait } from "../routing/waiting.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import { grpcFailure, isGrpc } from "./grpc_status.ts";
@@ -19,6 +22,10 @@ import { loggedHttp2Request, responseHeaders, type RoutedRequest, routeRequest }
  * body arrives in this time, the body is sent chunked.
  */
 const EMPTY_BODY_WAIT_MS = 2;
+/** Maximum size of a body that is sent to another node together with its head, bytes: one frame. Others take a round trip more. */
+const MAX_WHOLE_BYTES = 16 * 1024;
+/** Amount of an unread request body that Deno's server buffers: its flow-control window, bytes. */
+const WINDOW_BYTES = 1024 ** 2;
 /**
  * Number of event-loop turns to wait for the reset of a stream. Deno reports resets with a delay; the longest observed delay was
  * two turns.
@@ -49,6 +56,7 @@ export class Http2Stream implements Watched {
   readonly #response = new ResponseHead();
   readonly #tally: RequestTally;
   #exchange?: Exchange;
+  #wait?: Wait;
   #requestBody?: RequestBody;
   #responseBody?: ResponseBody;
   /** Idle timeout of the request and its response, milliseconds. */
@@ -70,7 +78,7 @@ export class Http2Stream implements Watched {
     this.#context.deadlines.add(this);
     this.request.signal.addEventListener("abort", this.#onReset);
     try {
-      return await this.#forward();
+      return await this.#forward().catch((error) => this.#repeat(error));
     } catch (error) {
       this.#exchange?.abort();
       if (error instanceof HttpError) return await this.#answer(error);
@@ -83,6 +91,7 @@ export class Http2Stream implements Watched {
   /** Aborts the upstream request, because the client has disconnected or reset the stream. */
   abort(): void {
     this.#aborted = true;
+    this.#wait?.end();
     this.#exchange?.abort();
     this.#responseBody?.abandon();
     this.#lingering?.resolve();
@@ -102,28 +111,54 @@ export class Http2Stream implements Watched {
     this.abort();
   };
 
+  /** Lets a failed request wait, and forwards it again. Throws if it may not wait. */
+  #repeat(error: unknown): Promise<Response> {
+    if (!mayWait(error) || this.#aborted) throw error;
+    if (error.retry.isHttp2) throw this.options.refuseHttp2();
+    const { request: { url, headers, body }, options } = this;
+    const client = loggedHttp2Request(this.request, options).clientAddress;
+    const bodyBytes = body
+      ? Math.min(Number(headers.get("content-length") ?? Infinity) || 0, WINDOW_BYTES)
+      : 0;
+    const bytes = url.length + [...headers].join().length + bodyBytes;
+    options.client.place?.assign(client, error.retry.workload);
+    this.#wait = new Wait(this.#context.waiting, { client, bytes });
+    return this.#wait.repeat(error, () => this.#forward());
+  }
+
   async #forward(): Promise<Response> {
     const { request, options: { isCrowded } } = this;
     if (isCrowded) throw new HttpError(503, "the connection has reached its stream limit");
-    if (request.body) this.#requestBody = new RequestBody(request.body);
+    if (request.body) this.#requestBody ??= new RequestBody(request.body);
     const found = routeRequest(request, this.options);
     const routed = found instanceof Promise ? await found : found;
     if (routed.route.isHttp2) throw this.options.refuseHttp2();
     this.#idleTimeoutMs = routed.route.idleTimeoutMs ?? this.#context.limits.idleTimeoutMs;
     const length = await this.#bodyLength(routed.contentLength);
+    const { route, contentLength } = routed;
+    const whole = route.upstream.kind === "peer" && contentLength > 0 && contentLength <= MAX_WHOLE_BYTES
+      ? await this.#requestBody!.whole(contentLength, EMPTY_BODY_WAIT_MS)
+      : undefined;
     this.#throwIfAborted();
+    if (request.body && !this.#context.routes.isCurrent(route)) {
+      throw rerouted(route.hostPort, workloadOf(route));
+    }
     const hasBody = length === "chunked" || (length ?? 0) > 0;
-    this.#context.counters.bytesIn += routed.head(routed.route.upstream, routed.route, length).length;
+    this.#context.counters.bytesIn += routed.head(route.upstream, route, length).length +
+      (whole?.length ?? 0);
     const exchange = this.#exchange = new Exchange({
       context: this.#context,
-      route: routed.route,
+      route,
       client: routed.client,
       currentRoute: routed.currentRoute,
-      requestHead: (upstream, route) => routed.head(upstream, route, length),
+      requestHead: (upstream, to) => {
+        const head = routed.head(upstream, to, length);
+        return whole ? joinBytes([head, whole]) : head;
+      },
       isHead: request.method === "HEAD",
       isSafe: !hasBody && ["GET", "HEAD", "OPTIONS"].includes(request.method),
       upgrade: false,
-      sendBody: hasBody ? (sink) => this.#sendBody(sink, routed.contentLength) : undefined,
+      sendBody: hasBody && !whole ? (sink) => this.#sendBody(sink, contentLength) : undefined,
       owner: this,
       response: this.#response,
     });
@@ -400,7 +435,8 @@ export class RequestBody {
   /** Whether nothing is left to read: the body is complete, or the client has reset the stream or disconnected. */
   ended = false;
   readonly #reader: ReadableStreamDefaultReader<Uint8Array>;
-  #first?: Promise<Uint8Array | undefined>;
+  /** Reads that were started ahead of {@linkcode read}. */
+  readonly #ahead: Promise<Uint8Array | undefined>[] = [];
 
   constructor(stream: ReadableStream<Uint8Array>) {
     this.#reader = stream.getReader();
@@ -411,14 +447,26 @@ export class RequestBody {
    * counts as non-empty. Data that arrived while the event loop was blocked is still considered.
    */
   async isEmpty(waitMs: number): Promise<boolean> {
-    this.#first = this.#next();
-    this.#first.catch(() => {}); // read() reports it
-    const waited = Promise.withResolvers<false>();
+    const chunks = await this.#peek(1, waitMs);
+    return chunks !== undefined && chunks[0] === undefined;
+  }
+
+  /** Returns the body without consuming it, if it arrives within `waitMs` as one chunk of `bytes`. */
+  async whole(bytes: number, waitMs: number): Promise<Uint8Array | undefined> {
+    const [first, second] = await this.#peek(2, waitMs) ?? [];
+    return first?.length === bytes && second === undefined ? first : undefined;
+  }
+
+  /** Returns the results of at least the next `count` reads; undefined if they take longer than `waitMs`. */
+  async #peek(count: number, waitMs: number): Promise<(Uint8Array | undefined)[] | undefined> {
+    const ahead = this.#ahead;
+    while (ahead.length < count) ahead.push(ahead.at(-1)?.then(() => this.#next()) ?? this.#next());
+    const waited = Promise.withResolvers<undefined>();
     let turns = TURNS_TO_READ;
-    const next = () => turns-- > 0 ? timer = setTimeout(next, 0) : waited.resolve(false);
+    const next = () => turns-- > 0 ? timer = setTimeout(next, 0) : waited.resolve(undefined);
     let timer = setTimeout(next, waitMs);
     try {
-      return await Promise.race([this.#first.then((chunk) => chunk === undefined), waited.promise]);
+      return await Promise.race([Promise.all(ahead), waited.promise]);
     } finally {
       clearTimeout(timer);
     }
@@ -426,9 +474,7 @@ export class RequestBody {
 
   /** Returns the next chunk; undefined at the end. Rejects if the client resets the stream or disconnects. */
   read(): Promise<Uint8Array | undefined> {
-    const first = this.#first;
-    this.#first = undefined;
-    return first ?? this.#next();
+    return this.#ahead.shift() ?? this.#next();
   }
 
   /**

@@ -8,6 +8,7 @@ import { Http1Connection } from "../http1/connection.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
+import { WaitingRequests } from "../routing/waiting.ts";
 import { Shares } from "./shares.ts";
 import { Clients } from "../rules/clients.ts";
 import { PasswordChecks } from "../rules/password_checks.ts";
@@ -142,7 +143,8 @@ function relay(): Relay {
     closer,
     upstreams: new FakeUpstreams({ limits, buffers, deadlines, hops, workloads }),
     workloads,
-    stale: new StaleRoutes({ waitMs: 0, maxWaits: 0, now, report: () => {} }),
+    stale: new StaleRoutes({ now, report: () => {} }),
+    waiting: new WaitingRequests(limits, counters),
     total: new Shares(1),
     streams: new Shares(1),
     routes: new RouteTable([{

@@ -72,7 +72,7 @@ export class PortRoutes {
     const withdrawals = target instanceof ReplicaSet
       ? this.#claimForService(target)
       : this.#claimForWorkload(target);
-    const http2 = Number("upstream" in target && target.isHttp2 === true);
+    const http2 = Number(target.isHttp2 === true);
     this.#targets++;
     this.#http2 += http2;
     return () => {

@@ -30,6 +30,7 @@ export class ReplicaSet implements Destination {
   readonly ownsPort?: boolean;
   readonly isSticky: boolean;
   readonly stickyCookie?: StickyCookie;
+  readonly isHttp2?: boolean;
   readonly isStandby: boolean;
   readonly rules?: readonly PathRule[];
   readonly replicas: readonly RoutedReplica[];
@@ -59,10 +60,12 @@ export class ReplicaSet implements Destination {
       const route: ChosenRoute = { ...target };
       return route.replica = { route, load: balancer.load(route.id), slot, service: this };
     });
+    this.isHttp2 = this.replicas.length > 0 ? this.replicas[0].route.isHttp2 : service.isHttp2;
     if (this.replicas.length > 0) return;
-    this.outage =
-      found.map(({ target }) => target).find((target) => target !== undefined && "reason" in target) ??
-        { ...service, reason: "does not run" };
+    const down = found.map(({ target }) => target).find((target) =>
+      target !== undefined && "reason" in target
+    );
+    this.outage = { ...service, reason: down?.reason ?? "does not run", retryAtMs: down?.retryAtMs };
   }
 
   /** Chooses the route for a request. There must be at least one replica. */

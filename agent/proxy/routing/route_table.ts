@@ -25,6 +25,12 @@ export function routeOf(found: Host | undefined): ChosenRoute | undefined {
   return found instanceof ReplicaSet && found.outage === undefined ? found.choose() : undefined;
 }
 
+/** Returns the outage of a target; undefined if it has a route. */
+export function outageOf(found: Host | undefined): Outage | undefined {
+  if (found instanceof ReplicaSet) return found.outage;
+  return found !== undefined && "reason" in found ? found : undefined;
+}
+
 export interface RouteTableOptions extends Omit<RouteGroup, "routes"> {
   /** See `ProxyOptions.baseDomain`. */
   baseDomain?: string;
@@ -38,8 +44,8 @@ const RETRY_AFTER_SECONDS = 5;
 /** Maps host names to workloads and services, per host port. See {@linkcode PortRoutes} for conflicts between names. */
 export class RouteTable {
   readonly #ports = new Map<number, PortRoutes>();
-  /** The targets of each group: their ports, and the functions that remove them. */
-  readonly #groups = new Map<string, { hostPort: number; remove: () => void }[]>();
+  /** The targets of each group, and the functions that remove them. */
+  readonly #groups = new Map<string, { target: Target; remove: () => void }[]>();
   readonly #baseDomain?: string;
   readonly #balancer?: Balancer;
 
@@ -56,12 +62,14 @@ export class RouteTable {
     for (const [key, group] of changes) {
       const before = this.#groups.get(key) ?? [];
       for (const { remove } of before) remove();
-      const after = this.#targetsOf(group).map((target) => (
-        { hostPort: target.hostPort, remove: this.#port(target).add(target) }
+      const after = this.#targetsOf(withProtocols(group, before.map(({ target }) => target))).map((
+        target,
+      ) => (
+        { target, remove: this.#port(target).add(target) }
       ));
       if (after.length > 0) this.#groups.set(key, after);
       else this.#groups.delete(key);
-      for (const { hostPort } of [...before, ...after]) touched.add(hostPort);
+      for (const { target } of [...before, ...after]) touched.add(target.hostPort);
     }
     for (const hostPort of touched) {
       const port = this.#ports.get(hostPort)!;
@@ -115,6 +123,22 @@ export class RouteTable {
     return found !== undefined && "upstream" in found ? found : undefined;
   }
 
+  /** Reports whether a route is from this table, and its group has not been replaced since. */
+  isCurrent({ hostPort, id, upstream }: Route): boolean {
+    const current = this.byId(hostPort, id);
+    return current !== undefined && candidates(current).includes(upstream);
+  }
+
+  /** Reports whether the node of a workload counts as unreachable. */
+  isLost(hostPort: number, id: string): boolean {
+    return outageOf(this.#workload(hostPort, id))?.isLost === true;
+  }
+
+  /** Returns the outage of the workload or service with a host name; undefined if there is none, or the name has rules. */
+  outage(hostPort: number, authority: Authority): Outage | undefined {
+    return outageOf(this.#find(hostPort, authority));
+  }
+
   /**
    * Returns the error for a request without a route: 503 while the workload is down, 404 for an unknown name,
    * 421 for a host name outside this cluster or with rules. `nowMs` is the time since the epoch.
@@ -123,8 +147,8 @@ export class RouteTable {
     const { hostname, label } = authority;
     const found = this.#find(hostPort, authority);
     if (found instanceof HostRules) return new HttpError(421, `"${hostname}" needs a connection of its own`);
-    const outage = found instanceof ReplicaSet ? found.outage : found;
-    if (outage !== undefined && "reason" in outage) return unavailable(hostname, outage, nowMs);
+    const outage = outageOf(found);
+    if (outage !== undefined) return unavailable(hostname, outage, nowMs);
     const baseDomain = this.#baseDomain;
     if (
       baseDomain === undefined || hostname === baseDomain || hostname.endsWith(`.${baseDomain}`) ||
@@ -176,10 +200,23 @@ export class RouteTable {
   }
 }
 
+/** Marks the switching targets of a group that spoke HTTP/2 `before`, because connections for them must wait to be passed through. */
+function withProtocols(group: RouteGroup, before: readonly Target[]): RouteGroup {
+  const keyOf = ({ hostPort, id }: Destination) => `${hostPort} ${id}`;
+  const http2 = new Set(before.filter(({ isHttp2 }) => isHttp2).map(keyOf));
+  const marked = <T extends Destination>(target: T) =>
+    target.isSwitching && http2.has(keyOf(target)) ? { ...target, isHttp2: true } : target;
+  return { ...group, outages: group.outages?.map(marked), services: group.services?.map(marked) };
+}
+
 /** Returns the error for a request to a workload that is down. `nowMs` is the time since the epoch. */
-export function unavailable(hostname: string, { reason, retryAtMs }: Outage, nowMs: number): HttpError {
+export function unavailable(hostname: string, outage: Outage, nowMs: number): HttpError {
+  const { id, hostPort, reason, retryAtMs, isSwitching, isHttp2 } = outage;
+  const retry = isSwitching ? { hostPort, workload: id, reason: "switching" as const, isHttp2 } : undefined;
   const text = `the workload at "${hostname}" ${reason}`;
-  if (retryAtMs === undefined) return new HttpError(503, text, { retryAfterSeconds: RETRY_AFTER_SECONDS });
+  if (retryAtMs === undefined) {
+    return new HttpError(503, text, { retryAfterSeconds: RETRY_AFTER_SECONDS, retry });
+  }
   const retryAfterSeconds = Math.max(1, Math.ceil((retryAtMs - nowMs) / 1000));
-  return new HttpError(503, `${text}, next attempt in ${retryAfterSeconds} s`, { retryAfterSeconds });
+  return new HttpError(503, `${text}, next attempt in ${retryAfterSeconds} s`, { retryAfterSeconds, retry });
 }

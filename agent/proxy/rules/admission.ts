@@ -1,8 +1,8 @@
 import type { WorkerContext } from "../context.ts";
-import { HttpError } from "../http_error.ts";
+import { HttpError, rerouted } from "../http_error.ts";
 import type { Authority } from "../routing/authority.ts";
-import { type ChosenRoute, ReplicaSet } from "../routing/replica_set.ts";
-import { routeOf, type Target, unavailable } from "../routing/route_table.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
+import { outageOf, routeOf, type Target, unavailable } from "../routing/route_table.ts";
 import { containsNetwork, type PossibleClient } from "./clients.ts";
 import { corsHeaders } from "./cors.ts";
 import { type HeaderEdits, type RequestEdits, requestEdits, responseEdits } from "./header_rules.ts";
@@ -30,7 +30,7 @@ export interface RuledRequest {
 /** How to forward a request that has passed the rules of its host name. */
 export interface Admission {
   route: ChosenRoute;
-  /** Returns the route for another attempt; undefined if there is none under the rules that the request has passed. */
+  /** Returns the route that the request would get now; undefined if there is none under the rules that the request has passed. */
   currentRoute(): ChosenRoute | undefined;
   /** The path that was matched, without a stripped prefix, and the query. */
   target: string;
@@ -68,7 +68,12 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   };
   const currentRoute = () => routeOf(currentTarget());
   const route = currentRoute();
-  if (route === undefined) throw outageOf(currentTarget(), authority);
+  if (route === undefined) {
+    const outage = outageOf(currentTarget());
+    throw outage
+      ? unavailable(authority.hostname, outage, Date.now())
+      : rerouted(hostPort, match.chosen.target.id);
+  }
   return {
     route,
     currentRoute,
@@ -120,11 +125,4 @@ function sameTarget(before: RuleMatch<Target>, after: RuleMatch<Target> | undefi
   const textOf = ({ chosen, guards }: RuleMatch<Target>) =>
     JSON.stringify([chosen, ...guards].map(({ rule }) => rule));
   return after !== undefined && textOf(after) === textOf(before) ? after.chosen.target : undefined;
-}
-
-function outageOf(target: Target | undefined, { hostname }: Authority): HttpError {
-  const outage = target instanceof ReplicaSet ? target.outage : target;
-  return outage !== undefined && "reason" in outage
-    ? unavailable(hostname, outage, Date.now())
-    : new HttpError(503, `the routes of "${hostname}" have just changed`);
 }

@@ -1,6 +1,6 @@
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
-import { Undelivered } from "../http_error.ts";
+import { type HopRefusal, Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Shares } from "../io/shares.ts";
 import type { LocalUpstream, WorkloadActivity } from "../types.ts";
@@ -175,7 +175,7 @@ export class LocalWorkloads {
    */
   refuse(address: string, reason: string): void {
     const workload = this.of(address);
-    workload.held?.awake.reject(refusal(reason));
+    workload.held?.awake.reject(refusal(reason, "asleep"));
     workload.held = newHeld();
   }
 
@@ -234,7 +234,7 @@ export class LocalWorkloads {
     { address, attempt, state }: { address: string; attempt: Attempt; state: "asleep" | "starting" },
     start: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    const tooMany = () => refusal(`the workload is ${state}, and too many requests wait already`);
+    const tooMany = () => refusal(`the workload is ${state}, and too many requests wait already`, "busy");
     const evicted = new AbortController();
     const holder = { client: attempt.client, workload: address };
     using place = this.#waits.take(holder, { evict: () => evicted.abort(tooMany()) });
@@ -286,8 +286,8 @@ export class LocalWorkloads {
   }
 }
 
-function refusal(reason: string): Undelivered {
-  return new Undelivered(503, reason, { hop: "asleep", retryAfterSeconds: RETRY_AFTER_SECONDS });
+function refusal(reason: string, hop: HopRefusal): Undelivered {
+  return new Undelivered(503, reason, { hop, retryAfterSeconds: RETRY_AFTER_SECONDS });
 }
 
 function newHeld(): Held {

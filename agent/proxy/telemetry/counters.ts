@@ -23,6 +23,7 @@ export class Counters {
   bytesIn = 0;
   bytesOut = 0;
   openConnections = 0;
+  waitingRequests = 0;
   refused = 0;
   evicted = 0;
   unrecognized = 0;
@@ -62,6 +63,7 @@ export class Counters {
       bytesIn: this.bytesIn,
       bytesOut: this.bytesOut,
       openConnections: this.openConnections,
+      waitingRequests: this.waitingRequests,
       refusedConnections: this.refused,
       evictedConnections: this.evicted,
       unrecognizedConnections: this.unrecognized,
@@ -87,6 +89,7 @@ export function sumStats(all: readonly ProxyStats[]): ProxyStats {
     total.bytesIn += one.bytesIn;
     total.bytesOut += one.bytesOut;
     total.openConnections += one.openConnections;
+    total.waitingRequests += one.waitingRequests;
     total.refusedConnections += one.refusedConnections;
     total.evictedConnections += one.evictedConnections;
     total.unrecognizedConnections += one.unrecognizedConnections;

@@ -135,7 +135,8 @@ export async function proxyTo(
   options: Partial<ProxyOptions> = {},
 ): Promise<TestProxy> {
   const log = recordingLog();
-  const proxy = await openProxy({ bindHosts: ["127.0.0.1"], workers: 1, log, ...options });
+  const limits = { staleRouteWaitMs: 0, ...options.limits };
+  const proxy = await openProxy({ bindHosts: ["127.0.0.1"], workers: 1, log, ...options, limits });
   const port = freePort();
   assert.deepEqual(await proxy.apply(upstream ? [appRoute(port, upstream.port)] : []), []);
   return { proxy, port, log, [Symbol.asyncDispose]: () => proxy[Symbol.asyncDispose]() };

@@ -3,7 +3,8 @@
 
 /**
  * How far a request has got on its current connection. A request that is in memory goes from `unsent` through `writing` to
- * `written`; one whose body is still arriving from the client goes from `streaming` to `streamed`.
+ * `written`; one whose body is still arriving from the client goes from `streaming` to `streamed`. Another node first gets only
+ * the head of such a request, which is `writing` until that node asks for the body.
  */
 export type Delivery =
   /** The upstream has certainly received nothing. */
@@ -28,7 +29,7 @@ export type Failure =
   | "stale-connection"
   /** A new connection ended without a byte of a response. */
   | "closed"
-  /** A node did not answer in time, and the workload runs on another one by now. */
+  /** A node did not answer in time, and it counts as lost or the workload runs on another one by now. */
   | "moved"
   /** Any other reason, such as a timeout or a malformed response. */
   | "other";

@@ -5,7 +5,7 @@ import { MembershipRefused } from "../hop/dialer.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "../http1/bytes.ts";
 import { type Framing, framingOf } from "../http1/content.ts";
 import type { ResponseHead } from "../http1/head.ts";
-import { type HopRefusal, HttpError, malformed, Undelivered } from "../http_error.ts";
+import { type HopRefusal, HttpError, malformed, rerouted, type Retry, Undelivered } from "../http_error.ts";
 import { ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
 import { type Load, readmit } from "../routing/balancer.ts";
@@ -30,7 +30,7 @@ export interface ExchangeOptions {
   route: ChosenRoute;
   /** IP address of the client, for whose shares the request counts. */
   client: string;
-  /** Returns the current route, for a retry after the workload has moved; absent if the request must not be rerouted. */
+  /** Returns the route that the request would get now; absent if it must not be rerouted. */
   currentRoute?: () => ChosenRoute | undefined;
   /**
    * Returns the request head to send to an upstream of a route, followed by the body if that is already completely buffered. The
@@ -50,6 +50,8 @@ export interface ExchangeOptions {
    * error, unless the sink has failed.
    */
   sendBody?: (sink: ContentSink) => Promise<void>;
+  /** Called before a request with `sendBody` is sent, from when on it cannot be repeated. */
+  onReady?(): Promise<void>;
   /** Forwards an interim response (1xx), whose fields are in `buffer`; absent to drop it. */
   onInterim?(response: ResponseHead, buffer: Uint8Array): Promise<void>;
   /**
@@ -66,8 +68,9 @@ interface Failover {
   fallback: number;
   /** Ids of the replicas that have failed. */
   replicas: Set<string>;
-  /** `stale` once a node could not serve the workload. The request then waits for a new route, but only once: it is `renewed`. */
-  route: "trusted" | "stale" | "renewed";
+  /** Set once a failure was of a kind that may pass. */
+  reason?: Retry["reason"];
+  wasDropped?: boolean;
 }
 
 /**
@@ -75,7 +78,7 @@ interface Failover {
  * {@linkcode afterFailure} allows it.
  */
 export class Exchange {
-  /** The current route; changes if the request is retried on another replica or the workload has moved. */
+  /** The current route; changes if the request is retried on another replica. */
   route: ChosenRoute;
   /** The upstream of `route` that is being tried, or has answered. */
   upstream: Upstream;
@@ -89,6 +92,7 @@ export class Exchange {
   #failover?: Failover;
   /** Load of the replica that serves the request; absent if the request is not for a service, and after the end of the exchange. */
   #load?: Load;
+  /** Set while a connection is being opened. */
   #connecting?: AbortController;
   /** Writer of the request body; absent if there is none. */
   #sink?: ConnectionSink;
@@ -96,7 +100,7 @@ export class Exchange {
   #clientError?: unknown;
   /** Set if the current attempt has timed out. */
   #timeout?: HttpError;
-  /** Whether the route has changed to another node during the current attempt. */
+  /** Whether the node was lost or the route has changed to another one during the current attempt. */
   #hasMoved = false;
   /** Timer after which the client's half-close is forwarded; absent before a half-close. */
   #endTimer?: ReturnType<typeof setTimeout>;
@@ -136,12 +140,15 @@ export class Exchange {
         connection = this.#takeIdle() ?? await this.#connect();
         this.#begin(connection, requestHead);
         const { source } = connection;
-        for (let interim = 1;; interim++) {
+        for (let interim = 0;;) {
           if (source.buffered === 0) await source.fill();
           const found = source.head(limits.maxHeadBytes);
           const headEnd = this.#parseHead(source, typeof found === "number" ? found : await found);
           if (response.status >= 200 || response.status === 101) return this.#accept(connection, headEnd);
-          await this.#passInterim(source, headEnd, interim);
+          if (this.upstream.kind === "peer" && response.hopEnd > response.hopStart) {
+            source.start = headEnd;
+            await this.#onPeerReady(connection);
+          } else await this.#passInterim(source, headEnd, ++interim);
         }
       } catch (caught) {
         error = caught;
@@ -173,12 +180,18 @@ export class Exchange {
     return connection;
   }
 
-  #connect(): Promise<UpstreamConnection> {
+  async #connect(): Promise<UpstreamConnection> {
     const { context, owner, client, route: { isTunnel: isHttp2 } } = this.options;
     owner.deadlineMs = Infinity; // connect() has its own timeout
     const { signal } = this.#connecting = new AbortController();
     const holder = { client, workload: workloadOf(this.route) };
-    return context.upstreams.connect(this.upstream, { signal, isHttp2, holder });
+    context.stale.awaiting.add(this);
+    try {
+      return await context.upstreams.connect(this.upstream, { signal, isHttp2, holder });
+    } finally {
+      context.stale.awaiting.delete(this);
+      this.#connecting = undefined;
+    }
   }
 
   /** Begins an attempt: starts to send the request on a connection. */
@@ -191,8 +204,9 @@ export class Exchange {
       // The proxy answers a tunnel request itself. The client then receives the workload's data.
       connection.source.unread(TUNNEL_OPEN);
       this.#delivery = "written";
-    } else if (sendBody) this.sending = this.#stream(connection, requestHead, sendBody);
-    else this.sending = this.#write(connection, requestHead);
+    } else if (sendBody && this.upstream.kind === "tcp") {
+      this.sending = this.#stream(connection, requestHead, sendBody);
+    } else this.sending = this.#write(connection, requestHead);
     if (this.#isEndDue) this.sending.then(this.#closeWrite);
     this.touch();
     if (this.upstream.kind === "peer" && isSafe) {
@@ -201,7 +215,7 @@ export class Exchange {
     }
   }
 
-  /** Sends a request that is completely in memory. */
+  /** Sends a request that is completely in memory, or the head of another one. */
   async #write({ conn }: UpstreamConnection, request: Uint8Array): Promise<void> {
     const attempt = this.#attempts;
     // Only a socket's failed write proves that nothing was sent. Streams to other nodes are buffered.
@@ -210,10 +224,19 @@ export class Exchange {
       const written = await conn.write(request);
       if (attempt === this.#attempts) this.#delivery = "writing";
       if (written < request.length) await writeAll(conn, request.subarray(written));
-      if (attempt === this.#attempts) this.#delivery = "written";
+      if (attempt === this.#attempts && !this.options.sendBody) this.#delivery = "written";
     } catch {
       // The pending read determines the outcome: it fails as well, or returns an early response.
     }
+  }
+
+  /** Starts to send the body for which another node has asked, unless it was sent with the head. See `HOP_READY`. */
+  async #onPeerReady(connection: UpstreamConnection): Promise<void> {
+    const { sendBody } = this.options;
+    if (sendBody === undefined || this.#sink !== undefined) return;
+    await this.sending;
+    this.sending = this.#stream(connection, new Uint8Array(0), sendBody);
+    this.touch();
   }
 
   /** Sends a request whose body is still arriving from the client. No further attempt follows. */
@@ -226,6 +249,7 @@ export class Exchange {
     const sink = this.#sink = new ConnectionSink(connection.conn, buffers, requestHead.length);
     this.#delivery = "streaming";
     try {
+      if (this.options.onReady) await this.options.onReady();
       await sink.write(requestHead);
       await sendBody(sink);
       this.#delivery = "streamed";
@@ -292,15 +316,17 @@ export class Exchange {
    * `connection` is undefined if the attempt got none.
    */
   async #prepareRetry(connection: UpstreamConnection | undefined, caught: unknown): Promise<void> {
-    const { isSafe } = this.options;
+    const { context: { routes }, isSafe } = this.options;
     const [failure, error] = this.#endAttempt(connection, caught);
     // A write that is still pending may succeed, so `unsent` is certain only after its end.
     if (failure === "stale-connection" && !isSafe && this.#delivery === "unsent") await this.sending;
     switch (afterFailure(failure, { delivery: this.#delivery, isSafe })) {
       case "reconnect":
-        return;
+        if (routes.isCurrent(this.route)) return;
+        this.#leave();
+        throw rerouted(this.route.hostPort, workloadOf(this.route));
       case "fail-over":
-        return await this.#failOver(error);
+        return this.#failOver(error);
       case "give-up":
         throw error;
     }
@@ -324,67 +350,92 @@ export class Exchange {
       ? "the workload, which speaks HTTP/2, does not answer HTTP/1.1"
       : "the workload closed the connection before it answered";
     // A node that has sent a safe request here may try another upstream.
+    const hop = this.upstream.kind === "tcp" ? "dropped" : "unreachable";
     const error = new HttpError(502, reason, {
       cause,
-      hop: isSilent && this.options.isSafe ? "unreachable" : undefined,
+      hop: isSilent && this.options.isSafe ? hop : undefined,
     });
     return [!isSilent ? "other" : connection.isStale(cause) ? "stale-connection" : "closed", error];
   }
 
   /**
-   * Selects the next upstream: a fallback of the route, then another replica of the service, and last the workload's new route, if it may
-   * have moved. Throws `error` if there is none.
+   * Selects the next upstream: a fallback of the route, then another replica of the service. Throws `error` if there is none, with a
+   * {@linkcode HttpError.retry} if one of the failures may pass.
    */
-  async #failOver(error: HttpError): Promise<void> {
-    const failover = this.#failover ??= { fallback: 0, replicas: new Set(), route: "trusted" };
-    const { upstream, route: { fallbacks, replica } } = this;
-    if (upstream.kind === "peer" && error.hop !== "asleep" && !(error instanceof UpstreamFull)) {
+  #failOver(error: HttpError): void {
+    const failover = this.#failover ??= { fallback: 0, replicas: new Set() };
+    const { upstream, route } = this, reason = retryReason(error, upstream);
+    if (upstream.kind === "peer" && reason && !error.retry && error.hop !== "busy") {
       this.#reportStale(upstream, error);
-      if (failover.route === "trusted") failover.route = "stale";
     }
+    if (failover.reason !== "switching") failover.reason = reason ?? failover.reason;
+    failover.wasDropped ||= error.hop === "dropped";
+    // The other upstreams of a replaced route may be stopping, or have new protections.
+    if (reason && !this.options.context.routes.isCurrent(route)) failover.reason = "rerouted";
+    else if (this.#takeNext(failover)) return;
+    this.#leave();
+    const { wasDropped } = failover;
+    error.retry = failover.reason &&
+      { hostPort: route.hostPort, workload: workloadOf(route), reason: failover.reason, wasDropped };
+    throw error;
+  }
+
+  /** Returns false if all upstreams were tried. */
+  #takeNext(failover: Failover): boolean {
+    const { fallbacks, replica } = this.route;
     const fallback = fallbacks?.[failover.fallback++];
     if (fallback !== undefined) {
       this.upstream = fallback;
-      return;
+      return true;
     }
     failover.fallback = 0;
-    const route = replica?.service.instead(replica, failover.replicas) ?? await this.#newRoute(failover);
-    if (route === undefined) throw error;
-    this.#take(route);
-  }
-
-  /** Waits until this node learns the new route of a workload that may have moved. Returns undefined if there is none. */
-  async #newRoute(failover: Failover): Promise<ChosenRoute | undefined> {
-    const { context: { stale }, currentRoute, client, owner } = this.options;
-    if (failover.route !== "stale" || currentRoute === undefined) return undefined;
-    failover.route = "renewed";
-    failover.replicas.clear();
-    const { signal } = this.#connecting = new AbortController();
-    owner.deadlineMs = Infinity; // wait() has its own timeout
-    return await stale.wait(this.route, currentRoute, { signal, client });
+    const other = replica?.service.instead(replica, failover.replicas);
+    if (other !== undefined) this.#take(other);
+    return other !== undefined;
   }
 
   #reportStale({ node }: PeerUpstream, error: HttpError): void {
     const { id, hostPort } = this.route;
     const isRefused = error.cause instanceof MembershipRefused;
-    const reason = error.hop === "not-here" ? "not-here" : isRefused ? "refused" : "unreachable";
+    const reason = error.hop === "not-here" || error.hop === "protected"
+      ? "not-here"
+      : isRefused
+      ? "refused"
+      : "unreachable";
     const cause = error.cause instanceof Error ? `: ${error.cause.message}` : "";
     this.options.context.stale.report({ id, hostPort, node, reason, detail: error.message + cause });
   }
 
   /**
-   * Called after each change of the route table, while a safe request waits for another node. If the route no longer leads to that node,
-   * which may be unresponsive, the request waits only briefly.
+   * Called after each change of the route table, while the request waits for a connection, or is safe and waits for another node. If the
+   * route no longer leads to the upstream, which may be unresponsive, the first wait ends at once and the second one soon.
    */
   routesChanged(): void {
-    const { context: { deadlines, limits, routes }, currentRoute, owner } = this.options;
-    const { upstream, route: { id, hostPort, replica } } = this;
+    const { context: { deadlines, limits }, owner } = this.options;
+    if (this.#connecting) {
+      if (this.#isWithdrawn()) this.#connecting.abort(rerouted(this.route.hostPort, workloadOf(this.route)));
+    } else if (this.#isElsewhere()) {
+      this.#hasMoved = true;
+      owner.deadlineMs = Math.min(owner.deadlineMs, deadlines.nowMs + limits.elsewhereGraceMs);
+    }
+  }
+
+  /** Reports whether the upstream must get no new request. A workload of this node that wakes may change its address. */
+  #isWithdrawn(): boolean {
+    const { routes, workloads } = this.options.context, { upstream, route: { id, hostPort } } = this;
+    if (upstream.kind === "tcp") {
+      return !routes.lookupLocal(hostPort, id) && !workloads.of(upstream.hostname).held;
+    }
+    const route = routes.byId(hostPort, id);
+    return route === undefined || !leadsTo(route, upstream);
+  }
+
+  /** Reports whether the upstream's node is lost, or another one serves the request by now. */
+  #isElsewhere(): boolean {
+    const { context: { routes }, currentRoute } = this.options, { id, hostPort, replica } = this.route;
     // A replica that its service no longer uses still completes requests in flight, as long as there is a route to it.
     const route = (replica && routes.byId(hostPort, id)) ?? currentRoute?.();
-    if (route === undefined || route.upstream === upstream) return;
-    if (candidates(route).some((candidate) => keyOf(candidate) === keyOf(upstream))) return;
-    this.#hasMoved = true;
-    owner.deadlineMs = Math.min(owner.deadlineMs, deadlines.nowMs + limits.elsewhereGraceMs);
+    return route === undefined ? routes.isLost(hostPort, id) : !leadsTo(route, this.upstream);
   }
 
   /**
@@ -474,6 +525,19 @@ export class Exchange {
   };
 }
 
+function leadsTo(route: ChosenRoute, upstream: Upstream): boolean {
+  return route.upstream === upstream || candidates(route).some((each) => keyOf(each) === keyOf(upstream));
+}
+
+/** Returns why a request that has failed on an upstream may succeed later; undefined if waiting would not help. */
+function retryReason(error: HttpError, upstream: Upstream): Retry["reason"] | undefined {
+  if (error.hop === "asleep" || error instanceof UpstreamFull) return undefined;
+  if (error.hop === "busy") return "switching";
+  const isRefused = error.hop === "closed" || error.hop === "dropped" ||
+    error.cause instanceof MembershipRefused;
+  return upstream.kind === "tcp" || isRefused ? "refused" : "switching";
+}
+
 /**
  * Returns the error for the value of `Hypercore-Hop` in a response, which is the {@linkcode HttpError.hop} of another node's
  * proxy that could not deliver the request. An unknown value counts as `unreachable`.
@@ -484,12 +548,15 @@ function refusalOf(hop: HopRefusal): Undelivered {
       hop,
     });
   }
-  if (hop === "asleep") {
+  if (hop === "protected") {
+    return new Undelivered(503, "the nodes disagree about the protections of this route", { hop });
+  }
+  if (hop === "asleep" || hop === "busy") {
     const reason = "the workload is not awake, and its node cannot serve it now";
     return new Undelivered(503, reason, { hop, retryAfterSeconds: 5 });
   }
   const reason = hop === "closed" ? "does not accept connections" : "cannot be reached on its node";
-  return new Undelivered(502, `the workload ${reason}`);
+  return new Undelivered(502, `the workload ${reason}`, { hop: hop === "dropped" ? hop : "closed" });
 }
 
 const CONTENT_TYPE = "content-type", EVENT_STREAM = "text/event-stream";

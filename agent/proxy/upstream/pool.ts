@@ -212,7 +212,10 @@ export class UpstreamPool {
       const isPeer = upstream.kind === "peer";
       if (timeout.signal.aborted) {
         const who = isPeer ? "the workload's node" : "the workload";
-        throw new Undelivered(504, `${who} did not accept the connection in time`, options);
+        throw new Undelivered(504, `${who} did not accept the connection in time`, {
+          ...options,
+          hop: target.workload.held ? "asleep" : "unreachable",
+        });
       }
       if (error instanceof MembershipRefused) {
         throw new Undelivered(

@@ -19,6 +19,7 @@ import { Balancer } from "../routing/balancer.ts";
 import { trustedProxies } from "../routing/forwarded.ts";
 import { candidates, RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
+import { WaitingRequests } from "../routing/waiting.ts";
 import { Clients } from "../rules/clients.ts";
 import { PasswordChecks, type Verify } from "../rules/password_checks.ts";
 import type { PasswordQuestion } from "../rules/password_thread.ts";
@@ -163,12 +164,8 @@ export class ProxyWorker {
       notices,
       upstreams: new UpstreamPool({ limits, buffers, deadlines, hops, workloads }),
       workloads,
-      stale: new StaleRoutes({
-        waitMs: limits.staleRouteWaitMs,
-        maxWaits: limits.maxStaleWaits,
-        now,
-        report: (route) => post({ type: "stale", route }),
-      }),
+      stale: new StaleRoutes({ now, report: (route) => post({ type: "stale", route }) }),
+      waiting: new WaitingRequests(limits, counters),
       total,
       streams: new Shares(limits.maxOpenStreams, total),
       routes: new RouteTable([], { baseDomain, balancer: this.#balancer }),
@@ -222,6 +219,7 @@ export class ProxyWorker {
       }
     }
     context.stale.changed();
+    context.waiting.routesChanged();
     return this.#listeners.apply(ports);
   }
 

@@ -1,0 +1,199 @@
+import { HttpError, type Retry } from "../http_error.ts";
+import { type Place, Shares } from "../io/shares.ts";
+import type { Source } from "../io/source.ts";
+import type { ProxyLimits } from "../limits.ts";
+
+/** A waiting request takes one place for each of these bytes that it may hold, and at least one. */
+export const PLACE_BYTES = 16 * 1024;
+/** Interval at which a queue lets requests try again, milliseconds. */
+export const RETRY_MS = 100;
+/** Number of requests that a queue releases together. It is below the listen backlog of most servers. */
+export const BATCH = 32;
+
+type Limits = Pick<ProxyLimits, "maxWaitingBytes" | "staleRouteWaitMs" | "switchWaitMs">;
+
+/** The requests of one worker that could not be delivered, and wait for another attempt. */
+export class WaitingRequests {
+  readonly places: Shares;
+  readonly #queues = new Map<string, Queue>();
+
+  constructor(readonly limits: Limits, readonly counters: { waitingRequests: number }) {
+    this.places = new Shares(Math.ceil(limits.maxWaitingBytes / PLACE_BYTES));
+  }
+
+  /** Lets one request of each queue try the new routes. */
+  routesChanged(): void {
+    for (const queue of this.#queues.values()) queue.release(1);
+  }
+
+  queueOf({ hostPort, workload }: Retry): Queue {
+    const key = `${hostPort} ${workload}`;
+    let queue = this.#queues.get(key);
+    if (queue === undefined) this.#queues.set(key, queue = new Queue(() => this.#queues.delete(key)));
+    return queue;
+  }
+}
+
+export interface WaitOptions {
+  /** IP address of the client. */
+  client: string;
+  /** Maximum amount of the request that the proxy has in memory during the wait, bytes. */
+  bytes: number;
+  /** The client's connection, if the wait must read it to notice a disconnect. What it reads stays buffered. */
+  source?: Source;
+}
+
+/** The wait of one request, from its first failure until its response begins. */
+export class Wait {
+  readonly #startedMs = performance.now();
+  readonly #places: Place[] = [];
+  /** Time after `#startedMs` at which the request has its last attempt. */
+  #patienceMs = 0;
+  #failures = 0;
+  #drops = 0;
+  #queue?: Queue;
+  #turn?: PromiseWithResolvers<void>;
+  #isEnded = false;
+
+  constructor(private readonly all: WaitingRequests, private readonly options: WaitOptions) {}
+
+  /**
+   * Repeats a request that has failed with `error`, as long as its errors have a {@linkcode HttpError.retry}. `attempt` must route and
+   * admit it anew. Throws the last error if the time is over, the request has no place, or {@linkcode end} was called.
+   */
+  async repeat<T>(error: unknown, attempt: () => Promise<T>): Promise<T> {
+    try {
+      while (mayWait(error) && await this.#nextTurn(error.retry)) {
+        try {
+          return await attempt();
+        } catch (caught) {
+          error = caught;
+        }
+      }
+      throw error;
+    } finally {
+      this.end();
+    }
+  }
+
+  /** Frees the request's places, and allows no further attempt. Idempotent. */
+  end(): void {
+    this.#isEnded = true;
+    if (this.#places.length > 0) this.all.counters.waitingRequests--;
+    for (const place of this.#places.splice(0)) place.release();
+    this.#queue?.leave(this);
+    this.#queue = undefined;
+    this.wake();
+  }
+
+  wake(): void {
+    this.#turn?.resolve();
+    this.#turn = undefined;
+  }
+
+  /** Waits until the request may try again. Returns false if it may not. */
+  async #nextTurn(retry: Retry): Promise<boolean> {
+    this.#queue?.failed(this);
+    // The request itself may be what makes the workload close the connection, or crash.
+    if (this.#isEnded || (retry.wasDropped && ++this.#drops > 1)) return false;
+    if (++this.#failures === 1 && retry.reason === "rerouted") return true;
+    const { staleRouteWaitMs, switchWaitMs } = this.all.limits;
+    this.#patienceMs = Math.max(
+      this.#patienceMs,
+      retry.reason === "refused" ? staleRouteWaitMs : switchWaitMs,
+    );
+    const leftMs = this.#startedMs + this.#patienceMs - performance.now();
+    if (leftMs <= 0 || !this.#takePlaces(retry)) return false;
+    const { promise } = this.#turn = Promise.withResolvers<void>();
+    const queue = this.#queue = this.all.queueOf(retry);
+    queue.add(this);
+    const timer = setTimeout(() => queue.start(this), Math.ceil(leftMs));
+    try {
+      if (this.options.source) await this.#watch(this.options.source, promise);
+      await promise;
+    } finally {
+      clearTimeout(timer);
+    }
+    return !this.#isEnded;
+  }
+
+  #takePlaces({ workload }: Retry): boolean {
+    const { client, bytes } = this.options;
+    while (!this.#isEnded && this.#places.length < Math.max(1, bytes / PLACE_BYTES)) {
+      const place = this.all.places.take({ client, workload }, { evict: () => this.end() });
+      if (place === undefined) return false;
+      if (this.#places.push(place) === 1) this.all.counters.waitingRequests++;
+    }
+    return !this.#isEnded;
+  }
+
+  /** Reads until the request's turn, or until the buffer is full. Ends the wait if the client closes its connection. */
+  async #watch(source: Source, turn: Promise<void>): Promise<void> {
+    do await Promise.race([turn, source.readAhead()]); while (this.#turn && await source.fill() > 0);
+    if (source.ended) this.end();
+  }
+}
+
+/** Reports whether the request that has failed with an error may wait for another attempt. */
+export function mayWait(error: unknown): error is HttpError & { retry: Retry } {
+  return error instanceof HttpError && error.retry !== undefined;
+}
+
+/**
+ * The requests that wait for one workload or service. While attempts fail, one request per interval tries for all. Afterwards each
+ * response releases the next request, so that a workload that has just started gets them at its own pace. At least a batch is released
+ * per interval, because responses may take arbitrarily long.
+ */
+class Queue {
+  readonly #waiting = new Set<Wait>();
+  readonly #trying = new Set<Wait>();
+  readonly #interval = setInterval(() => this.#tick(), RETRY_MS);
+  #refill?: ReturnType<typeof setTimeout>;
+  /** What has happened in the current interval. */
+  #hasFailed = false;
+  #released = 0;
+
+  constructor(private readonly onEmpty: () => void) {}
+
+  add(wait: Wait): void {
+    this.#hasFailed = true;
+    this.#waiting.add(wait);
+  }
+
+  /** Starts the attempts of the first `count` requests. */
+  release(count: number): void {
+    for (const wait of this.#waiting.values().take(Math.max(0, count))) this.start(wait);
+  }
+
+  start(wait: Wait): void {
+    if (!this.#waiting.delete(wait)) return;
+    this.#trying.add(wait);
+    this.#released++;
+    wait.wake();
+  }
+
+  failed(wait: Wait): void {
+    this.#hasFailed = true;
+    this.#trying.delete(wait);
+  }
+
+  leave(wait: Wait): void {
+    this.#waiting.delete(wait);
+    if (!this.#trying.delete(wait)) return;
+    // In a later turn of the event loop, so that thousands of refusals do not block other sites.
+    this.#refill ??= setTimeout(() => {
+      this.#refill = undefined;
+      this.release(BATCH - this.#trying.size);
+    });
+  }
+
+  #tick(): void {
+    if (this.#waiting.size === 0) {
+      clearInterval(this.#interval);
+      return this.onEmpty();
+    }
+    this.release(this.#hasFailed ? 1 : BATCH - this.#released);
+    this.#hasFailed = false;
+    this.#released = 0;
+  }
+}
