@@ -4,11 +4,12 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { storeGroups } from "../routing/route_groups.ts";
 import { sumByWorkload } from "../telemetry/counters.ts";
-import type { ListenOptions, Proxy, RelayPort, RouteChanges } from "../types.ts";
+import type { ListenOptions, RelayPort, ReplaceableProxy, RouteChanges } from "../types.ts";
 import {
   EARLY_SETTERS,
   emptyState,
   LATE_SETTERS,
+  MAX_RETIRED_MS,
   type ProxyState,
   type Setter,
   type Settings,
@@ -17,15 +18,16 @@ import {
 /** Maximum number of workloads whose requests are reported, so that their counters fit into a message. The busiest go first. */
 const MAX_REPORTED_WORKLOADS = 10_000;
 
-/** What an agent can call in the proxy's process: the methods of {@linkcode Proxy} with plain data, and those for an adoption. */
+/** What an agent can call in the proxy's process: the methods of {@linkcode ReplaceableProxy} with plain data, and those for an adoption. */
 export class ProxyCalls {
   readonly #state = emptyState();
   /** Addresses of the sleeping workloads for which requests wait. */
   readonly #wanted = new Set<string>();
   readonly #reservations = new Map<string, { release(): Promise<void> }>();
+  #retiredMs?: number;
 
   constructor(
-    private readonly proxy: Proxy,
+    private readonly proxy: ReplaceableProxy,
     private readonly options: { onWanted(address: string): void; log: Log },
   ) {}
 
@@ -33,6 +35,12 @@ export class ProxyCalls {
   hasWork(): boolean {
     const { groups, settings, names } = this.#state;
     return groups.size > 0 || Boolean(settings.applyRelays?.published.length || names.clients?.length);
+  }
+
+  /** Reports whether the proxy was replaced, and has finished its connections or used up its time. */
+  async isDone(): Promise<boolean> {
+    if (this.#retiredMs === undefined) return false;
+    return performance.now() - this.#retiredMs >= MAX_RETIRED_MS || !await this.proxy.isBusy();
   }
 
   /** Replaces the whole state. What the old and the new one have in common is served throughout. */
@@ -46,6 +54,11 @@ export class ProxyCalls {
     await this.setNames(names);
     await Promise.all([...held].map((address) => this.hold(address)));
     await Promise.all([this.setDefaultCertificate(defaultCertificate), ...EARLY_SETTERS.map(restore)]);
+    if (this.#state.groups.size === 0) {
+      // A port gets requests as soon as it is open, and those for other nodes need the credentials.
+      await this.update(groups, { isInternal: true });
+      await restore("setHop");
+    }
     const removals = this.#state.groups.keys().map((key) => [key, { routes: [] }] as const);
     await this.update(new Map([...removals, ...groups]), listening);
     for (const name of LATE_SETTERS) await restore(name);
@@ -113,6 +126,27 @@ export class ProxyCalls {
   refuse(address: string, reason: string) {
     this.#wanted.delete(address);
     return this.proxy.sleeping.refuse(address, reason);
+  }
+
+  offerPorts() {
+    return this.proxy.offerPorts();
+  }
+
+  inheritPorts(ports: readonly number[]) {
+    this.proxy.inheritPorts(ports);
+  }
+
+  closeUdpPorts() {
+    return this.proxy.closeUdpPorts();
+  }
+
+  async retire(): Promise<void> {
+    await this.proxy.retire();
+    this.#retiredMs ??= performance.now();
+  }
+
+  ownPorts() {
+    this.proxy.ownPorts();
   }
 
   stats() {

@@ -1,4 +1,4 @@
-import { closeSync, openSync } from "node:fs";
+import { closeSync, openSync, rmSync } from "node:fs";
 import { resolve } from "node:path";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { signalProcess } from "../../../runtime/lib/command.ts";
@@ -51,6 +51,11 @@ export class ProxyChild {
 
   get kind(): string {
     return read(`${this.folder}/${KIND_FILE}`);
+  }
+
+  /** Keeps later agents from adopting the process. */
+  forgetKind(): void {
+    rmSync(`${this.folder}/${KIND_FILE}`, { force: true });
   }
 
   /** Undefined unless the process runs. */

@@ -5,11 +5,13 @@ import { PLAIN_HTTP_PORT } from "../limits.ts";
 import { destinationsOf, storeGroups, UNGROUPED } from "../routing/route_groups.ts";
 import { sumStats } from "../telemetry/counters.ts";
 import { followCertificateFiles } from "../tls/certificate_files.ts";
-import type { Proxy, ProxyOptions, SleepingWorkloads } from "../types.ts";
+import type { Proxy, ProxyOptions, SleepingWorkloads, WorkloadActivity } from "../types.ts";
 import type { HostCalls } from "./host.ts";
-import { type KeeperOptions, ProxyKeeper, type ProxyProcess } from "./keeper.ts";
+import { type KeeperOptions, ProxyKeeper } from "./keeper.ts";
 import { type ArgumentsOf, LinkClosed } from "./link.ts";
+import type { LastingCall } from "./predecessors.ts";
 import { emptyState, type Setter, type Settings } from "./protocol.ts";
+import type { ProxyProcess } from "./proxy_process.ts";
 import { parseActivity, parseFailures, parseRequests, parseStats } from "./reports.ts";
 
 /** Interval at which the agent and the process show each other that they are alive, milliseconds. */
@@ -34,7 +36,7 @@ export class ProxyClient implements Proxy {
   readonly #onRequest = new Map<string, () => void>();
   readonly #timers = new DisposableStack();
   #opening?: Promise<void>;
-  /** Whether the process has this agent's state. An adopted one keeps that of the last agent until `commit`. */
+  /** Whether the process has this agent's state. An adopted one or a predecessor serves that of the last agent until `commit`. */
   #isRestored = false;
   #isFrozen = false;
   #isFinal = false;
@@ -47,7 +49,7 @@ export class ProxyClient implements Proxy {
   constructor(private readonly options: ProxyClientOptions) {
     this.#keeper = new ProxyKeeper({
       ...options,
-      restore: (process) => this.#restore(process),
+      restore: (process) => this.#prepare(process),
       agent: {
         log: (level, message, fields) => options.log[level](message, fields),
         access: (lines) => options.onAccess?.(lines),
@@ -64,12 +66,17 @@ export class ProxyClient implements Proxy {
   }
 
   async commit(resync: () => Promise<unknown>): Promise<void> {
+    const { predecessors } = this.#keeper;
+    await predecessors.call("closeUdpPorts");
     if (!this.#isRestored) {
       await this.#insist((process) => this.#restore(process));
       await resync();
     }
     this.#resync = resync;
     this.#reportPorts();
+    if (predecessors.isEmpty && predecessors.ports.length === 0) return;
+    await predecessors.retire();
+    await this.#ask("ownPorts");
   }
 
   /** Says whether this node is the only one. Only then does the process serve without an agent for any length of time. */
@@ -92,21 +99,22 @@ export class ProxyClient implements Proxy {
   /** Kills the process, for an agent that is about to kill itself. */
   kill(): void {
     void this.#keeper.current?.child.stop(0);
+    void this.#keeper.predecessors.close({ isFinal: true });
   }
 
   readonly sleeping: SleepingWorkloads = {
-    use: async (address) => parseActivity(await this.#ask("use", address) ?? UNKNOWN_ACTIVITY),
+    use: (address) => this.#activity("use", address),
     hold: async (address, onRequest) => {
       this.#state.held.add(address);
       this.#onRequest.set(address, onRequest);
-      return parseActivity(await this.#ask("hold", address) ?? UNKNOWN_ACTIVITY);
+      return await this.#activity("hold", address);
     },
     release: async (address, to) => {
       this.#state.held.delete(address);
       this.#onRequest.delete(address);
-      await this.#ask("release", address, to);
+      await this.#askAll("release", address, to);
     },
-    refuse: async (address, reason) => void await this.#ask("refuse", address, reason),
+    refuse: async (address, reason) => void await this.#askAll("refuse", address, reason),
   };
 
   readonly update: Proxy["update"] = async (changes, options = {}) => {
@@ -120,7 +128,9 @@ export class ProxyClient implements Proxy {
 
   readonly reserve: Proxy["reserve"] = async (hostPort) => {
     const id = crypto.randomUUID();
-    await this.#insist((process) => process.call("reserve", id, hostPort));
+    if (!this.#isWithPredecessor(hostPort)) {
+      await this.#insist((process) => process.call("reserve", id, hostPort));
+    }
     return { release: async () => void await this.#ask("unreserve", id) };
   };
 
@@ -128,7 +138,7 @@ export class ProxyClient implements Proxy {
     void await this.#insist((process) => process.call("checkPort", port));
 
   readonly drain: Proxy["drain"] = async (address, timeoutMs) =>
-    void await this.#ask("drain", address, timeoutMs);
+    void await this.#askAll("drain", address, timeoutMs);
 
   readonly applyRelays: Proxy["applyRelays"] = (table) => this.#set("applyRelays", table).then(parseFailures);
 
@@ -144,6 +154,7 @@ export class ProxyClient implements Proxy {
   /** Does not wait for `commit`: the node announces the port when it joins. */
   readonly setHop: Proxy["setHop"] = async (hop) => {
     this.#state.settings.setHop = hop;
+    if (this.#isWithPredecessor(hop.port)) return;
     await this.#insist((process) => process.call("set", "setHop", hop));
   };
 
@@ -167,7 +178,10 @@ export class ProxyClient implements Proxy {
     const process = await this.#keeper.close();
     const isNeeded = !this.#isFinal && await process?.call("hasWork").catch(() => false) === true;
     this.#timers.dispose();
-    if (!isNeeded) await process?.child.stop();
+    await Promise.all([
+      isNeeded || process?.child.stop(),
+      this.#keeper.predecessors.close({ isFinal: this.#isFinal }),
+    ]);
     process?.link.close("the agent has stopped");
   }
 
@@ -180,12 +194,26 @@ export class ProxyClient implements Proxy {
   #ping(): void {
     const process = this.#keeper.current;
     process?.call("ping", this.#isAlone).catch((error) => process.link.close(reasonOf(error)));
+    void this.#keeper.predecessors.call("ping", this.#isAlone);
+  }
+
+  /** Gives a new process the state. While a predecessor serves, it gets only the names, because it must open no port before `commit`. */
+  async #prepare(process: ProxyProcess): Promise<void> {
+    const { ports } = this.#keeper.predecessors;
+    if (this.#isRestored || ports.length === 0) return await this.#restore(process);
+    await Promise.all([process.call("inheritPorts", ports), process.call("setNames", this.#state.names)]);
+  }
+
+  /** Reports whether a predecessor still serves a port. If the process opened it, it would get requests without having routes. */
+  #isWithPredecessor(port: number): boolean {
+    return !this.#isRestored && this.#keeper.predecessors.ports.includes(port);
   }
 
   async #restore(process: ProxyProcess): Promise<void> {
     this.#isRestored = true;
     this.#ping();
-    await process.call("restore", this.#state);
+    const { ports } = this.#keeper.predecessors;
+    await Promise.all([process.call("inheritPorts", ports), process.call("restore", this.#state)]);
     this.#resync?.().catch((error) =>
       this.options.log.error("cannot update the routes", { error: reasonOf(error) })
     );
@@ -223,6 +251,18 @@ export class ProxyClient implements Proxy {
     return await this.#keeper.current?.call(name, ...args).catch((error) => {
       if (!(error instanceof LinkClosed)) throw error;
     });
+  }
+
+  /** Like `#ask`, and also calls the predecessors, whose requests use the same workloads. */
+  #askAll<Name extends LastingCall>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>) {
+    return Promise.all([this.#ask(name, ...args), this.#keeper.predecessors.call(name, ...args)]);
+  }
+
+  async #activity(name: "use" | "hold", address: string): Promise<WorkloadActivity> {
+    const [own, earlier] = await this.#askAll(name, address);
+    const activity = parseActivity(own ?? UNKNOWN_ACTIVITY);
+    for (const each of earlier) activity.inUse += parseActivity(each).inUse;
+    return activity;
   }
 
   /** Reports the open ports after a change. The firewall opens them to containers, so only those count that the agent has asked for. */

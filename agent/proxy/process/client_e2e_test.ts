@@ -13,7 +13,12 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
   await using stack = new AsyncDisposableStack();
   const stateDir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   stack.defer(() => stopProxies(stateDir, 0));
-  const site = stack.use(Deno.serve({ hostname: HOST, port: 0, onListen() {} }, () => new Response("hi")));
+  const site = stack.use(
+    Deno.serve(
+      { hostname: HOST, port: 0, onListen() {} },
+      async (request) => new Response(`hi${await request.text()}`),
+    ),
+  );
   const upstream = { kind: "tcp", hostname: HOST, port: site.addr.port } as const, hostPort = freePort();
   const groups = (...ids: string[]) =>
     new Map(ids.map((id) => [id, { routes: [{ id, aliases: [], hostPort, upstream }] }]));
@@ -24,10 +29,11 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
     return Number((await connection.rest()).split(" ")[1]);
   };
   let accessLog = "", ports: readonly number[] = [];
+  let fixed = { bindHosts: [HOST], workers: 1, accessLog: { hasQueries: false }, limits: { handOverMs: 50 } };
   const open = async (options: Partial<ProxyClientOptions> = {}) => {
     const client = new ProxyClient({
       stateDir,
-      fixed: { bindHosts: [HOST], workers: 1, accessLog: { hasQueries: false } },
+      fixed,
       onAccess: (lines) => accessLog += lines,
       onPorts: (open) => ports = open,
       hangMs: 2_000,
@@ -76,6 +82,32 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
       assert.deepEqual((await pids()).map((each) => each === pid), [false]);
     });
   }
+
+  await t.step("serves until one with other options takes over, and then finishes its requests", async () => {
+    const [old] = await pids();
+    using upload = await RawConnection.open(hostPort);
+    await upload.send("PUT / HTTP/1.1\r\nHost: kept\r\nContent-Length: 2\r\n\r\n1");
+    await proxy[Symbol.asyncDispose]();
+    // An agent that fails during its start leaves the old process as it was.
+    await (await open({ fixed: { bindHosts: [HOST], workers: 2 } }))[Symbol.asyncDispose]();
+    fixed = { ...fixed, workers: 2 };
+    proxy = await open();
+    await proxy.reserve(hostPort);
+    await proxy.update(groups("kept", "next"));
+    assert.deepEqual([await status("kept"), await status("next")], [200, 404]);
+    await proxy.sleeping.hold(HOST, () => proxy.sleeping.release(HOST));
+    assert.equal(await status("kept"), 200, "the old process wakes a workload");
+    await commit();
+    assert.deepEqual([await status("kept"), await status("next")], [200, 200]);
+    await proxy[Symbol.asyncDispose]();
+    proxy = await open();
+    assert.equal((await proxy.sleeping.use(HOST)).inUse, 1, "the upload keeps its workload awake");
+    await upload.send("2");
+    assert.match(await upload.rest(), /^HTTP\/1\.1 200 [^]*hi12$/);
+    upload[Symbol.dispose]();
+    await until("the old process is gone", async () => (await ProxyChild.all(stateDir)).length === 1);
+    assert.notDeepEqual(await pids(), [old]);
+  });
 
   await t.step("asks the next agent to wake a workload that the last one has not woken", async () => {
     const wanted = Promise.withResolvers<void>();

@@ -1,7 +1,7 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
-import type { Proxy, ProxyOptions } from "../types.ts";
+import type { ProxyOptions, ReplaceableProxy } from "../types.ts";
 import { ProxyCalls } from "./calls.ts";
 import { type ArgumentsOf, Link, MAX_MESSAGE_BYTES } from "./link.ts";
 import { type AgentCalls, type FixedOptions, MAX_UNATTENDED_MS } from "./protocol.ts";
@@ -21,7 +21,7 @@ export interface HostOptions {
   connect(): Promise<Pick<Deno.Conn, "read" | "write" | "close">>;
   /** Reports whether the process's folder is gone, so that no agent can find it any more. */
   isAbandoned(): boolean;
-  openProxy(options: ProxyOptions): Promise<Proxy>;
+  openProxy(options: ProxyOptions): Promise<ReplaceableProxy>;
 }
 
 /** The main thread of the proxy's process. It serves one agent after the other, and decides when the process ends. */
@@ -36,7 +36,7 @@ export class ProxyHost {
   #isEnding = false;
   #link?: Link<AgentCalls>;
   #opening?: Promise<void>;
-  #proxy?: Proxy;
+  #proxy?: ReplaceableProxy;
   #calls?: ProxyCalls;
   /** Resolves once the last `restore` has ended. Later calls wait for it, because it would undo them. */
   #restored: Promise<unknown> = Promise.resolve();
@@ -118,6 +118,7 @@ export class ProxyHost {
   }
 
   #check(): void {
+    void this.#calls?.isDone().then((isDone) => isDone && this.end("it was replaced"));
     if (this.options.isAbandoned()) this.end("its folder is gone");
     if (!this.#isAlone && performance.now() - this.#heardMs >= MAX_UNATTENDED_MS) {
       this.end(`its agent was away for ${MAX_UNATTENDED_MS / 60_000} minutes`);

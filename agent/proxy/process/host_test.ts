@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import type { Proxy } from "../types.ts";
+import type { ReplaceableProxy } from "../types.ts";
 import { type HostCalls, MAX_BACKLOG_CHARS, ProxyHost } from "./host.ts";
 import { Link } from "./link.ts";
 import { MAX_UNATTENDED_MS } from "./protocol.ts";
@@ -18,7 +18,7 @@ async function start(time: FakeTime, { isAlone }: { isAlone: boolean }) {
   const host = new ProxyHost({
     connect: () => waiting.length > 0 ? Promise.resolve(waiting.pop()!) : Promise.reject(),
     isAbandoned: () => state.isAbandoned,
-    openProxy: () => Promise.resolve(fake<Proxy>(proxy)),
+    openProxy: () => Promise.resolve(fake<ReplaceableProxy>(proxy)),
   });
   const attach = async () => {
     const [near, far] = pipe();

@@ -5,15 +5,15 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { ProxyChild } from "./child.ts";
 import type { HostCalls } from "./host.ts";
-import { type ArgumentsOf, Link } from "./link.ts";
+import { Link } from "./link.ts";
+import { Predecessors } from "./predecessors.ts";
 import type { AgentCalls, FixedOptions } from "./protocol.ts";
+import { CALL_MS, ProxyProcess } from "./proxy_process.ts";
 import { checkedCalls } from "./reports.ts";
 import { type ProxyProgram, proxyProgram } from "./sandbox.ts";
 
 /** Time after which a process that does not answer a ping counts as hanging, milliseconds. */
 const HANG_MS = 10_000;
-/** The same for its start and all other calls, which can wait for the start of a worker. */
-const CALL_MS = 120_000;
 /** Delays between starts that follow each other within `STABLE_MS`, milliseconds. The first one has none. */
 const BACKOFF = { firstMs: 100, maxMs: 5_000 }, STABLE_MS = 60_000;
 
@@ -30,24 +30,13 @@ export interface KeeperOptions {
   log: Log;
 }
 
-/** A process with its link to this agent. */
-export class ProxyProcess {
-  constructor(readonly child: ProxyChild, readonly link: Link<HostCalls>, private readonly hangMs: number) {}
-
-  /** Like {@linkcode Link.call}, but ends the link if the process hangs. */
-  call<Name extends keyof HostCalls>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>): Promise<unknown> {
-    const timeoutMs = name === "ping" ? this.hangMs : CALL_MS;
-    const cancel = this.child.setTimeout(() => this.link.close(`it does not answer "${name}"`), timeoutMs);
-    return this.link.call(name, ...args).finally(cancel);
-  }
-}
-
 /** Keeps one proxy process running: adopts that of an earlier agent or starts one, and replaces it when its link ends. */
 export class ProxyKeeper {
   /** Undefined while the process is replaced. */
   current?: ProxyProcess;
   /** The latest attempt to get a process with the state. */
   ready!: Promise<ProxyProcess>;
+  readonly predecessors: Predecessors;
   #program!: ProxyProgram;
   /** What a process must have in common with this agent to be adopted. */
   #kind = "";
@@ -57,6 +46,7 @@ export class ProxyKeeper {
 
   constructor(private readonly options: KeeperOptions) {
     this.#hangMs = options.hangMs ?? HANG_MS;
+    this.predecessors = new Predecessors(options.log);
   }
 
   /** Adopts or starts a process. Throws if none can be started. */
@@ -78,18 +68,23 @@ export class ProxyKeeper {
     return this.#watch(await this.#adopt() ?? await this.#start());
   }
 
-  /** Returns the running process if it has this agent's build and options. Ends all others. */
+  /** Returns the running process if it has this agent's build and options. All others become predecessors. */
   async #adopt(): Promise<ProxyProcess | undefined> {
     const { stateDir, log } = this.options;
     for (const child of await ProxyChild.all(stateDir)) {
-      if (child.pid === undefined) log.info("the last proxy has ended", { output: child.lastWords });
-      if (this.current !== undefined || child.pid === undefined || child.kind !== this.#kind) {
+      if (child.pid === undefined) {
+        log.info("the last proxy has ended", { output: child.lastWords });
         await child.stop();
         continue;
       }
       try {
-        this.current = await this.#attach(child, { timeoutMs: this.#hangMs });
-        log.info("adopted the running proxy", { pid: child.pid });
+        const how = { timeoutMs: this.#hangMs };
+        if (this.current === undefined && child.kind === this.#kind) {
+          this.current = await this.#attach(child, how);
+          log.info("adopted the running proxy", { pid: child.pid });
+        } else {await this.predecessors.add(
+            await this.#attach(child, how, { ...this.options.agent, ports() {} }),
+          );}
       } catch (error) {
         log.warn("cannot adopt the running proxy, starting another", { reason: reasonOf(error) });
         await child.stop(0);
@@ -116,14 +111,17 @@ export class ProxyKeeper {
     }
   }
 
-  async #attach(child: ProxyChild, how: Parameters<ProxyChild["connect"]>[0]): Promise<ProxyProcess> {
-    const { agent, fixed } = this.options;
+  async #attach(
+    child: ProxyChild,
+    how: Parameters<ProxyChild["connect"]>[0],
+    agent = this.options.agent,
+  ): Promise<ProxyProcess> {
     const link = new Link<HostCalls>(await child.connect(how), {
       serve: checkedCalls(agent),
       isTrusted: false,
     });
     const process = new ProxyProcess(child, link, this.#hangMs);
-    await process.call("start", fixed);
+    await process.call("start", this.options.fixed);
     return process;
   }
 

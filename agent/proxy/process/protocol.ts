@@ -13,6 +13,8 @@ export const STAT_FILE = "stat";
 
 /** Time for which the proxy of a cluster's member serves without an agent, milliseconds. Its routes and protections grow old meanwhile. */
 export const MAX_UNATTENDED_MS = 10 * 60_000;
+/** Time for which a replaced process may finish its connections, milliseconds. */
+export const MAX_RETIRED_MS = 60 * 60_000;
 
 /** The options that a process keeps for its life. */
 export type FixedOptions =

@@ -30,10 +30,14 @@ export function checkedCalls(agent: AgentCalls): (method: string, args: unknown[
       if (mayReport()) agent.stale({ ...route, reason });
     },
     wanted: (address) => agent.wanted(like("", address)),
-    ports: (ports) => agent.ports(list(ports).map((port) => like(0, port))),
+    ports: (ports) => agent.ports(parsePorts(ports)),
   };
   const names = Object.keys(calls) as (keyof AgentCalls)[];
   return (method, args) => calls[oneOf(names, method)](...args);
+}
+
+export function parsePorts(value: unknown): number[] {
+  return list(value).map((port) => like(0, port));
 }
 
 export function parseFailures(value: unknown): PortFailure[] {

@@ -171,7 +171,7 @@ export async function uninstall(
     if (workloads > 0) {
       throw new CommandError(
         `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore drain ${nodeName}" or stop them. ` +
-          "With --force they continue without an agent",
+          "With --force they continue without an agent, its proxy and its name server",
       );
     }
   }
@@ -196,7 +196,7 @@ export async function uninstall(
 }
 
 /**
- * Runs `hypercore upgrade --binary FILE`: replaces the executable and restarts the agent, while containers keep running. Rolls back
+ * Runs `hypercore upgrade --binary FILE`: replaces the executable and restarts the agent, while containers and the proxy keep running. Rolls back
  * to the previous executable if the new agent does not become ready. The file runs only after its checksum is verified, and not in a dry run.
  */
 export async function upgrade(

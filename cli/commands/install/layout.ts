@@ -137,7 +137,7 @@ RestartPreventExitStatus=78
 RestartSec=1
 # When the machine shuts down, the agent extends this time and stops the workloads.
 TimeoutStopSec=30
-# Otherwise the containers keep running. They and their shims are not in this service's cgroup.
+# Otherwise the containers and the proxy keep running. They and the shims are not in this service's cgroup.
 KillMode=process
 Delegate=yes
 OOMScoreAdjust=-999

@@ -3,6 +3,7 @@ import { dirname } from "node:path";
 import { parseEnv } from "node:util";
 import { runningAgent } from "../../../agent/node/agent_lock.ts";
 import { readDataFormat } from "../../../agent/node/data_format.ts";
+import { ProxyChild } from "../../../agent/proxy/process/child.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
@@ -265,7 +266,9 @@ export async function removeTraces(
 ): Promise<boolean> {
   const pid = dryRun && stopsAgent ? undefined : runningAgent(settings.stateDir);
   const isInUse = pid !== undefined || await hasContainers(settings.containerdNamespace);
+  const proxies = pid === undefined ? await ProxyChild.all(settings.stateDir) : [];
   const traces = [
+    ...proxies.map((proxy) => ({ name: "the proxy's process", remove: () => proxy.stop() })),
     ...pid === undefined ? await findFloatingTraces(settings.floatingAddresses ?? []) : [],
     ...isInUse ? [] : await findTraces({ ...settings, ...await subnetsInUse(settings) }),
   ];

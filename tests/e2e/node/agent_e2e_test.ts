@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
 import { ApiByCurl, IMAGE, REGISTRY, serveImages, startWithImage } from "../support/api_by_curl.ts";
+import { outlastAgent } from "../support/agent_absence.ts";
 import { killAndWait } from "../support/processes.ts";
 import { until } from "../../support/until.ts";
 import { sharedAgent } from "../support/shared_agent.ts";
@@ -37,6 +38,10 @@ Deno.test("a workload keeps serving while agent and containerd are killed", asyn
   await api.call("Stop", { id: "web", grace_ms: 500 });
   assert.deepEqual(await api.workloads(), []);
   assert.deepEqual(await agent.host.guestNetns(), []);
+});
+
+Deno.test("uploads, WebSockets and names outlast a killed agent and an upgrade", async () => {
+  await outlastAgent(await sharedAgent(), { awayMs: 0 });
 });
 
 Deno.test("a container that exits shows its exit code and restarts with its id and URL", async () => {
