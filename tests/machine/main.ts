@@ -4,6 +4,8 @@
  * @module
  */
 import assert from "node:assert/strict";
+import { sleep } from "../../runtime/lib/async.ts";
+import { PROXY_USER } from "../../runtime/lib/proxy_user.ts";
 import { busyboxImage } from "../support/images.ts";
 import { nginxImage } from "../support/nginx.ts";
 import { startRegistry } from "../support/registry.ts";
@@ -70,9 +72,16 @@ const STEPS: Record<string, Step> = {
 
   async "workloads outlive their agent, without complaints of systemd"(machine) {
     const before = await containerPids(machine);
-    await machine.run("systemctl restart hypercore");
-    await machine.run(`pid=$(systemctl show --value -p MainPID hypercore); kill -9 $pid
-      while [ -e /proc/$pid ]; do sleep 1; done; systemctl start hypercore`);
+    await withVisitors(machine, async () => {
+      const proxy = await proxyPids(machine);
+      await machine.run("systemctl restart hypercore; systemctl stop hypercore; systemctl start hypercore");
+      // The second one ends all processes in the cgroup of the service.
+      for (const kill of ["kill -9 $pid", "systemctl kill --signal KILL hypercore || true"]) {
+        await machine.run(`pid=$(systemctl show --value -p MainPID hypercore); ${kill}
+          while [ -e /proc/$pid ]; do sleep 1; done; systemctl start hypercore`);
+      }
+      assert.deepEqual(await proxyPids(machine), proxy);
+    });
     await machine.page(8080);
     assert.deepEqual(await containerPids(machine), before);
     assert.doesNotMatch(await machine.run("journalctl -u hypercore"), /left-over process|remains running/);
@@ -124,9 +133,13 @@ const STEPS: Record<string, Step> = {
     await assertNoRestarts(machine, before);
   },
 
-  async "an upgrade stops no workload"(machine) {
+  async "an upgrade stops no workload, and fails no request"(machine) {
     const before = await containerPids(machine);
-    await machine.run("hypercore upgrade --binary /opt/hypercore/hypercore-next");
+    await withVisitors(machine, async () => {
+      const [old] = await proxyPids(machine);
+      await machine.run("hypercore upgrade --binary /opt/hypercore/hypercore-next");
+      await machine.until("the old proxy has ended", async () => !(await proxyPids(machine)).includes(old));
+    });
     assert.match(await machine.run("hypercore info"), /-next/);
     await machine.page(8080);
     assert.deepEqual(await containerPids(machine), before);
@@ -194,6 +207,23 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
     break;
   }
 });
+
+/** Asserts that no request through the proxy fails during `action`. */
+async function withVisitors(machine: Machine, action: () => Promise<void>): Promise<void> {
+  await machine.run(`hypercore spawn busybox:1 --name visited ${SMALL} --ports 8084:8080`);
+  const visit = () => machine.curl(8084, "-H", "Host: visited");
+  await machine.until("the proxy serves the page", visit);
+  let isOver = false;
+  const visitor = async () => {
+    for (; !isOver; await sleep(200)) assert.ok(await visit(), "a request has failed");
+  };
+  await Promise.all([visitor(), action().finally(() => isOver = true)]);
+  await machine.run("hypercore stop --grace 0 visited");
+}
+
+async function proxyPids(machine: Machine): Promise<string[]> {
+  return (await machine.run(`ps -o pid= -u ${PROXY_USER}`)).split(/\s+/);
+}
 
 async function shutDown(machine: Machine): Promise<void> {
   const beganMs = performance.now();

@@ -40,7 +40,6 @@ Deno.test("workers retry host ports and hop ports that are briefly in use", asyn
   assert.deepEqual(await whileInUse(port, () => listeners.apply([port])), []);
   await listeners.stop(0);
   const hops = new HopListener({
-    workers: 1,
     ...UNUSED,
     beginHandshake: () => assert.fail("nobody connects"),
     maxOpenings: 1,

@@ -4,7 +4,7 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { ReplaceableProxy } from "../types.ts";
 import { type HostCalls, MAX_BACKLOG_CHARS, ProxyHost } from "./host.ts";
 import { Link } from "./link.ts";
-import { MAX_UNATTENDED_MS } from "./protocol.ts";
+import { MAX_RETIRED_MS, MAX_UNATTENDED_MS } from "./protocol.ts";
 import { DENO_FLAGS } from "./sandbox.ts";
 import { pipe } from "./test_pipe.ts";
 
@@ -14,7 +14,13 @@ const CLIENT = { id: "web", address: "10.0.0.2", hasNetworks: false, dns: [] };
 async function start(time: FakeTime, { isAlone }: { isAlone: boolean }) {
   const state = { reason: "", isAbandoned: false, logged: [] as unknown[] };
   const waiting: ReturnType<typeof pipe>[0][] = [], done = () => Promise.resolve();
-  const proxy = { setNames: done, [Symbol.asyncDispose]: done, then: undefined };
+  const proxy = {
+    setNames: done,
+    retire: done,
+    isBusy: () => Promise.resolve(true),
+    [Symbol.asyncDispose]: done,
+    then: undefined,
+  };
   const host = new ProxyHost({
     connect: () => waiting.length > 0 ? Promise.resolve(waiting.pop()!) : Promise.reject(),
     isAbandoned: () => state.isAbandoned,
@@ -48,6 +54,16 @@ for (const fault of ["has ended", "hangs", "fails during each start"]) {
     assert.equal(state.reason, "its agent was away for 10 minutes");
   });
 }
+
+Deno.test("a replaced proxy keeps its connections for an hour", async () => {
+  using time = new FakeTime();
+  const { state, agent } = await start(time, { isAlone: true });
+  await agent.call("retire");
+  await time.tick(MAX_RETIRED_MS - 5_000);
+  assert.equal(state.reason, "");
+  await time.tick(10_000);
+  assert.equal(state.reason, "it was replaced");
+});
 
 Deno.test("on a single node, a proxy serves without its agent until its folder is gone", async () => {
   using time = new FakeTime();

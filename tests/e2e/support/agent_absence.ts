@@ -1,11 +1,14 @@
 import assert from "node:assert/strict";
 import { ProxyChild } from "../../../agent/proxy/process/child.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { until } from "../../support/until.ts";
 import { ECHO_COMMAND, echoImage } from "./echo_workload.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { Load } from "./load.ts";
 
 const IMAGE = "test/lasting:1";
+/** Pause between the parts of the upload during a long absence, milliseconds. */
+const PAUSE_MS = 10_000;
 /** Looks up a name again and again, and notes each result. */
 const LOOKUPS = /* sh */ `while :; do
   if nslookup -type=a -retry=1 lasting.internal. >/dev/null; then echo found; else echo failed; fi >>/tmp/lookups
@@ -31,7 +34,6 @@ export async function outlastAgent(agent: LiveAgent, { awayMs }: { awayMs: numbe
   const file = `/proc/${agent.workloadPids(id)[0]}/root/tmp/lookups`;
   const lookups = () => Deno.readTextFile(file).then((text) => text.split("\n").slice(0, -1), () => []);
   const proxies = async () => (await ProxyChild.all(agent.stateDir)).map(({ pid }) => pid);
-  await using load = new Load([agent.host], "lasting");
   await using upload = new Client(agent), socket = new Client(agent);
   await upload.send(UPLOAD);
   await socket.send(WEBSOCKET, /^HTTP\/1\.1 101 /);
@@ -40,14 +42,15 @@ export async function outlastAgent(agent: LiveAgent, { awayMs }: { awayMs: numbe
     await upload.send("5\r\nmore\n\r\n");
     await socket.send(HELLO, /hello/);
     await until("two more names are looked up", async () => (await lookups()).length >= length + 2);
-    await load.until(2);
+    assert.match(await agent.page(id), /^GET/);
   };
   await goOn();
   const [first] = await proxies();
 
   await agent.end("SIGKILL");
-  const endMs = performance.now() + awayMs;
-  do await goOn(); while (performance.now() < endMs);
+  await goOn();
+  for (let ms = 0; ms < awayMs; ms += PAUSE_MS) await sleep(PAUSE_MS).then(goOn);
+  await using load = new Load([agent.host], "lasting");
   await agent.run();
   await goOn();
   assert.deepEqual(await proxies(), [first]);
