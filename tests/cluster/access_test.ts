@@ -36,6 +36,7 @@ const OF_NODES = [
   "RecordService",
   "RegisterService",
   "RepositoryService",
+  "RouteService",
   "RunVoteService",
   "SingleFileService",
   "SuccessorService",

@@ -172,3 +172,34 @@ Deno.test("rule 7d: a protected path never leads to the open service", async (te
     for (const url of ["a.test/admin", "a.test/desk"]) await officeGets(503, url);
   });
 });
+
+Deno.test("a deploy that changes a protection names the nodes that lack it", async () => {
+  const proxies = { n1: new FakeProxy(), n2: new FakeProxy(), n3: new FakeProxy() };
+  await using cluster = await startNodes(
+    Object.keys(proxies),
+    (name) => ({ parts: { proxy: proxies[name as "n1"] } }),
+  );
+  const [n1, , n3] = cluster.nodes;
+  n1.engine.onExec = withoutShell();
+  const warningsOf = async (allow: string[], changes = {}) => {
+    const application = create(ApplicationSchema, {
+      name: "shop",
+      services: [service("web", { path: "/", allow }, changes)],
+    });
+    const { event } = (await Array.fromAsync(clientOf(n1, AppService).deploy({ application }))).at(-1)!;
+    assert.ok(event.case === "outcome" && event.value.problem === "");
+    return event.value.warnings.join();
+  };
+  const versions = (
+    ...nodes: FakeProxy[]
+  ) => [...new Set(nodes.flatMap(({ routes }) => routes.map(({ protections }) => protections)))];
+  assert.equal(await warningsOf([]), "");
+  assert.deepEqual(versions(proxies.n1), [undefined]);
+  assert.equal(await warningsOf([OFFICE, STRANGER]), "");
+  const first = versions(...Object.values(proxies)).join();
+  assert.match(first, /^[0-9a-f]{16}$/);
+  await n3[Symbol.asyncDispose]();
+  assert.match(await warningsOf([OFFICE]), /protections of the routes have not reached n3\./);
+  assert.ok(!versions(proxies.n1, proxies.n2).includes(first));
+  assert.equal(await warningsOf([OFFICE], { memory: 128 }), "");
+});

@@ -13,7 +13,7 @@ import type { ClusterCore } from "./core/cluster_core.ts";
 import { applicationOf, type PlannedOutage, type PlannedRoute, type RouteTarget } from "./core/route_plan.ts";
 import { isForeign, TAG } from "./core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
-import { type StoredRules, withStoredRoutes } from "./service_rules.ts";
+import { protectionsVersion, type StoredRules, withStoredRoutes } from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "routePlan">;
@@ -73,8 +73,13 @@ export class ClusterRoutes {
     const hidden = <T extends Destination>(all: T[]) =>
       all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
     const routes = this.#routes(planned.routes, this.#own.get(key) ?? []);
+    // The first entry of a service is the one with its replicas.
+    const versions = new Map(services.toReversed().map((each) => [each.id, protectionsVersion([each])]));
     return {
-      routes: hidden(routes),
+      routes: hidden(routes).map((route) => {
+        const protections = versions.get(routePlan.ownerOf(route.id));
+        return protections === undefined ? route : { ...route, protections };
+      }),
       outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]),
       services,
     };

@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import type { Service } from "../../proxy/mod.ts";
 import { claimOf, isProtected, matchesPath, openRule, type PathRule } from "../../proxy/rules/path_rule.ts";
 import { coversDomain } from "../../spec/domain.ts";
@@ -66,6 +67,20 @@ export function withStoredRoutes(
     });
   });
   return [...services, ...reserved];
+}
+
+/**
+ * Returns a digest of all that decides who may reach the services with protections; undefined if there are none. It depends neither on
+ * their order nor on their ports, so that nodes can compare it.
+ */
+export function protectionsVersion(services: readonly Pick<Service, "id" | "rules">[]): string | undefined {
+  const texts = services.filter(({ rules }) => rules?.some(isProtected)).flatMap(({ id, rules }) =>
+    rules!.map(({ domain, path, match, excluded = [], allow, users, isRefused, stripPrefixes }) =>
+      JSON.stringify([id, domain, path, match, excluded, allow, users, isRefused, stripPrefixes])
+    )
+  );
+  if (texts.length === 0) return undefined;
+  return createHash("sha256").update([...new Set(texts)].sort().join()).digest("hex").slice(0, 16);
 }
 
 /**

@@ -26,6 +26,7 @@ import {
   StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RouteService } from "../../../proto/gen/hypercore/v1/route_pb.ts";
 import { ProjectFileSchema, ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -49,7 +50,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Placement } from "../placement/mod.ts";
 import { checkReplacement } from "../placement/replacement_check.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import { changes, type ClientApi, clientApi, READ } from "../../rpc/access.ts";
+import { changes, type ClientApi, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { onBehalfOf } from "../../rpc/principal.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
@@ -83,6 +84,7 @@ import { LeftVolumes, type LeftVolumesOptions } from "./left_volumes.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
+import { RouteProtections } from "./route_protections.ts";
 import { ServiceJobs } from "./service_jobs.ts";
 import { Suspensions } from "./suspensions.ts";
 
@@ -254,7 +256,8 @@ export function openApps(options: AppsOptions): Apps {
   const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
   const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local });
   watcher.listen((application) => appStates.trackDowntimes(application));
-  const rollouts = { store, core, watcher, urls, manager };
+  const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
+  const rollouts = { store, core, watcher, urls, manager, protections };
   const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({
     changes,
@@ -343,6 +346,11 @@ export function openApps(options: AppsOptions): Apps {
     imageUpdates,
     edits,
     clientApis: [appApi(service)],
+    peerApis: [peerApi(RouteService, {
+      methods: {
+        getProtections: async ({ application }) => ({ version: await protections.applied(application) }),
+      },
+    })],
     recordKinds: { "app": describe, "app-revision": describe, "content": describe },
   };
 }

@@ -18,6 +18,7 @@ import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { observe, troublesOf } from "./core/troubles.ts";
+import type { RouteProtections } from "./route_protections.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
@@ -40,6 +41,7 @@ export interface RolloutSources {
   watcher: Pick<AppWatcher, "next">;
   urls: AppUrls;
   manager: Pick<WorkloadManager, "syncRoutes">;
+  protections: Pick<RouteProtections, "wanted" | "confirm">;
 }
 
 /**
@@ -55,7 +57,7 @@ export async function* followRollout(
     signal: AbortSignal;
   },
 ): AsyncGenerator<RolloutMessage> {
-  const { store, watcher } = sources;
+  const { store, watcher, protections } = sources, before = protections.wanted(name);
   yield { event: { case: "plan", value: plan } };
   yield* starts ?? [];
   const known = new Map<string, string>();
@@ -71,6 +73,9 @@ export async function* followRollout(
       // The client may connect at once, and the rules of published ports take a moment.
       await sources.manager.syncRoutes();
       const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, fileNotes, ...result });
+      if (outcome.problem === "") {
+        outcome.warnings.push(...await protections.confirm(name, { before, signal }));
+      }
       return yield { event: { case: "outcome", value: outcome } };
     }
     await changed;
