@@ -44,7 +44,7 @@ class ProbedProxy extends FakeProxy {
       target,
       method: "GET",
       scheme: "http",
-      authorization: "",
+      header: () => "",
     } as const;
     const context = { routes: this.#table, passwords: new PasswordChecks(() => assert.fail()) };
     try {

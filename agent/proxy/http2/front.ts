@@ -170,8 +170,8 @@ class WorkloadDialer implements Watched {
   constructor(private readonly options: { context: WorkerContext; client: ClientInfo }) {}
 
   /**
-   * Opens a tunnel to the workload of a route, or to another replica of its service. `currentRoute` returns the latest route, for a
-   * retry after the workload has moved. Throws {@linkcode HttpError}.
+   * Opens a tunnel to the workload of a route, or to another replica of its service. `currentRoute` returns the latest route, which
+   * shows whether the workload has moved. Throws {@linkcode HttpError}.
    */
   async dial(route: ChosenRoute, currentRoute: () => ChosenRoute | undefined): Promise<WorkloadConnection> {
     const { context, client: { address, hostPort, secure } } = this.options;

@@ -15,7 +15,7 @@ import { inStages, withDependencies } from "./core/releases.ts";
 import { meets, observe, type Observed, troublesOf } from "./core/troubles.ts";
 import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
-export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "manager"> {
+export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "protections" | "manager"> {
   manager: Pick<WorkloadManager, Verb>;
   network: Pick<PeerNetwork, "client">;
   states: Pick<Cluster["states"], "catchUp">;
