@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import type { WorkerContext } from "../context.ts";
 import { HopDialer } from "../hop/dialer.ts";
+import { HopMembers } from "../hop/members.ts";
 import { WindowBudget } from "../hop/mux/windows.ts";
 import { HopSessions } from "../hop/sessions.ts";
 import { Http1Connection } from "../http1/connection.ts";
@@ -132,8 +133,8 @@ function relay(): Relay {
   }
   const counters = new Counters();
   const closer = new Closer({ deadlines, limits, counters });
-  const dialer = new HopDialer(closer), budget = new WindowBudget();
-  const hops = new HopSessions({ dialer, limits, buffers, deadlines, closer, budget, now });
+  const members = new HopMembers(), dialer = new HopDialer(members, closer), budget = new WindowBudget();
+  const hops = new HopSessions({ dialer, members, limits, buffers, deadlines, closer, budget, now });
   const context: WorkerContext = {
     limits,
     buffers,
