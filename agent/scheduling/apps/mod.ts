@@ -84,7 +84,7 @@ import { LeftVolumes, type LeftVolumesOptions } from "./left_volumes.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
-import { RouteProtections } from "./route_protections.ts";
+import { RouteProtections } from "../../cluster/state/route_protections.ts";
 import { ServiceJobs } from "./service_jobs.ts";
 import { Suspensions } from "./suspensions.ts";
 

@@ -18,7 +18,7 @@ import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { observe, troublesOf } from "./core/troubles.ts";
-import type { RouteProtections } from "./route_protections.ts";
+import type { RouteProtections } from "../../cluster/state/route_protections.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;

@@ -49,7 +49,7 @@ export const GetProtectionsResponseSchema: GenMessage<GetProtectionsResponse> = 
   messageDesc(file_hypercore_v1_route, 1);
 
 /**
- * Members only. Implemented in agent/scheduling/apps/route_protections.ts.
+ * Members only. Implemented in agent/cluster/state/route_protections.ts.
  *
  * @generated from service hypercore.v1.RouteService
  */

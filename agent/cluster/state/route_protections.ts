@@ -1,11 +1,10 @@
 import { RouteService } from "../../../proto/gen/hypercore/v1/route_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import type { PeerNetwork } from "../../cluster/peer/network.ts";
-import type { ClusterRoutes } from "../../cluster/state/cluster_routes.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
-import { protectionsVersion, type StoredRules } from "../../cluster/state/service_rules.ts";
-import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { PeerNetwork } from "../peer/network.ts";
+import type { ClusterRoutes } from "./cluster_routes.ts";
+import type { ClusterCore } from "./core/cluster_core.ts";
+import type { NodeSummary } from "./core/reads.ts";
+import { protectionsVersion, type StoredRules } from "./service_rules.ts";
 
 /** Time for which a deploy waits until all nodes apply changed protections, milliseconds. */
 const WAIT_MS = 5_000;
@@ -18,7 +17,7 @@ export interface RouteProtectionsOptions {
   store: StoredRules;
   core: Pick<ClusterCore, "nodes">;
   routes: Pick<ClusterRoutes, "group">;
-  manager: Pick<WorkloadManager, "syncRoutes">;
+  manager: { syncRoutes(): Promise<void> };
   network: Pick<PeerNetwork, "client">;
 }
 
