@@ -18,7 +18,6 @@ import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
-import { Bypasses } from "./entry/core/bypass.ts";
 import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { MemberAddresses } from "./member_addresses.ts";
@@ -77,10 +76,6 @@ export interface NetworkWing {
   followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
   /** Lets names and routes lead to the workloads of all nodes. Call it after the features have started. */
   serve(): Promise<void>;
-  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
-  hasBypasses: boolean;
-  /** Hands over the way in, and lets the proxies of other nodes reach this node's containers without it. Call it while the node still serves. */
-  prepareStop(): Promise<void>;
 }
 
 /** Connects this node's workloads with those of the other nodes. */
@@ -166,25 +161,17 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       log,
     }),
   );
-  // Requests would leave the TLS of the hop, so only an encrypted tunnel may take them.
-  const hasBypasses = tunnel !== undefined && config.cluster.tunnel !== "vxlan";
-  const bypasses = new Bypasses({
-    core,
-    isAddressOf: (nodeId, address) => subnets.isAddressOf(nodeId, address),
-  });
-  let ownRoutes: OwnRoutes["routes"] = [];
   return {
     entry,
     tunnel,
     discovery,
-    hasBypasses,
     routes(own) {
       const { routes, ...published } = own, served = core.routePlan.published();
-      const changes = cluster.routes.changes(ownRoutes = routes);
+      const changes = cluster.routes.changes(routes);
       return {
         ...published,
         served,
-        changes: certificates.complete(hasBypasses ? bypasses.add(changes) : changes, served),
+        changes: certificates.complete(changes, served),
       };
     },
     async followAddresses(addresses) {
@@ -201,12 +188,6 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       await manager.syncRoutes();
       await options.proxy.commit?.(() => manager.syncRoutes());
       await entry.serve();
-    },
-    async prepareStop() {
-      await entry.resign();
-      if (!hasBypasses || config.entry === undefined) return;
-      ports.expose(ownRoutes.flatMap(({ upstream }) => upstream.kind === "tcp" ? upstream : []));
-      await manager.syncRoutes();
     },
   };
 }

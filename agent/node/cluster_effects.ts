@@ -5,10 +5,11 @@ import type { Beacon } from "../trust/beacon/mod.ts";
 import type { ClusterEvents } from "../cluster/state/cluster_events.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
-import type { ClusterEffect, MachineProbe, RequestPlan } from "../cluster/state/core/contract.ts";
+import type { ClusterEffect, MachineProbe, ProxyProbe, RequestPlan } from "../cluster/state/core/contract.ts";
+import { MACHINE_PROBE_MS, WAN_PROXY_PROBE_MS } from "../cluster/state/core/limits.ts";
 import type { CoreDriver } from "../cluster/state/core_driver.ts";
 import type { DurableState } from "../cluster/state/durable.ts";
-import { isMachineSilent } from "../cluster/state/machine_probe.ts";
+import { probePort } from "../cluster/state/machine_probe.ts";
 import type { RequestRecords } from "../cluster/state/request_records.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../cluster/state/state_fetcher.ts";
@@ -82,6 +83,8 @@ export class ClusterEffects {
       case "probe-machine":
         this.#options.tunnel?.suspect(effect.nodeId);
         return this.#background(() => this.#probeMachine(effect));
+      case "probe-proxy":
+        return this.#background(() => this.#probeProxy(effect));
       case "ask-witness":
         return this.#background(() => this.#options.states.askWitness(effect));
       case "ask-mirrors":
@@ -135,8 +138,15 @@ export class ClusterEffects {
     const { config, core, membership, signal } = this.#options;
     // Between sites, interruptions of a few seconds are normal.
     const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
-    if (address === undefined || !await isMachineSilent(address, { withinMs, signal })) return;
+    if (address === undefined || await probePort(address, { withinMs, signal }) !== "silent") return;
     this.#report((nowMs) => core.machineIsSilent(nowMs, probe));
+  }
+
+  async #probeProxy(probe: ProxyProbe): Promise<void> {
+    const { config, core, signal } = this.#options;
+    const withinMs = config.profile === "wan" ? WAN_PROXY_PROBE_MS : MACHINE_PROBE_MS;
+    const answer = await probePort(probe.address, { withinMs, signal });
+    if (!signal.aborted) this.#report((nowMs) => core.proxyProbed(nowMs, probe, answer === "open"));
   }
 
   async #askMirrors({ nodeId, workloads: asked }: ClusterEffect & { kind: "ask-mirrors" }): Promise<void> {

@@ -237,7 +237,7 @@ export async function startNode(
   const { apiAddress, httpAddress } = stack.use(await api);
   later.endStart();
   // First of all at the end, while this node still serves.
-  stack.defer(() => network.prepareStop());
+  stack.defer(() => network.entry.resign());
 
   const owned = stack.move();
   return {

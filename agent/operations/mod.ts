@@ -38,7 +38,7 @@ export interface OperationsOptions
   domainNetwork: DomainNetwork;
   cluster: ClusterWing;
   manager: WorkloadManager;
-  network: Pick<NetworkWing, "discovery" | "tunnel" | "hasBypasses">;
+  network: Pick<NetworkWing, "discovery" | "tunnel">;
   storage: StorageWing;
   scheduling: SchedulingWing;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
@@ -49,7 +49,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   const { config, nodeId, version, stack, log } = node;
   const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
   const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;
-  const { tunnel, hasBypasses } = options.network;
+  const { tunnel } = options.network;
   const { volumes, registers, restic, backups, imageRecords } = options.storage;
   const { desired, apps, placement, placement: { placer }, moves } = options.scheduling;
   const { offsite } = stack.add(openOffsite({
@@ -155,7 +155,14 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     }),
   );
   stack.add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
-  stack.add(openHistory(node, { cluster, apps: desired.apps, watcher: apps.watcher, hasBypasses }));
+  stack.add(
+    openHistory(node, {
+      cluster,
+      apps: desired.apps,
+      watcher: apps.watcher,
+      wasProxyAdopted: proxy.wasAdopted === true,
+    }),
+  );
   const { createLogin } = later;
   stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
 }

@@ -268,6 +268,8 @@ export interface SleepingWorkloads {
  */
 export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;
+  /** Whether a proxy of the previous agent was still serving when this one started. */
+  readonly wasAdopted?: boolean;
   /**
    * Says that the agent's view is complete. Until then, a proxy that has outlived the last agent serves what that one gave it. `resync` is
    * called whenever a process has got the whole state, to find and retry the ports that it could not open.

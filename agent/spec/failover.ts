@@ -7,6 +7,7 @@ import {
 import { MAX_HEARTBEAT_GAP_MS } from "../../runtime/mirror/contract.ts";
 import { namedNode, pinnedFolders } from "./folders.ts";
 import { requestedVolumes } from "./mounts.ts";
+import { usesHttp } from "./routing.ts";
 
 /** Time for which a mirrored workload may run without its agent while a majority is up, milliseconds. */
 export const AGENT_GRACE_MS = 120_000;
@@ -49,6 +50,8 @@ export interface Absence {
   writes: "arriving" | "ceased" | "unknown";
   /** Whether the tunnel to its machine does not work. */
   isCutOff?: boolean;
+  /** Whether its proxy, which is also its name server, has ended too. */
+  isProxyGone?: boolean;
 }
 
 const DEAD: Absence = { agent: "failed", writes: "ceased" };
@@ -62,9 +65,9 @@ export interface FailoverFacts {
   /** Its published status; by default it runs. */
   status?: string;
   /** Requests of the workloads with which it shares volumes. */
-  group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "sleepAfterMs">[];
-  /** Whether it depends on other services, whose names only its agent resolves. */
-  hasDependencies?: boolean;
+  group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "routing" | "sleepAfterMs">[];
+  /** Set if it depends on other services; `moved` if a replica of these has got a new address since its agent was last heard. */
+  dependencies?: "unmoved" | "moved";
   /** By default, its machine is dead. */
   absence?: Absence;
   /** Whether workloads outside applications are rescheduled; true by default. */
@@ -98,13 +101,14 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
 
 /** Reports whether a mirrored workload is better off if it waits for its agent than if it fails over now. */
 function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
-  const { status = "running", group = [], hasDependencies, absence: { agent, writes, isCutOff } = DEAD } =
-    facts;
+  const { status = "running", group = [], dependencies, absence = DEAD } = facts;
+  const { agent, writes, isCutOff, isProxyGone } = absence, all = [request, ...group];
   if (agent === "stopped") return writes !== "ceased";
-  // The agent is the HTTP proxy, and starts and wakes workloads.
-  const needsAgent = status !== "running" || hasDependencies ||
-    [request, ...group].some(({ ports, sleepAfterMs }) => Object.keys(ports).length > 0 || sleepAfterMs > 0);
-  return writes === "arriving" && !needsAgent && !isCutOff;
+  // The agent starts and wakes workloads, and leads their connections to new addresses.
+  const needsAgent = status !== "running" || dependencies === "moved" ||
+    all.some(({ sleepAfterMs }) => sleepAfterMs > 0);
+  const needsProxy = dependencies !== undefined || all.some(usesHttp);
+  return writes === "arriving" && !needsAgent && !isCutOff && !(needsProxy && isProxyGone);
 }
 
 /**

@@ -24,6 +24,7 @@ const away = (agent: Absence["agent"], writes: Absence["writes"], isCutOff = fal
   { ...MIRRORED, hasVolumes: true, absence: { agent, writes, isCutOff } }
 );
 const CRASHED = away("failed", "arriving"),
+  NO_PROXY = { ...CRASHED, absence: { ...CRASHED.absence, isProxyGone: true } },
   LATER = yes("mirror", AGENT_GRACE_MS),
   HTTP = { ports: { 80: 80 } };
 
@@ -37,11 +38,15 @@ const ROWS: [MessageInitShape<typeof VmSpawnRequestSchema>, Partial<FailoverFact
   [{}, away("failed", "unknown"), yes("mirror")],
   [{}, away("failed", "arriving", true), yes("mirror")],
   [{}, CRASHED, LATER],
-  [HTTP, CRASHED, yes("mirror")],
-  [{}, { ...CRASHED, group: [create(VmSpawnRequestSchema, HTTP)] }, yes("mirror")],
+  [HTTP, CRASHED, LATER],
+  [{}, NO_PROXY, LATER],
+  [HTTP, NO_PROXY, yes("mirror")],
+  [{}, { ...NO_PROXY, group: [create(VmSpawnRequestSchema, HTTP)] }, yes("mirror")],
   [{ sleepAfterMs: 1 }, CRASHED, yes("mirror")],
   [{}, { ...CRASHED, status: "backing-off" }, yes("mirror")],
-  [{}, { ...CRASHED, hasDependencies: true }, yes("mirror")],
+  [{}, { ...CRASHED, dependencies: "unmoved" }, LATER],
+  [{}, { ...CRASHED, dependencies: "moved" }, yes("mirror")],
+  [{}, { ...NO_PROXY, dependencies: "unmoved" }, yes("mirror")],
   [{ backup: RESTORED.backup }, {}, yes("none")],
   [{ backup: RESTORED.backup }, { hasVolumes: true }, yes("backup", 60_000)],
   [RESTORED, {}, yes("backup", 60_000)],

@@ -198,3 +198,8 @@ function limited<T>(items: readonly T[], max: number, what: string): readonly T[
   if (items.length > max) throw new Error(`there are more than ${max} ${what}`);
   return items;
 }
+
+/** Reports whether a workload gets requests from the HTTP proxy. */
+export function usesHttp({ ports, routing }: Pick<VmSpawnRequest, "ports" | "routing">): boolean {
+  return Object.keys(ports).length > 0 || routing !== undefined;
+}

@@ -396,7 +396,7 @@ function outageInTurns(stage: Stage, { all, holder, random }: Cast): Promise<voi
   }));
 }
 
-/** Only PostgreSQL can be reached meanwhile, because the clients of the others need a proxy. */
+/** PostgreSQL must answer meanwhile. The others may stop with their leases. */
 async function noAgents(stage: Stage, { all }: Cast): Promise<void> {
   await allEnded(all.map((node) => stage.begin("stopped agent", node)));
   await setTimeout(AWAY_MS);

@@ -312,6 +312,11 @@ export class SimAgent {
         return world.probeMachine(this, effect, () => {
           if (this.core === core) this.feed((nowMs) => core.machineIsSilent(nowMs, effect));
         });
+      case "probe-proxy":
+        // These machines have no proxies.
+        return void world.after(0, () => {
+          if (this.core === core) this.feed((nowMs) => core.proxyProbed(nowMs, effect, false));
+        });
       case "ask-witness":
         return this.call<string[]>(
           effect.nodeId,

@@ -11,7 +11,7 @@ import type {
 import { UNGROUPED } from "../../proxy/routing/route_groups.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { applicationOf, type PlannedOutage, type PlannedRoute, type RouteTarget } from "./core/route_plan.ts";
-import { isForeign, TAG } from "./core/tags.ts";
+import { hopPortOf, isForeign, TAG } from "./core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
 import { protectionsVersion, type StoredRules, withStoredRoutes } from "./service_rules.ts";
 
@@ -166,14 +166,11 @@ export class ClusterRoutes {
   #upstream(nodeId: string, hostPort: number): Upstream | undefined {
     const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) return undefined;
-    const { address: { host: hostname }, tags } = member;
+    const hostname = member.address.host, port = hopPortOf(member);
     // A node that runs the Go original serves workloads on their host ports. Like this node, it selects the workload by the id in
     // the host name.
     if (isForeign(member)) return { kind: "tcp", hostname, port: hostPort };
-    const port = Number(tags[TAG.hopPort]);
-    const isPort = Number.isInteger(port) && port > 0 && port <= 65_535;
-    if (!isPort) return undefined;
-    return { kind: "peer", node: nodeId, hostname, port };
+    return port === undefined ? undefined : { kind: "peer", node: nodeId, hostname, port };
   }
 }
 

@@ -14,9 +14,9 @@ import { PROXY_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 
 /** Interval at which a lost announcement or a failed update of the proxy is repeated, milliseconds. */
-export const HOP_REPAIR_MS = 5_000;
+const HOP_REPAIR_MS = 5_000;
 /** Maximum size of an announced certificate, bytes. Larger ones are ignored. */
-export const MAX_PROXY_CERTIFICATE_BYTES = 1_024;
+const MAX_PROXY_CERTIFICATE_BYTES = 1_024;
 /** Number of random ports to try if the default port is in use. */
 const OTHER_PORTS = 4;
 

@@ -6,23 +6,26 @@ import { MACHINE_RETRY_MS } from "./core/limits.ts";
 /** Errors of connect(2) that a machine without power or cable causes. */
 const SILENCE = ["EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ETIMEDOUT"];
 
+/** `open` if a TCP connection was accepted, and `silent` if none was accepted or refused in time. */
+type PortAnswer = "open" | "silent" | "other";
+
 /**
- * Reports whether a machine neither accepts nor refuses any TCP connection within `withinMs`. Reports false if that is
- * unknown: after an error of this machine, or if `signal` aborts. Sends no data.
+ * Tries TCP connections for up to `withinMs`. Returns `other` after a refusal, after an error of this machine, or if `signal` aborts.
+ * Sends no data.
  */
-export async function isMachineSilent(
+export async function probePort(
   { host, port }: HostPort,
   { withinMs, signal }: { withinMs: number; signal: AbortSignal },
-): Promise<boolean> {
+): Promise<PortAnswer> {
   using stack = new DisposableStack();
   const scope = stack.use(new AbortScope([signal], { timeoutMs: withinMs, ignoresStalls: true }));
-  if (signal.aborted) return false;
-  const { promise, resolve } = Promise.withResolvers<boolean>();
-  scope.signal.addEventListener("abort", () => resolve(!signal.aborted));
+  if (signal.aborted) return "other";
+  const { promise, resolve } = Promise.withResolvers<PortAnswer>();
+  scope.signal.addEventListener("abort", () => resolve(signal.aborted ? "other" : "silent"));
   const attempt = () => {
     const socket = stack.adopt(net.connect({ host, port }), (each) => each.destroy());
-    socket.on("connect", () => resolve(false));
-    socket.on("error", ({ code = "" }: NodeJS.ErrnoException) => SILENCE.includes(code) || resolve(false));
+    socket.on("connect", () => resolve("open"));
+    socket.on("error", ({ code = "" }: NodeJS.ErrnoException) => SILENCE.includes(code) || resolve("other"));
   };
   stack.adopt(setInterval(attempt, MACHINE_RETRY_MS), clearInterval);
   attempt();

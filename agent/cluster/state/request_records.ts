@@ -91,8 +91,8 @@ export class RequestRecords implements StoredRequests {
     return this.#options.apps.templateOf(application, id);
   }
 
-  dependencyCount(service: { application: string; service: string }): number {
-    return this.#options.apps.dependenciesOf(service).length;
+  dependenciesOf(service: { application: string; service: string }): string[] {
+    return this.#options.apps.dependenciesOf(service).map((each) => each.service);
   }
 
   sharersOf({ sourceRequest }: WorkloadState): VmSpawnRequest[] {

@@ -13,7 +13,6 @@ import type {
   Ipv6Port,
   ListeningSocket,
   PortForwarding,
-  PortRules,
 } from "../../../runtime/network/published_ports.ts";
 import type { PortTable, Publisher, ServedPort } from "../../cluster/state/route_set.ts";
 import type { AgentConfig } from "../../config.ts";
@@ -76,7 +75,6 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   #free = new Set<string>();
   #failures: PortFailure[] = [];
   #ownTcpPorts: readonly ServedPort[] = [];
-  #exposed: PortRules["exposed"] = [];
   #isStale = false;
   #addressChanges = 0;
   #isDisposed = false;
@@ -159,17 +157,6 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return this.#applied?.served.length !== 0;
   }
 
-  /** Makes the next {@linkcode apply} also admit connections of other nodes to these TCP ports of this node's containers. */
-  expose(upstreams: readonly { hostname: string; port: number }[]): void {
-    this.#isStale = true;
-    this.#exposed = upstreams.map(({ hostname: address, port: containerPort }) => ({
-      address,
-      protocol: "tcp",
-      containerPort,
-      count: 1,
-    }));
-  }
-
   [Symbol.dispose](): void {
     this.#isDisposed = true;
   }
@@ -196,10 +183,9 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     await this.#options.kernel.set({
       forwarded: ports.flatMap((port) => this.#forwarded(port)),
       forwardedIpv6: ports.flatMap((port) => this.#forwardedIpv6(port)),
-      exposed: [
-        ...publishers.flatMap(({ address, published }) => published.map((port) => ({ ...port, address }))),
-        ...this.#exposed,
-      ],
+      exposed: publishers.flatMap(({ address, published }) =>
+        published.map((port) => ({ ...port, address }))
+      ),
     });
     this.#relayed = ports.flatMap((port) =>
       this.#relays(port).filter(({ hostPort }) => !port.except.includes(hostPort))

@@ -22,14 +22,14 @@ export interface HistoryOptions {
   cluster: ClusterWing;
   apps: AppStore;
   watcher: Pick<AppWatcher, "listen">;
-  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
-  hasBypasses: boolean;
+  /** Whether this node's proxy has run while no agent did. */
+  wasProxyAdopted: boolean;
 }
 
 /** Opens the history in the folder `history` of the data directory. Its start reads the files, and begins to write. */
 export function openHistory(
   node: NodeContext,
-  { cluster, apps, watcher, hasBypasses }: HistoryOptions,
+  { cluster, apps, watcher, wasProxyAdopted }: HistoryOptions,
 ): Feature {
   const { config: { dataDir, nodeName, cluster: { respawn } }, nodeId, startedMs, log } = node;
   const { core, driver, events, network, durable, recordSync, members: { enrolled } } = cluster;
@@ -49,7 +49,7 @@ export function openHistory(
     apps,
     store,
     respawns: respawn,
-    hasBypasses,
+    wasProxyAdopted,
     // Without its disk, a node gets no records, and so misses the rollouts of the others.
     seesCluster: () =>
       core.hasMajority && !core.hasBadLink &&

@@ -3,8 +3,8 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { usesHttp } from "../../spec/routing.ts";
 import { SHUTTING_DOWN } from "../../workloads/shutdown.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";
 import type { LastRun } from "./history_store.ts";
@@ -17,15 +17,15 @@ const CONFIRM_MS = 30_000;
 const OLD_ROLLOUT_MS = 60_000;
 
 export interface ObserverOptions {
-  core: Pick<ClusterCore, "reads" | "replicas" | "unattendedWriteMs">;
+  core: Pick<ClusterCore, "loneProxy" | "reads" | "replicas" | "unattendedWriteMs">;
   apps: Pick<AppStore, "idsOf" | "record" | "revision" | "rollout">;
   /** Start of this agent, milliseconds since the epoch. */
   startedMs: number;
   lastRun: LastRun | undefined;
   /** Whether workloads outside applications fail over. */
   respawns: boolean;
-  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
-  hasBypasses: boolean;
+  /** Whether this node's proxy has run while no agent did. */
+  wasProxyAdopted: boolean;
   /** Reports whether this node has got the records and the states of the others since its start. */
   isInformed: () => boolean;
 }
@@ -81,7 +81,7 @@ export class Observer {
       return {
         id,
         isAvailable: false,
-        instance: { ...instance, state: { ...instance.state, startedAtMs }, absence: unseen(lastRun) },
+        instance: { ...instance, state: { ...instance.state, startedAtMs }, absence: this.#unseen(lastRun) },
       };
     };
     const services = observation.services.map(({ name, replicas, others }) => ({
@@ -160,7 +160,7 @@ export class Observer {
   }
 
   #absenceOf({ nodeId, isLive, workload }: ListedInstance, nowMs: number): Absence | undefined {
-    const { core, lastRun, startedMs, hasBypasses } = this.#options, shutdown = this.#shutdowns.get(nodeId);
+    const { core, lastRun, startedMs } = this.#options, shutdown = this.#shutdowns.get(nodeId);
     const isStopping = workload.reason === SHUTTING_DOWN;
     if (isLive && shutdown === undefined && !isStopping) return undefined;
     const { life, incarnation, lastAliveMs } = core.reads.presence(nodeId);
@@ -168,22 +168,33 @@ export class Observer {
     else if (shutdown !== undefined || isStopping) return { kind: "node-shutdown", sinceMs: nowMs };
     if (isLive) return undefined;
     const kind = life === "left" ? "agent-stopped" : "node-down";
-    // As in agent/network/entry/core/bypass.ts.
-    const isBypassed = hasBypasses && life === "left" && Boolean(core.reads.tag(nodeId, TAG.entry)) &&
-      !workload.sourceRequest?.sleepAfterMs;
     if (lastAliveMs === undefined && lastRun !== undefined && nowMs - startedMs < JOINING_MS) {
-      return { ...unseen(lastRun), ...life && { kind }, isBypassed };
+      return { ...this.#unseen(lastRun), ...life && { kind } };
     }
-    const writtenMs = workload.mirrored ? core.unattendedWriteMs(workload.id) : undefined;
-    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), isBypassed, writtenMs };
+    return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), ...this.#withoutAgent(nodeId, workload) };
+  }
+
+  /** Returns the signs that an instance works without its agent. */
+  #withoutAgent(
+    nodeId: string,
+    { id, mirrored, status, sourceRequest }: WorkloadState,
+  ): Pick<Absence, "isProxied" | "workedMs"> {
+    const { core } = this.#options, writtenMs = mirrored ? core.unattendedWriteMs(id) : undefined;
+    if (sourceRequest === undefined || !usesHttp(sourceRequest)) return { workedMs: writtenMs };
+    if (status === "sleeping") return {};
+    const { isUp: isProxied, answeredMs } = core.loneProxy(nodeId);
+    // One that would be restored elsewhere ends with its lease, which its proxy does not show.
+    if (!mirrored && sourceRequest.backup?.restoreAfterSeconds) return { isProxied };
+    return { isProxied, workedMs: answeredMs && Math.min(answeredMs, writtenMs ?? Infinity) };
+  }
+
+  #unseen({ untilMs, wasStopped }: LastRun): Absence {
+    const kind = wasStopped ? "agent-stopped" : "node-down";
+    return { kind, sinceMs: untilMs, isUnseen: true, isProxied: this.#options.wasProxyAdopted };
   }
 }
 
 function stallOf({ impairment, workload }: ListedInstance): string | undefined {
   if (impairment?.status === "stalled") return impairment.reason;
   return workload.status === "backing-off" && workload.givenUp || workload.stall?.reason;
-}
-
-function unseen({ untilMs, wasStopped }: LastRun): Absence {
-  return { kind: wasStopped ? "agent-stopped" : "node-down", sinceMs: untilMs, isUnseen: true };
 }

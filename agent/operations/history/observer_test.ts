@@ -1,32 +1,23 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import type { Life } from "../../cluster/state/core/state_table.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
 import { awaitsState } from "./core/observation.ts";
 import { replica, told, Witness } from "./core/testing.ts";
 import { Observer, type ObserverOptions } from "./observer.ts";
 
-Deno.test("a stopped agent is bypassed only with a part in the way in, a tunnel, and a workload that cannot sleep", () => {
-  const isBypassed = (
-    { life = "left" as "left" | "failed", entry = "{}", hasBypasses = true, sleepAfterMs = 0 },
-  ) => {
-    const workload = replica({ request: { replica: undefined, sleepAfterMs } }).instance!.state;
+Deno.test("without its agent, HTTP works only as long as both proxy and volume do", () => {
+  const workedMs = (answeredMs: number | undefined, state: object = {}) => {
+    const workload = { ...replica({ request: { replica: undefined } }).instance!.state, ...state };
     const reads = {
       instances: () => [{ nodeId: "1", nodeName: "n1", isLive: false, workload }],
-      presence: () => ({ life, lastAliveMs: 1 }),
-      tag: (_nodeId: string, name: string) => name === TAG.entry ? entry : undefined,
+      presence: () => ({ life: "failed" as const, lastAliveMs: 1 }),
     };
-    const observer = new Observer(
-      fake<ObserverOptions>({ core: { reads }, apps: { record: () => undefined }, hasBypasses }),
-    );
-    return observer.observe("w1", 2).services[0].replicas[0].instance?.absence?.isBypassed;
+    const core = { reads, loneProxy: () => ({ isUp: false, answeredMs }), unattendedWriteMs: () => 5 };
+    const observer = new Observer(fake<ObserverOptions>({ core, apps: { record: () => undefined } }));
+    return observer.observe("w1", 9).services[0].replicas[0].instance?.absence?.workedMs;
   };
-  assert.deepEqual(
-    ([{}, { life: "failed" }, { entry: "" }, { hasBypasses: false }, { sleepAfterMs: 1_000 }] as const).map(
-      isBypassed,
-    ),
-    [true, false, false, false, false],
-  );
+  assert.deepEqual([3, 7, undefined].map((ms) => workedMs(ms, { mirrored: true })), [3, 5, undefined]);
+  assert.deepEqual([workedMs(7), workedMs(7, { status: "sleeping" })], [7, undefined]);
 });
 
 /** Returns a view of the workload "w1" on n1 that a test can change, and a function that observes it at a time in seconds. */
@@ -43,7 +34,11 @@ function watched(options: Partial<ObserverOptions> = {}) {
     instances: () => [{ nodeId: "1", nodeName: "n1", isLive: view.life === "live", workload: view.workload }],
     presence: () => view,
   };
-  const defaults = { core: { reads }, apps: { record: () => undefined }, hasBypasses: false };
+  const defaults = {
+    core: { reads, loneProxy: () => ({ isUp: false }) },
+    apps: { record: () => undefined },
+    wasProxyAdopted: false,
+  };
   const observer = new Observer(
     fake<ObserverOptions>({ ...defaults, lastRun: undefined, startedMs: 0, ...options }),
   );

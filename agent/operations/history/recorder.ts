@@ -26,13 +26,13 @@ export interface RecorderOptions {
   startedMs: number;
   /** Milliseconds since the epoch; see `HistoryClock`. */
   nowMs: () => number;
-  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "unattendedWriteMs">;
+  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "loneProxy" | "unattendedWriteMs">;
   apps: Pick<AppStore, "names" | "idsOf" | "record" | "revision" | "rollout">;
   store: HistoryStore;
   /** Whether workloads outside applications fail over. */
   respawns: boolean;
-  /** Whether this node's proxy reaches the containers of a stopped agent that has a part in the way in. */
-  hasBypasses: boolean;
+  /** Whether this node's proxy has run while no agent did. */
+  wasProxyAdopted: boolean;
   /** Reports whether this node reaches a majority of the cluster, over a link that passes their states. */
   seesCluster: () => boolean;
   /** Reports whether this node has got the records and the states of the others since its start. */
@@ -68,14 +68,14 @@ export class Recorder implements Disposable {
 
   /** Begins to write, once the store is loaded and this node has had time to join. */
   start(lastRun: LastRun | undefined): void {
-    const { core, apps, store, nodeName, startedMs, respawns, hasBypasses, isInformed } = this.#options,
+    const { core, apps, store, nodeName, startedMs, respawns, wasProxyAdopted, isInformed } = this.#options,
       early = this.#early ?? [];
     const observer = this.#observer = new Observer({
         core,
         apps,
         startedMs,
         respawns,
-        hasBypasses,
+        wasProxyAdopted,
         isInformed,
         lastRun,
       }),

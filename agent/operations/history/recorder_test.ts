@@ -24,7 +24,7 @@ function started(
     startedMs: 0,
     nowMs: () => Date.now(),
     respawns: true,
-    hasBypasses: false,
+    wasProxyAdopted: false,
     core: { list: () => [], replicas: () => hasReplica ? [{}] : [], reads: { instances: () => [] } },
     apps: {
       names: new Set<string>(),

@@ -60,6 +60,10 @@ export class ProxyClient implements Proxy {
     });
   }
 
+  get wasAdopted(): boolean {
+    return this.#keeper.hasFoundProcess;
+  }
+
   /** Adopts or starts the process; further calls wait for the first. Throws an Error if that fails, or if the certificate is not usable. */
   open(): Promise<void> {
     return this.#opening ??= this.#open();

@@ -43,6 +43,8 @@ export class ProxyKeeper {
   readonly #hangMs: number;
   readonly #closing = new AbortController();
   #restarts = 0;
+  /** Whether a process of an earlier agent was running at {@linkcode open}. */
+  hasFoundProcess = false;
 
   constructor(private readonly options: KeeperOptions) {
     this.#hangMs = options.hangMs ?? HANG_MS;
@@ -72,6 +74,7 @@ export class ProxyKeeper {
   async #adopt(): Promise<ProxyProcess | undefined> {
     const { stateDir, log } = this.options;
     for (const child of await ProxyChild.all(stateDir)) {
+      this.hasFoundProcess ||= child.pid !== undefined;
       if (child.pid === undefined) {
         log.info("the last proxy has ended", { output: child.lastWords });
         await child.stop();

@@ -403,17 +403,12 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
         await Promise.all([load.until(20), leaving.until(20)]);
         await agent.end("SIGTERM");
         await Promise.all([load.until(20), leaving.until(20)]);
-        // The other nodes' proxies withdraw the route before the port closes, so clients get 200 and then
-        // 503, but no connection error.
-        const { phases } = await leaving.end();
-        for (const { host } of up) assert.deepEqual(phases.get(host.name), ["200", "503"]);
-        // Ignores connections in the accept queue, which are reset when the port closes.
-        const own = phases.get(agent.host.name)!.filter((answer) => answer !== "ConnectionReset");
-        assert.deepEqual(own, ["200", "ConnectionRefused"]);
         await agent.run();
         await cluster.isWhole();
-        await load.until(20);
-        assert.deepEqual((await load.end()).failures, [], `while ${agent.name} was restarted`);
+        for (const each of [load, leaving]) {
+          await each.until(20);
+          assert.deepEqual((await each.end()).failures, [], `while ${agent.name} was restarted`);
+        }
         for (const id of ids) {
           await everywhere(`${id} is served again`, async (each) => /Hello/.test(await each.page(id)));
         }

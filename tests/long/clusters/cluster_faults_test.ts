@@ -78,15 +78,9 @@ Deno.test("five agents survive crashes, partitions and restarts", async (test) =
     async () => {
       const ask = () =>
         n1.curl("-m", "90", "-w", "%{http_code}", "-H", `Host: ${hostOf(ids[4])}`, "http://127.0.0.1:8080/");
-      // Leaves an open connection from n1's proxy to n5, which n1 tries to reuse while n5 is paused.
-      await ask();
       n5.signal("SIGSTOP");
       const answers = await Promise.all([ask(), ask(), ask()]);
-      const served = answers.filter((answer) => /Hello[^]*200$/.test(answer));
-      assert(served.length > 0, answers.join("\n"));
-      for (const answer of answers.filter((each) => !served.includes(each))) {
-        assert.match(answer, /^\{"error":"the workload's node did not accept .{1,200}\}\n504$/);
-      }
+      for (const answer of answers) assert.match(answer, /Hello[^]*200$/);
       await startedElsewhere(ids[4], "n5");
       const [replica] = copies(ids[4]).filter((name) => name !== "n5");
       n5.signal("SIGCONT");

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
+import { stopProxies } from "../../../agent/proxy/process/child.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { ECHO_COMMAND, echoImage } from "../../e2e/support/echo_workload.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
-import { findOn, LiveCluster, step } from "../../e2e/support/live_cluster.ts";
+import { findOn, LiveCluster, memberOf, step } from "../../e2e/support/live_cluster.ts";
 import { DEADLINE_MS } from "../../support/until.ts";
 
 /**
@@ -153,8 +154,11 @@ Deno.test("the proxies of a cluster select the response by host name", async (te
     },
   );
 
-  await step(test, "the other nodes return 503 for a failed node's workload", async () => {
+  await step(test, "the other nodes serve a failed agent's workload until its proxy ends", async () => {
     await n2.end("SIGKILL");
+    await cluster.until("n2 counts as failed", async () => (await memberOf(n1, "n2"))?.status === "failed");
+    assert.match(await ask(n1, "shop.test"), /^200\n/);
+    await stopProxies(n2.stateDir, 0);
     await cluster.until("n1 answers 503", async () => {
       const { status, text } = await n1.request({ port: 8080, headers: { host: "shop.test" } });
       return status === 503 && text.includes("is on a node that cannot be reached");

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { stopProxies } from "../../../agent/proxy/process/child.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { postgresImage } from "../../support/postgres.ts";
 import { writeRevisionsApp } from "../../support/revisions.ts";
@@ -49,9 +50,9 @@ Deno.test("updates under load fail no request, mix no revisions and lose no row,
     const deployed = deploy(others[update % 2], update, isBroken(update) ? BROKEN : GOOD);
     if (losesNode(update)) {
       await cluster.until("the update has begun", async () => (await listOn(others[0])).length > 3);
-      // Its connections close while the agent's process ends, which takes longer than a request.
+      // Its connections close while its processes end, which takes longer than a request.
       const fromMs = Date.now();
-      await victim.end("SIGKILL");
+      await Promise.all([victim.end("SIGKILL"), stopProxies(victim.stateDir, 0)]);
       deaths.push({ fromMs, toMs: Date.now() });
       await victim.killMachine();
     }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { MACHINE_PROBE_MS, PROXY_PROBE_MS } from "../../../agent/cluster/state/core/limits.ts";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { STALLED_MS } from "../../../agent/storage/mirrors/stall_watch.ts";
 import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
@@ -234,6 +235,29 @@ const OF_AGENTS = {
       await holder.stopAgent();
       await world.pass(AGENT_GRACE_MS);
       await world.until("a mirror takes over", () => world.database.primary !== holder);
+    },
+  },
+  "the holder's proxy outlives its agent, and then the machine dies": {
+    ...FAILOVER,
+    async story(world, { holder, mirror, third }) {
+      const others = [mirror, third];
+      holder.killAgent();
+      for (let leftMs = between(30_000, AGENT_GRACE_MS / 2); leftMs > 0; leftMs -= 100) {
+        await world.pass(100);
+        assert(others.every((each) => forwards(each, holder)), "a proxy that serves gets no requests");
+      }
+      holder.powerOff();
+      await world.pass(PROXY_PROBE_MS + MACHINE_PROBE_MS + 500);
+      assert(!others.some((each) => forwards(each, holder)), "a dead machine still gets requests");
+    },
+  },
+  "the holder's agent and proxy crash": {
+    ...FAILOVER,
+    async story(world, { holder }) {
+      holder.killAgent();
+      holder.killProxy();
+      await world.pass(AILING_MS);
+      assert(world.database.primary !== holder, "a site without a proxy waits for its agent");
     },
   },
   "the holder's agent keeps crashing": {
@@ -533,4 +557,9 @@ async function inAnyOrder(world: World, act: (machine: Machine) => unknown): Pro
     await act(machine);
     await world.pass(0, 30_000);
   }
+}
+
+/** Reports whether a machine's proxy has a route to that of another. */
+function forwards(from: Machine, to: Machine): boolean {
+  return from.proxy.routes.some(({ upstream }) => upstream.hostname === to.address);
 }

@@ -74,7 +74,8 @@ function hostsOf({ machines }: World, image: string): Machine[] {
 }
 
 function checkRoute(machine: Machine): void {
-  const hosts = machine.proxy.routes.flatMap(({ upstream, fallbacks = [] }) => [upstream, ...fallbacks])
+  const hosts = machine.proxy.routes.filter(({ aliases }) => aliases.includes("visited"))
+    .flatMap(({ upstream, fallbacks = [] }) => [upstream, ...fallbacks])
     .map(({ kind, hostname }) => kind === "peer" ? machine.resolve(hostname) as Machine : machine);
   assert(
     hosts.some(({ containers }) => containers.runs("web")),

@@ -1,3 +1,4 @@
+import net from "node:net";
 import { OwnSubnet } from "../../../agent/cluster/subnets/own_subnet.ts";
 import type { AgentConfig, ClusterConfig } from "../../../agent/config.ts";
 import { openKeys } from "../../../agent/node/keys.ts";
@@ -63,6 +64,8 @@ export class Machine extends Host {
   readonly #options: MachineOptions;
   readonly #identity = memoryIdentity();
   #watchdog!: Watchdog;
+  /** Keeps the hop port open, also without the agent. */
+  #proxyProcess: Process | undefined;
   #agent: { process: Process; node?: RunningNode } | undefined;
 
   constructor(name: string, options: MachineOptions) {
@@ -106,7 +109,7 @@ export class Machine extends Host {
   override powerOff(): void {
     record(this.name, "* the machine loses power");
     const { kernel, dataPath } = this;
-    this.#agent = undefined;
+    this.#agent = this.#proxyProcess = undefined;
     super.powerOff();
     this.containers.losePower();
     kernel?.run(async () => await Promise.all((await dataPath.active()).map((id) => dataPath.abort(id))));
@@ -168,6 +171,12 @@ export class Machine extends Host {
     this.#agent = undefined;
   }
 
+  killProxy(): void {
+    record(this.name, "* the proxy is gone");
+    this.#proxyProcess?.kill();
+    this.#proxyProcess = undefined;
+  }
+
   /** Like `systemctl stop`. With `isShutdown`, the agent first hands its workloads over. */
   async stopAgent({ isShutdown = false } = {}): Promise<void> {
     record(this.name, isShutdown ? "* the machine shuts down" : "* the agent is stopped");
@@ -227,7 +236,7 @@ export class Machine extends Host {
       engine: this.containerd.engine,
       processes: this.containerd,
       blocks: this.dataPath.openFor(process),
-      proxy: this.proxy = new FakeProxy(),
+      proxy: this.#openProxy(),
       runtimeCheck: this.runtimeCheck,
       fence: this.#watchdog,
       ballast: this.#ballast(),
@@ -237,6 +246,15 @@ export class Machine extends Host {
       keys,
       log,
     }, signal);
+  }
+
+  #openProxy(): NodeOptions["proxy"] {
+    const wasAdopted = this.#proxyProcess !== undefined;
+    if (!wasAdopted) {
+      this.#proxyProcess = this.spawn();
+      this.#proxyProcess.run(() => net.createServer(hangUp).listen({ port: GOSSIP_PORT + 1 }, () => {}));
+    }
+    return this.proxy = Object.assign(new FakeProxy(), { wasAdopted });
   }
 
   #config(): AgentConfig {
@@ -263,4 +281,8 @@ export class Machine extends Host {
       requireRoom: (action) => disk.isFull ? Promise.reject(diskFull(action)) : Promise.resolve(),
     };
   }
+}
+
+function hangUp(socket: net.Socket): void {
+  socket.on("error", () => {}).destroy();
 }

@@ -21,6 +21,8 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "the holder is cut off without its agent",
     "the holder's agent stays away",
     "the holder's agent starves",
+    "the holder's proxy outlives its agent, and then the machine dies",
+    "the holder's agent and proxy crash",
     "all agents stop for ten minutes",
     "only the mirror's agent runs",
     "a mirror loses packets",

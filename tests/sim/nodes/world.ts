@@ -93,7 +93,9 @@ export class World {
     const { copies, minCopies } = this.options;
     const compose = {
       name: "shop",
-      services: { db: { image: `db:${++this.#version}`, restart: "always", volumes: ["pg:/data"] } },
+      services: {
+        db: { image: `db:${++this.#version}`, restart: "always", volumes: ["pg:/data"], ports: ["80"] },
+      },
       volumes: { pg: { "x-hypercore": { copies, min_copies: minCopies, size: `${this.#sizeMib}m` } } },
     };
     machine.disk.put("/compose.yaml", JSON.stringify(compose));

@@ -16,12 +16,14 @@ import {
   type HolderReport,
   type LocalState,
   type MachineProbe,
+  type ProxyProbe,
   type StateVersion,
 } from "./contract.ts";
 import { DuplicateWatch } from "./instances.ts";
 import { Failover } from "./failover.ts";
 import { FailureDetector } from "./liveness/failure_detector.ts";
 import { Heartbeats } from "./liveness/heartbeats.ts";
+import { LoneProxies } from "./liveness/lone_proxies.ts";
 import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
 import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
@@ -55,6 +57,7 @@ export class ClusterCore {
   readonly #stopped: TombstoneWatch;
   readonly #duplicates: DuplicateWatch;
   readonly #names: NameWatch;
+  readonly #proxies: LoneProxies;
   readonly #failover: Failover;
   readonly #serving = new Serving();
   readonly #switching: Switching;
@@ -89,24 +92,30 @@ export class ClusterCore {
       tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
       heard: (view, channel) => this.#detector.heard(view, channel),
     });
+    const proxies = this.#proxies = new LoneProxies(context);
     this.#detector = new FailureDetector(context, {
       ask: (nodeIds) => this.#heartbeats.ask(nodeIds),
       isUnresponsive: (nodeId) => this.#sync.isUnresponsive(nodeId),
       gossipDoubt: (nodeId, silentMs) =>
         context.emit(this.#announcer.doubt({ nodeId, silentMs, watcherId: selfId })),
-      lifeChanged: (view) => this.#lifeChanged(view),
+      lifeChanged: (view, machine) => {
+        proxies.changed(view, machine);
+        this.#lifeChanged(view);
+      },
     });
     this.#heartbeats = new Heartbeats(context, { tracker: this.#sync, detector: this.#detector, records });
     this.#duplicates = new DuplicateWatch({ selfId, instances });
     this.#names = new NameWatch({ selfId, instances });
     this.#failover = new Failover(context, {
       quorum: options.respawnQuorum,
+      hasProxy: (nodeId) => proxies.isUp(nodeId),
       bury: (id, generation) => this.#stopped.stop(id, generation),
     });
     const switching = this.#switching = new Switching({
       instances,
       serving: this.#serving,
       isStopped: (id) => this.isStopped(id),
+      unattended: (id) => proxies.served(id),
       failsOverSoon: (id) => this.#failover.isImminent(id),
     });
     this.#routes = new RoutePlan({
@@ -114,6 +123,7 @@ export class ClusterCore {
       instances,
       serving: this.#serving,
       switching,
+      unattended: (id) => proxies.served(id),
       presumed: (id) => context.absent.presumed(id),
       onInvalid: (id, error) => context.emit({ kind: "message-refused", name: `workload ${id}`, error }),
     });
@@ -153,7 +163,7 @@ export class ClusterCore {
 
   /**
    * Handles a change of the membership. `members` is the complete list, including this node. The workloads of a node that has failed
-   * lose their routes, and are passed to {@linkcode Failover.check}.
+   * lose their routes unless its proxy serves on, and are passed to {@linkcode Failover.check}.
    */
   members(nowMs: number, members: readonly ClusterMember[]): ClusterEffect[] {
     return this.#input(nowMs, () => {
@@ -172,7 +182,9 @@ export class ClusterCore {
         this.#failover.witnesses.forget(view.id);
         this.#originals.forget(view);
       }
-      this.#context.absent.changed([...change.appeared, ...change.disappeared, ...change.forgotten]);
+      const changed = [...change.appeared, ...change.disappeared, ...change.forgotten];
+      for (const view of changed) this.#proxies.changed(view);
+      this.#context.absent.changed(changed);
       if (change.appeared.length > 0) this.#failover.onCapacityChanged();
       if (change.isRankingChanged) this.#rankingChanged();
       this.#count();
@@ -238,6 +250,11 @@ export class ClusterCore {
   /** Handles the result of the effect `probe-machine`. */
   machineIsSilent(nowMs: number, probe: MachineProbe): ClusterEffect[] {
     return this.#input(nowMs, () => this.#detector.machineIsSilent(probe));
+  }
+
+  /** Handles the result of the effect `probe-proxy`. */
+  proxyProbed(nowMs: number, probe: ProxyProbe, isOpen: boolean): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#proxies.probed(probe, isOpen));
   }
 
   /** Handles one of the states received from the node `from` by the effect `fetch-all`. */
@@ -339,6 +356,7 @@ export class ClusterCore {
       this.#announcer.nextMs(),
       this.#heartbeats.nextMs(),
       this.#detector.nextMs(),
+      this.#proxies.nextMs(),
       this.#sync.nextMs(),
       this.#stopped.nextMs(),
       this.#duplicates.nextMs(),
@@ -375,7 +393,7 @@ export class ClusterCore {
   }
 
   /** Further queries, for the history of incidents. */
-  get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "tag" | "workloadIds"> {
+  get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds"> {
     return this.#reads;
   }
 
@@ -383,6 +401,15 @@ export class ClusterCore {
   unattendedWriteMs(id: string): number | undefined {
     const steadyMs = this.#failover.unattended.writtenMs(id);
     return steadyMs && this.#context.clock.toWallMs(steadyMs);
+  }
+
+  /** Returns whether the proxy of an unreachable node serves, and when it has last answered, in milliseconds since the epoch. */
+  loneProxy(nodeId: string): { isUp: boolean; answeredMs?: number } {
+    const steadyMs = this.#proxies.answeredMs(nodeId);
+    return {
+      isUp: this.#proxies.isUp(nodeId),
+      answeredMs: steadyMs && this.#context.clock.toWallMs(steadyMs),
+    };
   }
 
   /** Returns the highest-ranked instance of every workload, oldest workload first. */
@@ -545,6 +572,7 @@ export class ClusterCore {
   #settle(): void {
     const { nowMs, touched, rank } = this.#context;
     this.#detector.tick();
+    this.#proxies.tick();
     this.#checkTouched();
     const isSettled = rank.settle(nowMs);
     if (isSettled || nowMs >= (this.#context.own.quietDueMs ?? Infinity)) this.#updateOwn();
@@ -577,6 +605,7 @@ export class ClusterCore {
       this.#duplicates.check(id, nowMs);
       this.#names.check(id, nowMs);
       this.#stopped.check(id);
+      this.#proxies.check(id);
       this.#failover.check(id);
       this.#switching.touch(id);
       this.#routes.touch(id);

@@ -58,6 +58,8 @@ export type ClusterEffect =
    * stalled or has crashed. Result, if it does not within `withinMs`: `machineIsSilent`.
    */
   | { kind: "probe-machine" } & MachineProbe
+  /** Finds out whether the proxy of an unreachable node accepts a TCP connection. Result, always: `proxyProbed`. */
+  | { kind: "probe-proxy" } & ProxyProbe
   /** Logs that the handling of a message has thrown: the message is malformed, or the core has a bug. */
   | { kind: "message-refused"; name: string; error: unknown }
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
@@ -110,6 +112,14 @@ export type ClusterEffect =
   | { kind: "refused"; nodeId: string; via: "event" | "owner" | "relay" }
   /** Emits a message to the event stream and the log. With `isShared`, other nodes get it too, because only this one knows. */
   | { kind: "note"; nodeId: string; text: string; isShared?: true };
+
+/** A probe of a node's hop port. */
+export interface ProxyProbe {
+  nodeId: string;
+  address: ClusterMember["address"];
+  /** Monotonic time of its start, milliseconds. */
+  atMs: number;
+}
 
 /** A probe of a node's machine. */
 export interface MachineProbe {
@@ -207,8 +217,8 @@ export interface StoredRequests {
   ofNode(nodeId: string): StoredNode | undefined;
   /** Returns the template of a replica in the desired or the serving revision of its application; undefined if it is in neither. */
   templateOf(application: string, id: string): VmSpawnRequest | undefined;
-  /** Returns the number of a service's direct and indirect dependencies. */
-  dependencyCount(service: { application: string; service: string }): number;
+  /** Returns the names of a service's direct and indirect dependencies. */
+  dependenciesOf(service: { application: string; service: string }): string[];
   /** Returns the templates of the services that share volumes with a replica, directly or through others. */
   sharersOf(state: WorkloadState): VmSpawnRequest[];
   /** Reports whether a workload's volumes have backups. Its state tells that only some seconds after each start. */

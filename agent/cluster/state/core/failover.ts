@@ -34,6 +34,8 @@ export interface FailoverOptions {
   quorum: "none" | "majority";
   /** Publishes the tombstone of a workload. */
   bury(id: string, generation: bigint): void;
+  /** Reports whether the proxy of an unreachable node serves. */
+  hasProxy(nodeId: string): boolean;
 }
 
 /**
@@ -59,13 +61,13 @@ export class Failover implements RescheduleView {
   /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
   #hasReportedUnseen = false;
 
-  constructor(context: CoreContext, { quorum, bury }: FailoverOptions) {
+  constructor(context: CoreContext, { quorum, bury, hasProxy }: FailoverOptions) {
     this.#context = context;
     this.#quorum = quorum;
     this.#bury = bury;
     this.#evacuations = new Evacuations(context);
     const { selfId, random } = context;
-    this.unattended = new UnattendedWorkloads(context);
+    this.unattended = new UnattendedWorkloads(context, hasProxy);
     this.witnesses = new Witnesses(random);
     this.#rescheduler = new Rescheduler({ selfId, random, view: this });
   }
@@ -268,7 +270,7 @@ export class Failover implements RescheduleView {
 
   dependencyCount(id: string): number {
     const replica = this.#best(id)?.state.sourceRequest?.replica;
-    return replica === undefined ? 0 : this.#context.requests.dependencyCount(replica);
+    return replica === undefined ? 0 : this.#context.requests.dependenciesOf(replica).length;
   }
 
   ranking(id: string): Rendezvous {

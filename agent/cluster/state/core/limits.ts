@@ -38,6 +38,12 @@ export const REFUTE_MS = 1_000;
 export const BROKEN_LINK_MS = 60_000;
 /** Interval between these attempts, milliseconds. Shorter than TCP's first retransmission, so that a few lost packets do not matter. */
 export const MACHINE_RETRY_MS = 300;
+/** Interval between the probes of a proxy whose agent is away, milliseconds: at least the first, and the second for each node that probes it. */
+export const [PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_MS] = [1_000, 10];
+/** Timeout of such a probe between sites, milliseconds. Elsewhere it is {@linkcode MACHINE_PROBE_MS}. */
+export const WAN_PROXY_PROBE_MS = 10_000;
+/** Number of failed probes in a row after which such a proxy is given up. Each doubles the interval. */
+export const PROXY_MISSES = 8;
 /** Maximum number of nodes that are asked for a heartbeat in one round of a roll call. Their replies fit into a socket's buffer. */
 export const ROLL_CALL_BATCH = 256;
 /** Number of nodes up to which a roll call also fetches the states of those that do not reply to packets. */

@@ -138,11 +138,6 @@ export class Reads {
     return this.#context.conditions(nodeId);
   }
 
-  /** Returns a tag of another node's signed state; undefined if it has none. */
-  tag(nodeId: string, name: string): string | undefined {
-    return this.#context.table.get(nodeId)?.state?.header.tags[name];
-  }
-
   /** Returns the ids of the workloads in a node's state. */
   workloadIds(nodeId: string): string[] {
     const { table, own } = this.#context;

@@ -106,6 +106,7 @@ export class RoutePlan {
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
   readonly #switching?: SwitchingView;
+  readonly #unattended?: (id: string) => Instance | undefined;
   readonly #presumed?: (id: string) => Instance | undefined;
   readonly #onInvalid?: (id: string, error: unknown) => void;
   /** Ids of the workloads that were reported to it. */
@@ -131,11 +132,14 @@ export class RoutePlan {
       instances: InstanceIndex;
       serving: Serving;
       switching?: SwitchingView;
+      /** Returns the instance that gets requests although its agent is away. */
+      unattended?: (id: string) => Instance | undefined;
       presumed?: (id: string) => Instance | undefined;
       onInvalid?: (id: string, error: unknown) => void;
     },
   ) {
     this.#switching = options.switching;
+    this.#unattended = options.unattended;
     this.#presumed = options.presumed;
     this.#onInvalid = options.onInvalid;
     this.#selfId = options.selfId;
@@ -272,6 +276,8 @@ export class RoutePlan {
     const serving = live.filter(({ state }) => isServing(state));
     const running = serving.length > 0 ? serving : live.filter(({ state }) => servesUnchecked(state));
     if (running.length > 0) return this.#route(id, running);
+    const unattended = this.#unattended?.(id);
+    if (unattended !== undefined) return this.#route(id, [unattended]);
     const best = live[0] ??
       this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0] ??
       this.#presumed?.(id) ?? asReplaced(this.#switching?.lastServed(id));
@@ -318,10 +324,15 @@ export class RoutePlan {
     }));
     const replica = replicaOf(id, ordered[0].state, {
       isRunning: true,
-      isHealthy: isHealthy(ordered[0].state),
+      isHealthy: isHealthy(ordered[0].state) && !this.#awaitsAgent(ordered[0]),
       isAwaited: this.#isAwaited(id),
     });
     return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
+  }
+
+  /** Reports whether requests would wait for an absent agent to wake an instance, so that other replicas should get them. */
+  #awaitsAgent({ nodeId, state }: Instance): boolean {
+    return state.status === "sleeping" && !this.#instances.isLive(nodeId);
   }
 
   /** Returns the published ports of a workload, which lead to its `healthy` instances; none if its node has sent invalid ones. */

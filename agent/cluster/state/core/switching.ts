@@ -13,6 +13,8 @@ export interface SwitchingOptions {
   serving: Serving;
   /** Reports whether a workload has a tombstone. */
   isStopped: (id: string) => boolean;
+  /** Returns the instance of a workload that gets requests although its agent is away. */
+  unattended: (id: string) => Instance | undefined;
   /** Reports whether another node is about to start a workload that only unreachable nodes have. */
   failsOverSoon: (id: string) => boolean;
 }
@@ -109,7 +111,8 @@ export class Switching {
   #decide(service: Service, nowMs: number): void {
     const { instances } = this.#options, deadlineMs = this.#deadlines.get(service) ?? nowMs + MAX_SWITCH_MS;
     const serving = service.ids.flatMap((id) =>
-      instances.live(id).find(({ state }) => isServing(state) || servesUnchecked(state)) ?? []
+      instances.live(id).find(({ state }) => isServing(state) || servesUnchecked(state)) ??
+        this.#options.unattended(id) ?? []
     );
     if (serving.length > 0) {
       const ids = new Set(serving.map(({ state }) => state.id));

@@ -67,6 +67,12 @@ export function isRefused({ tags }: { tags: Readonly<Record<string, string>> }):
   return !isForeign({ tags }) && tags[TAG.protocol] !== PROTOCOL_VERSION;
 }
 
+/** Returns the port on which a member's proxy accepts forwarded requests; undefined if it announces no valid one. */
+export function hopPortOf({ tags }: { tags: Readonly<Record<string, string>> }): number | undefined {
+  const port = Number(tags[TAG.hopPort]);
+  return Number.isInteger(port) && port > 0 && port <= 65_535 ? port : undefined;
+}
+
 /** Reports whether a node gives up its copies, votes and backups, and must get no new ones. */
 export function isBeingRemoved(
   { header }: { header?: { tags?: Readonly<Record<string, string>> } },

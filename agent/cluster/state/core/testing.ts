@@ -93,7 +93,7 @@ export class SharedRequests implements StoredRequests {
   hasBackups = ({ id }: WorkloadState) => this.backedUp.has(id);
   nodeIds = () => this.nodes.keys();
   ofNode = (nodeId: string) => this.nodes.get(nodeId);
-  dependencyCount = () => 0;
+  dependenciesOf = (): string[] => [];
   sharersOf = (): VmSpawnRequest[] => [];
   templateOf = (_application: string, id: string) => this.templates.get(id);
   memberIds = () => this.members;
@@ -149,6 +149,8 @@ export class Bench {
   refuses = true;
   /** What mirrors answer about any workload. */
   mirrors: Omit<MirrorReport, "id"> = { idleMs: Infinity, hasMajority: true };
+  /** Ids of the nodes whose hop ports accept connections. */
+  readonly proxies = new Set<string>();
   /** Total size of all events, bytes. */
   eventBytes = 0;
   readonly #queue: (() => void)[] = [];
@@ -245,6 +247,9 @@ export class Bench {
         const answer = this.cores.get(effect.nodeId)!.unreachable(effect.about);
         return this.feed(nodeId, self.witnessed(this.nowMs, effect, answer));
       }
+      case "probe-proxy":
+        this.log.push({ nodeId, effect });
+        return this.feed(nodeId, self.proxyProbed(this.nowMs, effect, this.proxies.has(effect.nodeId)));
       case "ask-mirrors": {
         const workloads = effect.workloads.map(({ id }) => ({ id, ...this.mirrors }));
         return this.feed(nodeId, self.mirrorsAnswered(this.nowMs, effect.nodeId, { workloads }));

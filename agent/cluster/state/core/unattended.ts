@@ -1,5 +1,11 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Absence, AGENT_GRACE_MS, failoverOf, judgeWrites } from "../../../spec/failover.ts";
+import {
+  type Absence,
+  AGENT_GRACE_MS,
+  type FailoverFacts,
+  failoverOf,
+  judgeWrites,
+} from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
 import type { HolderReport } from "./contract.ts";
 import type { Instance } from "./instances.ts";
@@ -31,17 +37,21 @@ export class UnattendedWorkloads {
   readonly #cases = new Map<string, Case>();
   /** Node and agent that each mirrored workload of another node last had. */
   readonly #agents = new Map<string, { nodeId: string; incarnation: bigint | undefined }>();
+  /** Where each replica has last had an address, and since when. */
+  readonly #places = new Map<string, { nodeId: string; address: string; sinceMs: number }>();
   /** Ids of the nodes about which a question is in flight. */
   readonly #asked = new Set<string>();
   #pollMs = 0;
 
-  constructor(context: CoreContext) {
+  /** `hasProxy` reports whether the proxy of an unreachable node serves. */
+  constructor(context: CoreContext, private readonly hasProxy: (nodeId: string) => boolean) {
     this.#context = context;
   }
 
   /** Re-evaluates a workload. `instance` is its best one, if there is any. */
   check(id: string, instance: Instance | undefined): void {
     const { nowMs, selfId, table, instances } = this.#context;
+    this.#notePlace(id, instance);
     const before = this.#agents.get(id);
     if (before !== undefined && before.nodeId !== instance?.nodeId) {
       this.#agents.delete(id);
@@ -65,7 +75,9 @@ export class UnattendedWorkloads {
     this.check(state.id, instance);
     const each = this.#cases.get(state.id)!;
     each.evidence ??= { writes: "arriving" };
-    const waitMs = this.#waitMs(state, { agent: this.#fateOf(nodeId), ...each.evidence });
+    const absence = { agent: this.#fateOf(nodeId), isProxyGone: !this.hasProxy(nodeId), ...each.evidence };
+    const sinceMs = this.#context.table.get(nodeId)?.lastAliveMs ?? each.changedMs;
+    const waitMs = this.#waitMs(state, { ...absence, sinceMs });
     return this.#context.nowMs >= each.countedMs + waitMs;
   }
 
@@ -124,7 +136,7 @@ export class UnattendedWorkloads {
   #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
     const { nowMs, instances } = this.#context;
     const isWell = instances.isCurrent(nodeId, changedMs) &&
-      this.#waitMs(state, { agent: "failed", writes: "arriving" }) > 0;
+      this.#waitMs(state, { agent: "failed", writes: "arriving", sinceMs: countedMs }) > 0;
     if (isWell || nowMs - changedMs >= STEADY_AGENT_MS) return void this.#cases.delete(state.id);
     if (starts < CRASH_LOOP_STARTS || changedMs - countedMs < AGENT_GRACE_MS) return;
     this.#cases.delete(state.id);
@@ -137,10 +149,27 @@ export class UnattendedWorkloads {
     return node?.isAwaited || (node ?? table.get(nodeId))?.deadMs === undefined ? "stopped" : "failed";
   }
 
-  #waitMs(state: WorkloadState, absence: Absence): number {
-    const { requests } = this.#context, replica = state.sourceRequest?.replica;
-    const hasDependencies = replica !== undefined && requests.dependencyCount(replica) > 0;
-    const failover = failoverOf(state, { group: requests.sharersOf(state), hasDependencies, absence });
+  /** `sinceMs` is the time until which its agent has followed the cluster. */
+  #waitMs(state: WorkloadState, { sinceMs, ...absence }: Absence & { sinceMs: number }): number {
+    const group = this.#context.requests.sharersOf(state);
+    const failover = failoverOf(state, { group, dependencies: this.#dependencies(state, sinceMs), absence });
     return failover.failsOver ? failover.afterMs : Infinity;
+  }
+
+  #dependencies({ sourceRequest }: WorkloadState, sinceMs: number): FailoverFacts["dependencies"] {
+    const { requests, replicas, instances } = this.#context, replica = sourceRequest?.replica;
+    const services = replica === undefined ? [] : requests.dependenciesOf(replica);
+    if (services.length === 0) return undefined;
+    const hasMoved = (id: string) =>
+      (this.#places.get(id)?.sinceMs ?? -Infinity) > sinceMs &&
+      instances.of(id).some(({ state }) => services.includes(state.sourceRequest?.replica?.service ?? ""));
+    return replicas.of(replica!.application).some(hasMoved) ? "moved" : "unmoved";
+  }
+
+  #notePlace(id: string, instance: Instance | undefined): void {
+    if (instance?.state.sourceRequest?.replica === undefined) return void this.#places.delete(id);
+    const { nodeId, state: { address } } = instance, before = this.#places.get(id);
+    if (address === "" || (before?.nodeId === nodeId && before.address === address)) return;
+    this.#places.set(id, { nodeId, address, sinceMs: this.#context.nowMs });
   }
 }

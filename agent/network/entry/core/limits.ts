@@ -9,8 +9,8 @@ export const TICK_MS = 250;
 
 /** Lifetime of a floating address, seconds. The kernel takes it from a holder whose agent has not renewed it for so long. */
 export const LIFETIME_S = 5;
-/** The same while no other node could take over. Published ports then work through a restart of the agent. */
-export const LONE_LIFETIME_S = 120;
+/** The same while no other node could take over. That is as long as a proxy serves in a cluster without its agent. */
+export const LONE_LIFETIME_S = 600;
 /** Interval at which the holder renews an address, and every node looks for its interface, milliseconds. */
 export const RENEW_MS = 1_000;
 /** Time for which a node that has failed to add an address leaves it to others, milliseconds. */

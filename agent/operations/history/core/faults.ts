@@ -14,8 +14,8 @@ export interface Fault {
   reason: string;
   /** Set if this node has not seen it begin. An absence has then begun at `sinceMs` or later, anything else at that time or earlier. */
   isUnseen?: boolean;
-  /** See {@linkcode Absence.isBypassed}. */
-  isBypassed?: boolean;
+  /** See {@linkcode Absence.isProxied}. */
+  isProxied?: boolean;
 }
 
 /** What is remembered of a replica from one observation to the next. */

@@ -41,10 +41,10 @@ export interface Absence {
   sinceMs: number;
   /** Set if this node has not seen it happen, so that `sinceMs` is only the earliest possible time. */
   isUnseen?: boolean;
-  /** Set if its agent was stopped, and the proxies of the other nodes reach the container without it. */
-  isBypassed?: boolean;
-  /** When its machine has last written to the mirrors of the replica since then, if it has; milliseconds since the epoch. */
-  writtenMs?: number;
+  /** Set if its proxy serves the replica without the agent. */
+  isProxied?: boolean;
+  /** When the replica's mirrors or proxy have last shown since then that it works, if they have; milliseconds since the epoch. */
+  workedMs?: number;
   /** Set if the node answers again, but has not yet said whether the container still runs. */
   isEnding?: boolean;
 }
@@ -90,11 +90,11 @@ export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {
   return kind === "node-down" || kind === "node-shutdown" || kind === "agent-stopped";
 }
 
-/** Reports whether an observation waits for news that has no event: the state of a node that has returned, or its next write. */
+/** Reports whether an observation waits for news that has no event: the state of a node that has returned, or its next sign of work. */
 export function awaitsState({ services }: Observation): boolean {
   return services.some(({ replicas, others }) =>
     [...replicas, ...others].some(({ instance }) =>
-      instance?.absence?.isEnding || instance?.absence?.writtenMs
+      instance?.absence?.isEnding || instance?.absence?.isProxied || instance?.absence?.workedMs
     )
   );
 }

@@ -70,7 +70,7 @@ export function ended(
   end: Pick<StoredIncident, "outcome" | "outcomeDetail" | "endedAtMs">,
 ): StoredIncident {
   const { kind, hasHttp, outageMs, startedAtMs } = incident;
-  // Only HTTP passes through the agent.
+  // Containers outlive their agent. `hasHttp` is set only if their proxy has not.
   const hasServed = kind === "agent-stopped" && end.outcome === "recovered" && !hasHttp;
   // The clock may have been set back.
   return {

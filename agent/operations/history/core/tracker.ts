@@ -5,6 +5,7 @@ import {
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { isHealthy } from "../../../cluster/state/core/instances.ts";
+import { usesHttp } from "../../../spec/routing.ts";
 import { examine, type Fault, type Memory } from "./faults.ts";
 import { RELAPSE_MS } from "./limits.ts";
 import { shifted } from "./merge.ts";
@@ -140,8 +141,6 @@ function withFault(
     visibility: fault.isUnseen ? Visibility.NONE : wasCutOff ? Visibility.MINORITY : visibility,
     hasGap: fault.isUnseen && isAboutNode(fault),
     isNoticedLate: kind === "stalled" && !fault.state.stall?.waitedMs,
-    hasHttp: !fault.isBypassed &&
-      (Object.keys(sourceRequest?.ports ?? {}).length > 0 || sourceRequest?.routing !== undefined),
   });
   // The outage of a crash can be over before it is seen.
   const isAlone = ![...service.replicas, ...service.others].some((each) =>
@@ -152,6 +151,7 @@ function withFault(
     // A machine that shuts down is known as such only after its agent has begun to stop.
     kind: kind === "node-shutdown" ? kind : incident.kind,
     node,
+    hasHttp: incident.hasHttp || (!fault.isProxied && sourceRequest !== undefined && usesHttp(sourceRequest)),
     count: Math.max(1, incident.count + fault.count),
     reason: fault.reason || incident.reason,
     replicas: { [id]: Number(startedAtMs), ...incident.replicas },
@@ -258,16 +258,16 @@ function withOutage(
   return { ...incident, hasHealthCheck, downSinceMs: Math.max(sinceMs, startedAtMs + outageMs) };
 }
 
-/** Takes the time out of an outage in which only the agent was away. Only HTTP passes through the agent. */
+/** Takes the time out of an outage in which only the agent was away. */
 function withoutUnattendedTime(
   incident: StoredIncident,
   affected: readonly ObservedReplica[],
 ): StoredIncident {
-  const { downSinceMs, hasHttp, unattendedMs } = incident;
-  if (!isAboutNode(incident) || hasHttp || downSinceMs === 0) return incident;
+  const { downSinceMs, unattendedMs } = incident;
+  if (!isAboutNode(incident) || downSinceMs === 0) return incident;
   const running = affected.flatMap(({ instance }) => instance && isHealthy(instance.state) ? instance : []);
-  const writtenMs = Math.max(downSinceMs, ...running.map(({ absence }) => absence?.writtenMs ?? 0));
-  return { ...incident, downSinceMs: writtenMs, unattendedMs: unattendedMs + writtenMs - downSinceMs };
+  const workedMs = Math.max(downSinceMs, ...running.map(({ absence }) => absence?.workedMs ?? 0));
+  return { ...incident, downSinceMs: workedMs, unattendedMs: unattendedMs + workedMs - downSinceMs };
 }
 
 /** A failed update lasts until the revision before it is complete again, or a later one serves. */

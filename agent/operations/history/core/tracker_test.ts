@@ -186,8 +186,8 @@ Deno.test("without a health check, an outage leaves out the start of the program
   assert.match(told(witness)[0], /for up to 10 s, plus the program's own start \(it has no health check\).$/);
 });
 
-Deno.test("the restart of an agent is no incident if the other proxies reach its containers", () => {
-  const absence = { kind: "agent-stopped", sinceMs: 10_000, isBypassed: true } as const;
+Deno.test("the restart of an agent is no incident if its proxy serves on", () => {
+  const absence = { kind: "agent-stopped", sinceMs: 10_000, isProxied: true } as const;
   assert.deepEqual(told(well().sees(10, { web: [replica({ absence })] }).sees(14, { web: [replica()] })), []);
 });
 
@@ -271,18 +271,22 @@ Deno.test("a stall is an incident from the last confirmed write on", () => {
   ]);
 });
 
-Deno.test("the time in which a machine writes without its agent is no outage, except for HTTP", () => {
-  for (
-    const [request, expected] of [[{ ports: {} }, /up to 5 s\. Not counted: 2 min /], [
-      {},
-      /up to 2 min 5 s\.$/,
-    ]] as const
-  ) {
-    const witness = well().sees(221, {
-      web: [replica({ request, absence: { ...down, writtenMs: 220_000 } })],
-    });
-    assert.match(told(witness.sees(225, { web: [replica({ node: "n2" })] }))[0], expected);
-  }
+Deno.test("the time in which a machine works without its agent is no outage", () => {
+  const witness = well().sees(221, { web: [replica({ absence: { ...down, workedMs: 220_000 } })] });
+  assert.match(
+    told(witness.sees(225, { web: [replica({ node: "n2" })] }))[0],
+    /up to 5 s\. Not counted: 2 min /,
+  );
+});
+
+Deno.test("HTTP fails from the time at which the proxy of a stopped agent ends", () => {
+  const absence = { kind: "agent-stopped", sinceMs: 10_000 } as const;
+  const witness = well().sees(10, { web: [replica({ absence: { ...absence, isProxied: true } })] })
+    .sees(611, { web: [replica({ absence: { ...absence, workedMs: 610_000 } })] });
+  assert.match(
+    told(witness.sees(640, { web: [replica()] }))[0],
+    /HTTP requests to "web" failed for about 30 s/,
+  );
 });
 
 Deno.test("a stall and the absence of its node count no time twice", () => {

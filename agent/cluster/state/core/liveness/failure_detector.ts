@@ -33,8 +33,8 @@ export interface FailureDetectorOptions {
   /** Fetches a node's state, and reports whether that has failed. */
   isUnresponsive(nodeId: string): boolean;
   gossipDoubt(nodeId: string, silentMs: number): void;
-  /** Called when a node becomes stale or sends heartbeats again. */
-  lifeChanged(view: NodeView): void;
+  /** Called when a node becomes stale or sends heartbeats again. `isSilent` says that its machine does not answer either. */
+  lifeChanged(view: NodeView, machine?: { isSilent: boolean }): void;
 }
 
 /** A live node from which this one expects to hear. Times are monotonic milliseconds. */
@@ -167,7 +167,9 @@ export class FailureDetector {
   machineIsSilent({ nodeId, withinMs, endMs }: MachineProbe): void {
     const watch = this.#watches.get(nodeId);
     if (watch?.probe?.endMs !== endMs || watch.probe.withinMs !== withinMs) return;
-    if (withinMs !== DOUBT_AFTER_MS) return this.#markStale(watch.view, this.#context.nowMs);
+    if (withinMs !== DOUBT_AFTER_MS) {
+      return this.#markStale(watch.view, this.#context.nowMs, { isSilent: true });
+    }
     this.#report(watch);
     this.#confirm(watch);
   }
@@ -310,13 +312,13 @@ export class FailureDetector {
   }
 
   /** `deadMs` is the time from which the node counts as failed. */
-  #markStale(view: NodeView, deadMs: number): void {
+  #markStale(view: NodeView, deadMs: number, machine?: { isSilent: boolean }): void {
     const { nowMs, table } = this.#context;
     this.#watches.delete(view.id);
     this.#stale.set(view, nowMs + DOUBT_AGENT_MS);
     this.#mustChoose = true;
     table.setLife(view, "stale", deadMs);
-    this.#options.lifeChanged(view);
+    this.#options.lifeChanged(view, machine);
   }
 }
 

@@ -1,0 +1,113 @@
+import { requestedVolumes } from "../../../../spec/mounts.ts";
+import type { CoreContext } from "../context.ts";
+import type { ProxyProbe } from "../contract.ts";
+import { type Instance, isServing } from "../instances.ts";
+import { MAX_MACHINE_PROBES, PROXY_MISSES, PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_MS } from "../limits.ts";
+import type { NodeView } from "../state_table.ts";
+import { hopPortOf } from "../tags.ts";
+
+/** The proxy of a node whose agent is away. Times are monotonic milliseconds. */
+interface LoneProxy {
+  view: NodeView;
+  port: number;
+  /** Number of probes since the last that it has accepted. */
+  misses: number;
+  answeredMs?: number;
+  /** Time of the next probe; Infinity during one, and after the last. */
+  dueMs: number;
+  /** The probe in flight. */
+  probe?: ProxyProbe;
+  /** Ids of its workloads that another node has taken over. They stay here, or they would serve again when their successors are removed. */
+  replaced: Set<string>;
+}
+
+/**
+ * Decides which workloads of unreachable nodes still get requests (rule 7h in docs/development/rules.md). A proxy outlives its agent,
+ * so it is presumed to serve until its hop port refuses or ignores a probe.
+ */
+export class LoneProxies {
+  readonly #context: CoreContext;
+  /** By node id. */
+  readonly #proxies = new Map<string, LoneProxy>();
+
+  constructor(context: CoreContext) {
+    this.#context = context;
+  }
+
+  /** Must be called when a node has become reachable or unreachable, or was forgotten. `isSilent` says that its machine does not answer. */
+  changed(view: NodeView, { isSilent = false } = {}): void {
+    const { table, nowMs } = this.#context, port = hopPortOf(view.member);
+    if (view.life === "live" || table.get(view.id) !== view) return void this.#proxies.delete(view.id);
+    if (this.#proxies.has(view.id) || port === undefined || !view.state?.workloads.size) return;
+    // A probe is small enough for a bad link, but requests are not.
+    const isUseless = isSilent || view.hasBadLink;
+    const start = isUseless ? { misses: PROXY_MISSES, dueMs: Infinity } : { misses: 0, dueMs: nowMs };
+    this.#proxies.set(view.id, { view, port, ...start, replaced: new Set() });
+  }
+
+  /** Re-evaluates a workload. One with volumes is replaced as soon as another node starts it, any other once that serves. */
+  check(id: string): void {
+    if (this.#proxies.size === 0) return;
+    const { instances } = this.#context;
+    const hasTakenOver = ({ state, state: { sourceRequest } }: Instance) =>
+      isServing(state) || (sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0);
+    if (!instances.live(id).some(hasTakenOver)) return;
+    for (const { nodeId } of instances.of(id)) this.#proxies.get(nodeId)?.replaced.add(id);
+  }
+
+  /** Returns the instance of a workload that gets requests although its agent is away, if any. */
+  served(id: string): Instance | undefined {
+    if (this.#proxies.size === 0) return undefined;
+    const { instances } = this.#context;
+    const [best] = instances.ranked(instances.of(id).filter(({ nodeId }) => !instances.isLive(nodeId)));
+    if (best === undefined || !this.isUp(best.nodeId) || this.#proxies.get(best.nodeId)!.replaced.has(id)) {
+      return undefined;
+    }
+    return isServing(best.state) && best.state.givenUp === "" ? best : undefined;
+  }
+
+  /** Reports whether the proxy of an unreachable node serves. */
+  isUp(nodeId: string): boolean {
+    return this.#proxies.get(nodeId)?.misses === 0;
+  }
+
+  /** Returns when the proxy of an unreachable node has last accepted a probe; undefined if it has not. */
+  answeredMs(nodeId: string): number | undefined {
+    return this.#proxies.get(nodeId)?.answeredMs;
+  }
+
+  /** Handles the result of the effect `probe-proxy`. Ignores one from an earlier absence. */
+  probed(probe: ProxyProbe, isOpen: boolean): void {
+    const { nowMs, size } = this.#context, proxy = this.#proxies.get(probe.nodeId);
+    if (proxy?.probe?.atMs !== probe.atMs) return;
+    if (isOpen !== this.isUp(probe.nodeId)) this.#context.touch(proxy.view);
+    if (isOpen) proxy.answeredMs = nowMs;
+    proxy.probe = undefined;
+    proxy.misses = isOpen ? 0 : proxy.misses + 1;
+    const intervalMs = Math.max(PROXY_PROBE_MS, size * PROXY_PROBE_PER_NODE_MS);
+    if (proxy.misses < PROXY_MISSES) proxy.dueMs = nowMs + intervalMs * 2 ** proxy.misses;
+  }
+
+  /** Emits the probes that are due. */
+  tick(): void {
+    const { nowMs } = this.#context;
+    if (nowMs < this.nextMs()) return;
+    const all = [...this.#proxies.values()];
+    let room = MAX_MACHINE_PROBES - all.filter(({ probe }) => probe !== undefined).length;
+    for (const proxy of all.filter(({ dueMs }) => dueMs <= nowMs)) {
+      if (room-- > 0) this.#probe(proxy);
+      else proxy.dueMs = nowMs + PROXY_PROBE_MS;
+    }
+  }
+
+  nextMs(): number {
+    return this.#proxies.values().reduce((nextMs, { dueMs }) => Math.min(nextMs, dueMs), Infinity);
+  }
+
+  #probe(proxy: LoneProxy): void {
+    const { view: { id, member }, port } = proxy;
+    proxy.dueMs = Infinity;
+    proxy.probe = { nodeId: id, address: { host: member.address.host, port }, atMs: this.#context.nowMs };
+    this.#context.emit({ kind: "probe-proxy", ...proxy.probe });
+  }
+}
