@@ -67,6 +67,19 @@ Deno.test("memberlist declares an unresponsive node dead, and alive when it resp
   assert.equal(bench.cores.get("a")!.memberlist.node("b")?.state, NodeState.alive);
 });
 
+Deno.test("memberlist tells a node that has returned of a death that others have forgotten", () => {
+  const bench = two({ memberlist: { gossipToTheDeadMs: 0 } });
+  const [a, b] = ["a", "b"].map((name) => bench.cores.get(name)!.memberlist);
+  const alive = b.self.toAlive();
+  bench.cut("b");
+  a.receivePacket(bench.nowMs, FROM, encodeDead({ incarnation: alive.incarnation, node: "b", from: "x" }));
+  bench.advance(1);
+  bench.cut("b", false);
+  a.receivePacket(bench.nowMs, FROM, encodeAlive(alive));
+  bench.advance(10);
+  assert.equal(b.self.incarnation, alive.incarnation + 1);
+});
+
 Deno.test("memberlist removes dead nodes and stops sending to them", () => {
   const bench = two();
   bench.cut("b");

@@ -135,7 +135,7 @@ export class MergeRules {
       node !== undefined && node.aliveRecord === aliveRecord && node.incarnation >= aliveRecord.incarnation &&
       !options.moved
     ) {
-      return;
+      return this.#tellOfDeath(node);
     }
     if (aliveRecord.node === config.name && left) return;
     const { vsn } = aliveRecord;
@@ -159,8 +159,20 @@ export class MergeRules {
       ) return;
       return this.#refute(aliveRecord.incarnation);
     }
-    if (!updates && aliveRecord.incarnation <= node.incarnation) return;
+    if (!updates && aliveRecord.incarnation <= node.incarnation) return this.#tellOfDeath(node);
     this.#enter(node, aliveRecord);
+  }
+
+  /**
+   * Lets a node refute its death if gossip says that it is alive, with an old incarnation. It may have rejoined through a member that had
+   * already forgotten that death, and it no longer gets gossip from this one.
+   */
+  #tellOfDeath(node: Node): void {
+    const { config, nowMs } = this.#ctx, isMerging = this.#passOn !== Infinity;
+    if (node.state !== NodeState.dead || isMerging) return;
+    if (nowMs - node.stateChangeMs <= config.gossipToTheDeadMs) return;
+    const word = { incarnation: node.incarnation, node: node.name, from: config.name };
+    this.#gossiper.send(node.endpoint, encodeSuspect(word), { piggyback: false });
   }
 
   #enter(node: Node, aliveRecord: AliveRecord): void {
