@@ -11,7 +11,8 @@ import { composeFile, echoImage, IMAGE } from "./project.ts";
 const TRAEFIK = 2, CLIENT = 3;
 const PROTOCOLS = ["--http1.1", "--http2-prior-knowledge"];
 const PREFLIGHT = ["-XOPTIONS", "-HAccess-Control-Request-Method: PUT"], FRIEND = "-HOrigin: https://b.test";
-const LONG = `/login?state=${"0".repeat(20_000)}`;
+/** Deno's HTTP/2 server takes heads of up to 16 KiB. */
+const LONG = `/login?state=${"0".repeat(15_000)}`;
 
 /** Expected status, URL without its scheme, and arguments of curl. */
 const REQUESTS: [number, string, ...string[]][] = [
