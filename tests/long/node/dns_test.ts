@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { stopProxies } from "../../../agent/proxy/process/child.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestHost } from "../../support/host.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
@@ -131,10 +132,11 @@ Deno.test("every workload resolves what its machine resolves", async (t) => {
     assert.match(await agent.ok("logs", plain), /192\.0\.2\.5/);
   });
 
-  await t.step("without an agent, by the servers that it reaches itself", async () => {
+  await t.step("without agent and proxy, by the servers that it reaches itself", async () => {
     await Deno.writeTextFile(`${dir}/resolv.conf`, "nameserver 10.5.5.5\n");
     const [pid] = agent.workloadPids(await agent.spawn(...SPAWN));
     await agent.end("SIGKILL");
+    await stopProxies(agent.stateDir);
     stub.kill();
     await stub.status;
     // Unlike nslookup, ping resolves as the C library does.
