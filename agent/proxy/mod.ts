@@ -364,6 +364,7 @@ class Supervisor implements ReplaceableProxy {
   }
 
   #wantedPorts(): Set<number> {
+    if (this.#isRetired) return new Set();
     const { isInternal, closedPorts = [] } = this.#listening;
     return new Set([
       ...isInternal ? [] : this.#usedPorts.keys().filter((hostPort) => !closedPorts.includes(hostPort)),

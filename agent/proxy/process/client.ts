@@ -80,6 +80,7 @@ export class ProxyClient implements Proxy {
     this.#reportPorts();
     if (predecessors.isEmpty && predecessors.ports.length === 0) return;
     await predecessors.retire();
+    predecessors.follow(this.#state.groups);
     await this.#ask("ownPorts");
   }
 
@@ -124,6 +125,7 @@ export class ProxyClient implements Proxy {
   readonly update: Proxy["update"] = async (changes, options = {}) => {
     storeGroups(this.#state.groups, changes);
     this.#state.listening = options;
+    if (!this.#isFrozen) this.#keeper.predecessors.follow(changes);
     return parseFailures(await this.#change((process) => process.call("update", changes, options)));
   };
 

@@ -85,6 +85,9 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
 
   await t.step("serves until one with other options takes over, and then finishes its requests", async () => {
     const [old] = await pids();
+    const outage = { id: "late", aliases: [], hostPort, reason: "restarts", isSwitching: true };
+    await proxy.update(new Map([["late", { routes: [], outages: [outage] }]]));
+    const waiting = status("late");
     using upload = await RawConnection.open(hostPort);
     await upload.send("PUT / HTTP/1.1\r\nHost: kept\r\nContent-Length: 2\r\n\r\n1");
     await proxy[Symbol.asyncDispose]();
@@ -99,6 +102,8 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
     assert.equal(await status("kept"), 200, "the old process wakes a workload");
     await commit();
     assert.deepEqual([await status("kept"), await status("next")], [200, 200]);
+    await proxy.update(groups("late"));
+    assert.equal(await waiting, 200);
     await proxy[Symbol.asyncDispose]();
     proxy = await open();
     assert.equal((await proxy.sleeping.use(HOST)).inUse, 1, "the upload keeps its workload awake");

@@ -1,12 +1,13 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import type { RouteChanges } from "../types.ts";
 import type { HostCalls } from "./host.ts";
 import type { ArgumentsOf } from "./link.ts";
 import { MAX_RETIRED_MS } from "./protocol.ts";
 import type { ProxyProcess } from "./proxy_process.ts";
 import { parsePorts } from "./reports.ts";
 
-/** The calls that a process of another build gets besides `start` and `offerPorts`. Their arguments and results must never change. */
+/** The calls that a process of another build gets besides `start` and `offerPorts`. Their arguments and results may only gain optional fields. */
 export type LastingCall =
   | "ping"
   | "use"
@@ -15,7 +16,8 @@ export type LastingCall =
   | "refuse"
   | "drain"
   | "closeUdpPorts"
-  | "retire";
+  | "retire"
+  | "update";
 
 /**
  * The processes of other builds or options. They serve their last routes until the current one takes over, and then finish their
@@ -26,6 +28,7 @@ export class Predecessors {
   ports: readonly number[] = [];
   readonly #processes = new Set<ProxyProcess>();
   readonly #ending: Promise<void>[] = [];
+  #areRetired = false;
   #deadline?: ReturnType<typeof setTimeout>;
 
   constructor(private readonly log: Log) {}
@@ -62,6 +65,12 @@ export class Predecessors {
     this.#deadline = setTimeout(() => this.#endAll("its time is up"), MAX_RETIRED_MS);
     await this.call("retire");
     this.ports = [];
+    this.#areRetired = true;
+  }
+
+  /** Passes routes on for the requests that still wait for a service. Only once they admit no others: a protection may be new to them. */
+  follow(changes: RouteChanges): void {
+    if (this.#areRetired) void this.call("update", changes, {});
   }
 
   /** Leaves them to the next agent, or ends them if none follows. */
