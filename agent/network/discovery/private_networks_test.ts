@@ -142,6 +142,14 @@ Deno.test("a container sees none of the names of an earlier one with its address
   assert.deepEqual(await early, { type: "forward", servers: [OUTSIDE] });
 });
 
+Deno.test("the network of a check gets its virtual address, also for an early query", async () => {
+  await using dir = await tempDir();
+  await using node = await start(dir.path, { members: [WEB] });
+  const early = node.resolve("10.48.0.9", "any");
+  using _probe = node.answerProbe({ address: "10.48.0.9", virtualAddress: "10.127.0.9" });
+  assert.deepEqual(await early, { type: "A", data: ["10.127.0.9"] });
+});
+
 Deno.test("an address counts only if it is valid and in the subnet of the node that publishes it", async () => {
   await using dir = await tempDir();
   const wrong = [["n2", "10.48.0.9"], ["n2", "10.48.1.0/24"], ["n2", "10.48.1.3 }"], ["n3", "10.48.2.2"]]
