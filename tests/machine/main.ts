@@ -5,7 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { sleep } from "../../runtime/lib/async.ts";
-import { PROXY_USER } from "../../runtime/lib/proxy_user.ts";
+import { PROXY_USER } from "../../runtime/lib/processes.ts";
 import { busyboxImage } from "../support/images.ts";
 import { nginxImage } from "../support/nginx.ts";
 import { startRegistry } from "../support/registry.ts";
