@@ -74,9 +74,14 @@ export function withStoredRoutes(
  * their order nor on their ports, so that nodes can compare it.
  */
 export function protectionsVersion(services: readonly Pick<Service, "id" | "rules">[]): string | undefined {
-  const texts = services.filter(({ rules }) => rules?.some(isProtected)).flatMap(({ id, rules }) =>
-    rules!.map(({ domain, path, match, excluded = [], allow, users, isRefused, stripPrefixes }) =>
-      JSON.stringify([id, domain, path, match, excluded, allow, users, isRefused, stripPrefixes])
+  // An application may rely on never getting a path, or a client's own value of a header.
+  const restricts = (rule: PathRule) => isProtected(rule) || rule.excluded || rule.requestHeaders;
+  const texts = services.filter(({ rules }) => rules?.some(restricts)).flatMap(({ id, rules }) =>
+    rules!.map((
+      { domain, path, match, excluded = [], allow, users, isRefused, stripPrefixes, requestHeaders = [] },
+    ) =>
+      JSON.stringify([id, domain, path, match, excluded, allow, users, isRefused, stripPrefixes]) +
+      requestHeaders.map(({ name }) => name).join()
     )
   );
   if (texts.length === 0) return undefined;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { openRule } from "../../proxy/rules/path_rule.ts";
 import { planServices, Serving } from "./core/service_plan.ts";
-import { type StoredService, withStoredRoutes } from "./service_rules.ts";
+import { protectionsVersion, type StoredService, withStoredRoutes } from "./service_rules.ts";
 
 const FIRST = [{ ...openRule("a.test"), allow: ["::1"] }],
   SECOND = [{ ...openRule("b.test"), allow: ["::2"] }];
@@ -69,4 +69,13 @@ Deno.test("rule 7e: a replica gets no path that its revision protects for anothe
 Deno.test("a service without replicas keeps its plain domains too", () => {
   const revisions = [[{ ...stored("web", undefined), domains: ["a.test"] }]];
   assert.deepEqual(withStoredRoutes([], { revisions }).map(({ domains }) => domains), [["a.test"]]);
+});
+
+Deno.test("excluded paths and headers of requests count as protections", () => {
+  const versions = [
+    {},
+    { excluded: [{ path: "/admin", match: "prefix" as const }] },
+    ...["x-user", "x-role"].map((name) => ({ requestHeaders: [{ name, value: "" }] })),
+  ].map((rule) => protectionsVersion([{ id: "shop/web", rules: [{ ...openRule("a.test"), ...rule }] }]));
+  assert.equal(new Set(versions).size, versions.length);
 });
