@@ -78,19 +78,21 @@ async function starts(): Promise<string[]> {
 }
 
 /**
- * Measures memory and CPU use of an idle agent and its containerd in two periods, because V8 collects the garbage of earlier work in the
+ * Measures memory and CPU use of an idle agent with its proxy, and of its containerd, in two periods, because V8 collects the garbage of earlier work in the
  * first one. Returns their table rows.
  */
 async function idle(agent: LiveAgent, name: string): Promise<string[]> {
-  const pids = [agentPid(agent), agent.containerdPid];
+  const groups = [[agentPid(agent), ...await agent.proxyPids()], [agent.containerdPid]];
+  const sum = (pids: number[], measure: (pid: number) => number) =>
+    pids.reduce((all, pid) => all + measure(pid), 0);
   const seconds = effort("IDLE_SECONDS");
   const rows = [];
   for (const period of ["first", "next"]) {
-    const before = pids.map(cpuMs);
+    const before = groups.map((pids) => sum(pids, cpuMs));
     await pause(seconds * 1000);
-    const cells = pids.flatMap((pid, i) => [
-      `${rssMiB(pid).toFixed(0)} MiB`,
-      `${((cpuMs(pid) - before[i]) / seconds / 10).toFixed(2)} %`,
+    const cells = groups.flatMap((pids, i) => [
+      `${sum(pids, rssMiB).toFixed(0)} MiB`,
+      `${((sum(pids, cpuMs) - before[i]) / seconds / 10).toFixed(2)} %`,
     ]);
     rows.push(`| ${name}, ${period} ${seconds} s | ${cells.join(" | ")} |`);
   }
