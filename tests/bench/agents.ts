@@ -1,3 +1,4 @@
+import { stopProxies } from "../../agent/proxy/process/child.ts";
 import { sleep } from "../../runtime/lib/async.ts";
 import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { until } from "../support/until.ts";
@@ -38,10 +39,11 @@ export async function agentsBench(): Promise<string> {
   };
   await sleep(SETTLE_MS);
   return [
-    `${machineFacts()}; medians of ${rounds} turns\n\n| | before | now | ÷ before |\n|---|---|---|---|`,
+    `${machineFacts()}; medians of up to ${rounds} turns\n\n| | before | now | ÷ before |\n|---|---|---|---|`,
     await row("idle memory (PSS), MiB", 1, pssMiB),
     await row("requests per second", rounds, requestsPerSecond),
     await row("`deploy` of a changed service, ms", rounds, deployMs),
+    await row("start of agent and proxy, ms", Math.ceil(rounds / 3), startMs),
   ].join("\n");
 }
 
@@ -50,7 +52,7 @@ async function start(bundle: string, stack: AsyncDisposableStack): Promise<Build
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   await Deno.copyFile(Deno.execPath(), `${dir}/deno`);
   const wrapper = ["sh", "-c", 'shift; exec "$0" "$@"', `${dir}/deno`];
-  const flags = ["--proxy-workers", "2", "--base-url", "test"];
+  const flags = ["--proxy-workers", "2", "--cluster-base-url", "test"];
   const agent = stack.use(await startBenchAgent({ bundle, wrapper, flags }));
   // The first start of a bundle compiles it, which takes more memory.
   await agent.end("SIGTERM");
@@ -99,4 +101,12 @@ async function deployMs({ agent, bundle }: Build): Promise<number> {
   if (code !== 0) throw new Error(`Cannot measure "deploy": ${err}`);
   await until("the old replica has ended", () => agent.shimIds().length === 2);
   return tookMs;
+}
+
+async function startMs({ agent }: Build): Promise<number> {
+  await agent.end("SIGTERM");
+  await stopProxies(agent.stateDir);
+  const beganMs = performance.now();
+  await agent.run();
+  return performance.now() - beganMs;
 }

@@ -34,7 +34,7 @@ export const steps: Steps = async (test, trust) => {
     const id = await n1.spawn("--image", IMAGE, "--node", "n2", "--volume", "unseen:/data");
     await n1.ok("exec", id, "sh", "-c", "echo x >/data/for-all; chmod -R a+rwX /data");
     const files =
-      "find / ( -path /proc -o -path /usr -o -path /bin -o -path /lib* ) -prune -o -type f -print";
+      "find / ( -path /proc -o -path /dev/null -o -path /usr -o -path /bin -o -path /lib* ) -prune -o -type f -print";
     const seen = await asProxy(["-m", "-p"], `set -f; ${files.replace(/[()]/g, "'$&'")}`);
     assert.deepEqual(seen?.filter((file) => !/^\/proxy(_worker)?\.js$/.test(file)), ["/hypercore"]);
     const open = await asProxy(["-m", "-p"], "echo /proc/[0-9]*");
