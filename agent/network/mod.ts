@@ -10,6 +10,7 @@ import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
+import { isWithin } from "../proxy/io/deadlines.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { NodeContext } from "../wing.ts";
@@ -22,6 +23,9 @@ import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
+
+/** Longest time for which the tunnel waits until the connections to a dead node's workloads are held, milliseconds. */
+const HOLD_MS = 2_000;
 
 export interface HostPortsOptions {
   proxy: Proxy;
@@ -97,6 +101,11 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
         records,
         enrolled,
         core,
+        onDeadNodes(ids) {
+          ports.setDeadNodes(ids);
+          discovery.setDeadNodes(ids);
+          return isWithin(Promise.allSettled([manager.syncRoutes(), discovery.settled()]), HOLD_MS);
+        },
         log,
       }),
     )

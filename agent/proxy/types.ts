@@ -196,6 +196,8 @@ export interface RelayedPort extends RelayPort {
   hasProxyProtocol?: boolean;
   /** Targets with different ids are replicas and share the load. Those with the same id are instances, in order of preference. */
   targets: readonly RelayTarget[];
+  /** Set while its service serves or is switching. Until `startsUntilMs` (since the epoch), a target may not listen yet. */
+  awaited?: { startsUntilMs: number };
 }
 
 /**

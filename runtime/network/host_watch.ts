@@ -117,12 +117,13 @@ export class HostWatch implements AsyncDisposable {
 
 /**
  * Reports whether a change affects the firewall rules that all containers share. These are in the agent's nft table, whose name is
- * `own`, and in the iptables and ip6tables chains FORWARD, INPUT, OUTPUT and POSTROUTING.
+ * `own`, and in the iptables and ip6tables chains PREROUTING, FORWARD, INPUT, OUTPUT and POSTROUTING.
  */
 function matters({ kind, family, table, chain }: RuleEvent, own: string): boolean {
   if (family !== "inet" && !table.startsWith(own)) {
     if (table === "mangle") {
-      return kind === "table-removed" || (kind === "rule-removed" && chain === "POSTROUTING");
+      return kind === "table-removed" ||
+        (kind === "rule-removed" && ["PREROUTING", "OUTPUT", "POSTROUTING"].includes(chain!));
     }
     return table === "filter" &&
       (kind === "table-removed" || ["FORWARD", "INPUT", "OUTPUT"].includes(chain!));

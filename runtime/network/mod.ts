@@ -207,6 +207,7 @@ export class ContainerNetworks implements Network {
     this.ports = this.#ports = new PortForwarding({
       subnet: this.#subnet,
       table,
+      gates: this.sleepGates,
       fragmenting,
       interfaces: () => this.#isolation.interfaces(),
       ipv6,
@@ -341,7 +342,7 @@ export class ContainerNetworks implements Network {
         this.#privateChains.of(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
       );
     };
-    await this.#writePrivate();
+    await this.sleepGates.setWaits("names", rules.waits ?? [], this.#writePrivate);
     const before = this.#privateRules;
     this.#privateRules = rules;
     if (!mayRedirect(before, rules)) return;

@@ -9,6 +9,8 @@ import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
+import type { SleepGates } from "./sleep/mod.ts";
+import type { Wait } from "./sleep/switch_gates.ts";
 import { nftNetworks, type Subnet } from "./subnet.ts";
 import {
   ADMIT,
@@ -16,6 +18,7 @@ import {
   type ManagedTable,
   type NamedSet,
   PUBLISHED_BIT,
+  range,
   setOf,
   type Table,
 } from "./tables.ts";
@@ -68,6 +71,7 @@ export interface PortRules {
   forwardedIpv6?: readonly Ipv6Port[];
   /** Ports of this node's containers to which other nodes may forward. */
   exposed: readonly (ContainerPorts & { address: string })[];
+  waits?: readonly Wait[];
 }
 
 /** A listening TCP socket or an unconnected UDP socket. */
@@ -83,6 +87,7 @@ export interface ListeningSocket {
 interface PortForwardingOptions {
   subnet: Subnet;
   table: Table;
+  gates: Pick<SleepGates, "setWaits">;
   /** An nft table of the family `netdev`. */
   fragmenting: Pick<ManagedTable, "set" | "restore">;
   /** Returns the node's end of each container's link, by the container's address. */
@@ -122,14 +127,15 @@ export class PortForwarding {
    */
   set(rules: PortRules): Promise<void> {
     return this.#lock.runExclusive(async () => {
-      const mayHaveLoop = this.#rules === undefined || needsLoop(this.#rules);
+      const before = this.#rules, mayHaveLoop = before === undefined || needsLoop(before);
       this.#rules = rules;
-      await this.#write(rules);
+      await this.options.gates.setWaits("ports", rules.waits ?? [], () => this.#write(rules));
       if (mayHaveLoop && !needsLoop(rules)) {
         this.#loopIndex = undefined;
         await removePortLoop(this.options.subnet, this.options.run);
       }
       await this.#forgetStaleFlows(rules.forwarded, 4);
+      await this.#forgetAttempts(tcpTargets(before).difference(tcpTargets(rules)));
     });
   }
 
@@ -256,6 +262,21 @@ export class PortForwarding {
     return parseInt(listing);
   }
 
+  /** Removes the conntrack entries of unanswered TCP clients of former targets, so that their next packet is translated anew. */
+  async #forgetAttempts(former: ReadonlySet<string>): Promise<void> {
+    const { run, interfaces } = this.options;
+    // A container of this node answers for as long as it has entries.
+    const remote = former.difference(interfaces());
+    if (remote.size === 0) return;
+    const attempts = `-p tcp --state SYN_SENT --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}`.split(" ");
+    const listing = await conntrack(run, ["-L", ...attempts]);
+    for (const target of remote) {
+      if (listing.includes(` src=${target} `)) {
+        await conntrack(run, ["-D", ...attempts, "--reply-src", target]);
+      }
+    }
+  }
+
   /** Removes conntrack entries that would keep UDP clients from the targets for as long as they send. */
   async #forgetStaleFlows(all: readonly ForwardedPort[], version: 4 | 6): Promise<void> {
     const ports = all.filter(({ protocol }) => protocol === "udp");
@@ -279,6 +300,10 @@ export class PortForwarding {
       `Cannot publish ports: ${program}: ${stderr.trim() || `exit code ${code}`}`,
     );
   }
+}
+
+function tcpTargets(rules: PortRules | undefined): Set<string> {
+  return new Set(rules?.forwarded.flatMap(({ protocol, targets }) => protocol === "tcp" ? targets : []));
 }
 
 function needsLoop({ forwarded, forwardedIpv6 = [] }: PortRules): boolean {
@@ -558,10 +583,6 @@ function dnat({ targets, protocol, hostPort, containerPort, count }: ForwardedPo
     (_, index) => `${hostPort + index} : ${containerPort + index}`,
   );
   return `dnat to ${to} : ${protocol} dport map ${setOf(shifted)}`;
-}
-
-function range(first: number, count: number): string {
-  return count === 1 ? `${first}` : `${first}-${first + count - 1}`;
 }
 
 /** Matches a line of `conntrack -L`. Captures the destination and its port, the source of replies and its port, and the mark. */

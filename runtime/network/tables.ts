@@ -104,3 +104,8 @@ export class ManagedTable implements Table {
 export function setOf(elements: Iterable<string | number>): string {
   return `{ ${[...new Set(elements)].sort().join(", ")} }`;
 }
+
+/** Returns `count` consecutive ports in nft's syntax. */
+export function range(first: number, count: number): string {
+  return count === 1 ? `${first}` : `${first}-${first + count - 1}`;
+}

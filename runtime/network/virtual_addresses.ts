@@ -1,5 +1,6 @@
 import { AddressGroups } from "./changes/address_groups.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
+import type { Wait } from "./sleep/switch_gates.ts";
 import { nftNetworks, type Subnet } from "./subnet.ts";
 import { ADMIT_PRIVATE, type Chain, NOTE_REAL_HOST } from "./tables.ts";
 
@@ -14,6 +15,7 @@ export interface PrivateNetworkRules {
   views: readonly { containers: readonly string[]; targets: readonly DnatTarget[] }[];
   /** Virtual addresses that are in use, but lead nowhere now. All others without a target are left to real hosts. */
   idle?: readonly string[];
+  waits?: readonly Wait[];
 }
 
 /** A virtual address, and the real address of the container behind it, on any node. */

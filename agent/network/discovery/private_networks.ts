@@ -11,6 +11,7 @@ import type { NameClient, NameTable, Proxy } from "../../proxy/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import { Directory } from "./directory.ts";
 import { DirectoryFile } from "./directory_file.ts";
+import { NameWaits } from "./name_waits.ts";
 import { stillUnknown, withRemembered } from "./remembered_members.ts";
 
 /** Interval at which the previous agent's members are compared with what this one has learned, milliseconds. */
@@ -40,6 +41,8 @@ export class PrivateNetworks implements AsyncDisposable {
   readonly #options: PrivateNetworksOptions;
   readonly #file: DirectoryFile;
   readonly #closing = new AbortController();
+  readonly #waits = new NameWaits();
+  #deadNodes: ReadonlySet<string> = new Set();
   #cluster?: NetworkCluster;
   /** The networks whose rules are in the kernel. */
   #directory: Directory;
@@ -93,6 +96,12 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#isStale = true;
     void this.#setNames({ isUpdating: true });
     this.#updating ??= this.#update();
+  }
+
+  /** Sets the ids of the nodes whose machines do not answer. Connections wait for their workloads if these fail over. */
+  setDeadNodes(ids: ReadonlySet<string>): void {
+    this.#deadNodes = ids;
+    this.changed();
   }
 
   /** Resolves once all changes so far are applied. */
@@ -168,7 +177,8 @@ export class PrivateNetworks implements AsyncDisposable {
       addresses: isSame ? before.addresses : [],
     }, isSame ? this.#directory : undefined);
     const rules = directory.rules();
-    await networks.setPrivateNetworks(rules).catch((error) =>
+    const waits = this.#waits.next(directory.state, { deadNodes: this.#deadNodes, nowMs: performance.now() });
+    await networks.setPrivateNetworks({ ...rules, waits }).catch((error) =>
       log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
     );
     this.#directory = directory;

@@ -13,7 +13,7 @@ export function stillUnknown(
   remembered: readonly NetworkMember[],
   { knows, hasJoined }: ClusterKnowledge,
 ): NetworkMember[] {
-  return remembered.flatMap((member) => {
+  return remembered.flatMap(({ isAwaited: _outdated, ...member }) => {
     const copies = member.copies.filter(({ nodeId }) => !knows(member.id, nodeId))
       .map((instance) => ({ ...instance, isLive: instance.isLive && !hasJoined }));
     return copies.length === 0 ? [] : [{ ...member, copies }];

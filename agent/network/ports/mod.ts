@@ -4,7 +4,7 @@
  * rest: loopback, other IPv6 and the PROXY protocol.
  */
 
-import { isIPv4, isIPv6 } from "node:net";
+import { isIP, isIPv4, isIPv6 } from "node:net";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
@@ -28,6 +28,7 @@ import {
 } from "../../spec/ports.ts";
 import { type AgentPorts, agentPorts, portNumbers } from "../../spec/agent_ports.ts";
 import type { WorkloadPorts } from "../../workloads/routes.ts";
+import { PortWaits } from "./port_waits.ts";
 import { SourcePorts } from "./source_ports.ts";
 
 /** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
@@ -68,6 +69,8 @@ export function openPorts(
 export class PublishedPorts implements WorkloadPorts, Disposable {
   readonly #options: PublishedPortsOptions;
   readonly #sourcePorts: SourcePorts;
+  readonly #waits = new PortWaits();
+  #deadNodes: ReadonlySet<string> = new Set();
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];
   #httpPorts: ReadonlySet<number> = new Set();
@@ -157,6 +160,12 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return this.#applied?.served.length !== 0;
   }
 
+  /** Sets the ids of the nodes whose machines do not answer. After the next {@linkcode apply}, clients wait for their workloads if these fail over. */
+  setDeadNodes(ids: ReadonlySet<string>): void {
+    this.#isStale = true;
+    this.#deadNodes = ids;
+  }
+
   [Symbol.dispose](): void {
     this.#isDisposed = true;
   }
@@ -175,12 +184,16 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       targets: nearest(
         port.targets.filter(({ isLocal, nodeId, address }) =>
           isLocal || this.#options.isAddressOf(nodeId, address)
-        ),
+        ).filter(({ nodeId }) => !(port.isSwitching && this.#deadNodes.has(nodeId))),
         addresses,
       ),
       except: [...new Set(conflicts[index].flatMap(portNumbers))],
     }));
+    const unshared = ports.filter(({ protocol, hostPort, except }) =>
+      protocol === "tcp" && except.length === 0 && !this.#httpPorts.has(hostPort)
+    ).map((port) => ({ ...port, hosts: this.#ownHosts(port) }));
     await this.#options.kernel.set({
+      waits: this.#waits.next(unshared, { publishers, nowMs: Date.now() }),
       forwarded: ports.flatMap((port) => this.#forwarded(port)),
       forwardedIpv6: ports.flatMap((port) => this.#forwardedIpv6(port)),
       exposed: publishers.flatMap(({ address, published }) =>
@@ -271,9 +284,18 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
         port: port.containerPort + index,
         hasProxyProtocol,
         targets,
+        ...port.isSwitching && { awaited: { startsUntilMs: this.#waits.startsUntilMs(port) } },
       };
       return hosts?.length === 0 ? [] : [relay];
     });
+  }
+
+  /** Returns the addresses at which all ports of a range belong to the workload; undefined for all. */
+  #ownHosts(port: PublishedMapping): string[] | undefined {
+    const { bindHosts, agentPorts } = this.#options;
+    const spared = [tcpPort(DNS_PORT), ...agentPorts()].find((each) => overlap(each, port));
+    const hosts = this.#listenHosts({ ...port, hostPort: (spared ?? port).hostPort }) ?? bindHosts;
+    return hosts.some(isAnyAddress) ? undefined : hosts.filter((host) => isIP(host) && !host.includes("%"));
   }
 
   /** Returns the addresses on which the proxy listens for a single port; undefined for its default. */

@@ -192,3 +192,25 @@ Deno.test("mirrors listen only on the announced address, if the machine has it",
   );
   assert.deepEqual(behindNat, ["0.0.0.0", "::"]);
 });
+
+Deno.test("TCP clients wait for a service that is switching, and for its next container", async () => {
+  const { apply, kernel, ports } = node();
+  const waits = async (fields: Partial<ServedPort>, more?: Partial<PortTable>) => {
+    await apply([port({ isSwitching: true, ...fields })], more);
+    return kernel.history.at(-1)!.waits;
+  };
+  const held = { kind: "port", hostPort: 8080, count: 1, hosts: undefined, spared: [] };
+  assert.deepEqual(await waits({}), []);
+  ports.setDeadNodes(new Set([FAR.nodeId]));
+  assert.deepEqual(await waits({}), [held]);
+  const publishers = [{ ...NEAR, published: [port()] }], start = { kind: "start", address: NEAR.address };
+  assert.deepEqual(await waits({}, { publishers }), [{ ...held, spared: [NEAR.address] }, start]);
+  assert.deepEqual(await waits({ targets: [NEAR] }, { publishers }), [start]);
+  assert.deepEqual(await waits({ targets: [], isSwitching: false }), []);
+  assert.deepEqual(await waits({ protocol: "udp" }), []);
+  assert.deepEqual(
+    await waits({ hostPort: 8000 }),
+    [{ ...held, hostPort: 8000, hosts: [LAN] }],
+    "the API's clients do not",
+  );
+});

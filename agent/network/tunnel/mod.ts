@@ -48,6 +48,8 @@ export interface NodeTunnelOptions {
   records: Pick<Records, "list" | "put" | "listen">;
   enrolled: Pick<EnrolledNodes, "isMember" | "listen">;
   core: Pick<ClusterCore, "lifeOf">;
+  /** Gets the ids of the nodes whose machines do not answer, after each change. Connections to them are refused once it resolves. */
+  onDeadNodes?: (ids: ReadonlySet<string>) => Promise<unknown>;
   log: Log;
 }
 
@@ -62,6 +64,7 @@ export class NodeTunnel implements Feature {
   readonly #ends = new Map<string, TunnelEnd>();
   #peers = new Map<string, TunnelPeer>();
   #obstacles = new Map<string, string>();
+  #dead = new Set<string>();
   #own: { end: TunnelEnd; privateKey: string; identityKey: Uint8Array };
   #isUpdateDue = false;
   #isAnnounced = false;
@@ -211,6 +214,7 @@ export class NodeTunnel implements Feature {
         [subnets.of(id) ?? [], subnets.furtherOf(id)].flat()
       );
     await networks.setPeerSubnets(remote);
+    await this.#reportDeadNodes();
     await tunnel.set({
       kind,
       gateway: networks.gateway,
@@ -224,11 +228,17 @@ export class NodeTunnel implements Feature {
         ([id, peer]) => ({
           ...peer,
           mtu: this.#paths.mtuOf(id),
-          ...this.#paths.isDead(id) && { isDead: true },
+          ...this.#dead.has(id) && { isDead: true },
         }),
       ),
     });
     this.#paths.set(this.#peers);
+  }
+
+  async #reportDeadNodes(): Promise<void> {
+    const before = this.#dead;
+    this.#dead = new Set(this.#peers.keys().filter((id) => this.#paths.isDead(id)));
+    if (this.#dead.symmetricDifference(before).size > 0) await this.#options.onDeadNodes?.(this.#dead);
   }
 
   #choosePeers(addresses: ReadonlySet<string>): void {

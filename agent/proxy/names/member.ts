@@ -27,8 +27,8 @@ export interface NetworkMember {
   createdAtMs: number;
   /** Highest rank first. Stored as `copies` for the next agent, so the name must stay. */
   copies: readonly MemberInstance[];
-  /** Set while no member with this owner serves, but one has and is expected back. One that has vanished meanwhile has no `copies`. */
-  isSwitching?: boolean;
+  /** Set while its owner serves or is switching. A member that has vanished during a switch has no `copies`. */
+  isAwaited?: boolean;
 }
 
 /** A node's instance of a {@linkcode NetworkMember}. */

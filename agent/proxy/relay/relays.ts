@@ -23,7 +23,10 @@ export interface RelaysOptions {
 }
 
 /** Destination of relayed connections. */
-export type Destination = Pick<RelayedPort, "port" | "targets" | "hasProxyProtocol">;
+export type Destination = Pick<RelayedPort, "port" | "targets" | "hasProxyProtocol" | "awaited">;
+
+/** Delay between the attempts to connect to a service that is switching, milliseconds. */
+const RETRY_MS = 100;
 
 /** Where a client comes from and where it goes. */
 export interface Ends {
@@ -81,7 +84,7 @@ export class Relays {
 
   /**
    * Relays a client's connection to the first target of `find()` that accepts it. If no target does, the workload may be moving or
-   * restarting. The client then waits up to `staleRouteWaitMs` for a new relay table.
+   * restarting. The client then waits up to `staleRouteWaitMs` for a new relay table, or up to `switchWaitMs` for a service that is switching.
    */
   async serve(client: Deno.TcpConn, ends: Ends): Promise<void> {
     const isAdmitted = await this.#run(client, { protocol: "tcp", holder: holderOf(ends) }, async (relay) => {
@@ -171,7 +174,7 @@ export class Relays {
     connect: Connect<T>,
   ): Promise<T | undefined> {
     const { limits, now } = this.options.context;
-    const endMs = now() + limits.staleRouteWaitMs;
+    const beganMs = now();
     for (;;) {
       const changed = this.#changed.promise;
       const { targets, port } = find();
@@ -181,7 +184,10 @@ export class Relays {
         if (workload || relay.isClosed) return workload;
         if (load) this.options.balancer.failed(load);
       }
-      if (!await isWithin(changed, endMs - now()) || relay.isClosed) return undefined;
+      const waitedMs = now() - beganMs;
+      if (waitedMs < limits.switchWaitMs && isExpected(find(), relay)) await isWithin(changed, RETRY_MS);
+      else if (!await isWithin(changed, limits.staleRouteWaitMs - waitedMs)) return undefined;
+      if (relay.isClosed) return undefined;
     }
   }
 
@@ -230,6 +236,14 @@ export class Relays {
 type Protocol = RelayedPort["protocol"];
 type Closable = { close(): void };
 type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promise<T>;
+
+/** Reports whether a relay without a connection may still get one: its target is starting, is being replaced, or may be on a dead node. */
+function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
+  // A client that has never had a target has already waited in the kernel.
+  if (awaited === undefined || relay.target === undefined) return false;
+  const hasTimedOut = relay.connecting?.signal.aborted === true;
+  return targets.length === 0 || hasTimedOut || Date.now() < awaited.startsUntilMs;
+}
 
 /** Returns the holder of a new relay. The replicas of a service count under the id of the first one. */
 function holderOf({ address, find }: Ends): Holder {

@@ -270,3 +270,19 @@ Deno.test("a published port in use is refused with the reason, others are opened
   );
   closeQuietly(await Deno.connect({ hostname: "127.0.0.1", port: nodes.hostPort }));
 });
+
+Deno.test("a relayed client waits until the next container of a service listens", async () => {
+  const port = freePort();
+  await using test = await scene({ port }, { limits: { switchWaitMs: 600_000 } });
+  const { a, db, hostPort } = test, awaited = { startsUntilMs: Number.MAX_SAFE_INTEGER };
+  await a.proxy.applyRelays({
+    workloads: [db],
+    published: [{ hostPort, protocol: "tcp", port, targets: [db], awaited }],
+  });
+  using client = await Deno.connect({ hostname: "127.0.0.1", port: hostPort });
+  await until("it was refused twice", async () => (await a.proxy.stats()).relays.failed > 1);
+  using listener = Deno.listen({ hostname: "127.0.0.1", port });
+  using served = await listener.accept();
+  await sendAll(served, Buffer.from("hello"));
+  assert.equal(String(await readAll(client)), "hello");
+});

@@ -40,6 +40,8 @@ export type GateState =
 export interface GateOptions {
   /** Longest wait of a packet that is not sent again, and duration of the state `waking`, milliseconds. */
   timeoutMs: number;
+  /** Whether that time also limits a TCP connection whose first packet is sent again. */
+  countsFromFirstPacket?: boolean;
   /** Brings the firewall up to date, and then reads the kernel's part of the activity. */
   measure(): Promise<ForwardedActivity>;
   /** Returns those of the TCP ports on which the workload listens. Never throws. */
@@ -52,8 +54,8 @@ export interface GateOptions {
 /** Decides on the packets that the firewall has queued for a workload. */
 export class Gate implements SleepGate {
   state: GateState = { kind: "awake" };
-  /** Waiting packets with their timers, the oldest first. */
-  readonly #held = new Map<QueuedPacket, ReturnType<typeof setTimeout>>();
+  /** Waiting packets with the ends of their waits, the oldest first. */
+  readonly #held = new Map<QueuedPacket, { timer: ReturnType<typeof setTimeout>; endMs: number }>();
   #wakingTimer?: ReturnType<typeof setTimeout>;
   #isProbing = false;
 
@@ -73,12 +75,15 @@ export class Gate implements SleepGate {
 
   release(): void {
     this.#enter({ kind: "waking", listening: new Set() });
-    this.#wakingTimer = setTimeout(() => {
-      this.#enter({ kind: "awake" });
-      this.#pass();
-    }, this.options.timeoutMs);
+    this.#wakingTimer = setTimeout(() => this.open(), this.options.timeoutMs);
     this.#pass();
     void this.#probe();
+  }
+
+  /** Lets all packets pass. */
+  open(): void {
+    this.#enter({ kind: "awake" });
+    this.#pass();
   }
 
   refuse(): void {
@@ -88,11 +93,14 @@ export class Gate implements SleepGate {
 
   receive(packet: QueuedPacket): void {
     if (this.#mayPass(packet)) return packet.decide("accept");
-    this.#decide("drop", (earlier) => isRepeated(earlier, packet));
+    const { timeoutMs, countsFromFirstPacket } = this.options, nowMs = performance.now();
+    const earlier = this.#held.keys().find((each) => isRepeated(each, packet));
+    const endMs = earlier && countsFromFirstPacket ? this.#held.get(earlier)!.endMs : nowMs + timeoutMs;
+    this.#decide("drop", (each) => each === earlier);
     const [oldest] = this.#held.keys();
     if (this.#held.size >= MAX_HELD_PACKETS) this.#decide("drop", (each) => each === oldest);
     const expire = () => this.#decide("accept", (each) => each === packet);
-    this.#held.set(packet, setTimeout(expire, this.options.timeoutMs));
+    this.#held.set(packet, { timer: setTimeout(expire, Math.max(0, endMs - nowMs)), endMs });
     if (this.state.kind === "asleep" && !this.state.isAsked) {
       this.state.isAsked = true;
       this.state.onRequest();
@@ -122,7 +130,7 @@ export class Gate implements SleepGate {
   }
 
   #decide(verdict: Verdict, matches: (packet: QueuedPacket) => boolean = () => true): void {
-    for (const [packet, timer] of this.#held) {
+    for (const [packet, { timer }] of this.#held) {
       if (!matches(packet)) continue;
       clearTimeout(timer);
       this.#held.delete(packet);
@@ -148,6 +156,15 @@ export class Gate implements SleepGate {
     }
     this.#isProbing = false;
   }
+}
+
+/** Sends a packet through gates, one after the other, and accepts it after the last. */
+export function passGates(packet: QueuedPacket, [first, ...rest]: readonly Gate[]): void {
+  if (first === undefined) return packet.decide("accept");
+  first.receive({
+    ...packet,
+    decide: (verdict) => verdict === "accept" ? passGates(packet, rest) : packet.decide(verdict),
+  });
 }
 
 /** Reports whether two packets open the same TCP connection. */

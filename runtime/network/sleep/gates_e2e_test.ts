@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Site } from "../testing.ts";
 
-Deno.test("the kernel holds connections for a sleeping workload until it listens", async () => {
+Deno.test("the kernel holds connections for a workload that sleeps or is switching", async () => {
   await using site = await Site.create();
   for (const chain of ["INPUT", "FORWARD"]) await site.host.run("iptables", "-P", chain, "DROP"); // as ufw does
   await site.host.run("iptables", ..."-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT".split(" "));
@@ -30,14 +30,16 @@ Deno.test("the kernel holds connections for a sleeping workload until it listens
     exposed: [],
   });
   const outside = { netnsPath: site.outside.netnsPath };
-  const script = new URL("test_gates.ts", import.meta.url).pathname;
+  const scripts = ["test_gates.ts", "test_switches.ts"].map((name) =>
+    new URL(name, import.meta.url).pathname
+  );
   const args = [
     "test",
     "-A",
     "--no-check",
-    script,
+    ...scripts,
     "--",
-    JSON.stringify({ server, client, stranger, outside, virtual }),
+    JSON.stringify({ server, client, stranger, outside, virtual, dataDir: site.dir }),
   ];
   const { code, stdout, stderr } = await site.host.runCommand({
     program: Deno.execPath(),

@@ -1,16 +1,18 @@
 /**
  * Connections that the kernel forwards to workloads that can sleep. The firewall (`rules.ts`) keeps their first packets in a queue
  * (`packet_queue.ts`), until the workload's gate (`gate.ts`) finds that it listens (`port_probe.ts`). No connection passes through the agent.
+ * Connections to a service that is switching wait in the same queue (`switch_gates.ts`, `switch_rules.ts`).
  */
 
 import { Mutex } from "async-mutex";
 import { reasonOf } from "../../lib/errors.ts";
 import type { Log } from "../../lib/log.ts";
 import { ipv6Of } from "../ipv6/addresses.ts";
-import { type ForwardedActivity, Gate, type SleepGate } from "./gate.ts";
+import { type ForwardedActivity, Gate, passGates, type SleepGate } from "./gate.ts";
 import { PacketQueue } from "./packet_queue.ts";
 import { listeningPorts } from "./port_probe.ts";
 import { SleepRules } from "./rules.ts";
+import { SwitchGates, type Wait, type WaitSource } from "./switch_gates.ts";
 
 export type { SleepGate } from "./gate.ts";
 
@@ -20,6 +22,10 @@ const UPDATE_DELAY_MS = 100;
 /** The gates of a node's workloads. A node that never had one has no rules and no queue for them. */
 export class SleepGates {
   readonly #gates = new Map<string, Gate>();
+  readonly #switches = new SwitchGates({
+    probe: (address, ports) => listeningPorts(address, ports).catch(() => []),
+    onOpened: () => this.#updateSoon(),
+  });
   readonly #rules: SleepRules;
   readonly #log: Log;
   readonly #lock = new Mutex();
@@ -52,6 +58,18 @@ export class SleepGates {
   }
 
   /**
+   * Replaces the waits of a source while `redirect` changes where connections lead: new waits begin before it, and the others end after
+   * it. Throws only what `redirect` throws; connections that cannot be held are refused.
+   */
+  async setWaits(source: WaitSource, waits: readonly Wait[], redirect: () => Promise<void>): Promise<void> {
+    if (this.#isStarted && waits.length > 0) {
+      this.#switches.add(source, waits);
+      await this.#tryUpdate();
+    }
+    await redirect().finally(() => this.#switches.retain(source, waits));
+  }
+
+  /**
    * Replaces the rules of the previous agent; call it once the sleeping workloads have their gates. After disposal the rules stay, and
    * drop the packets for sleeping workloads, so that clients keep trying until the next agent runs.
    */
@@ -63,6 +81,7 @@ export class SleepGates {
       [Symbol.asyncDispose]: async () => {
         await this.#tryUpdate();
         this.#isStarted = false;
+        this.#switches[Symbol.dispose]();
         clearTimeout(this.#timer);
         for (const gate of this.#gates.values()) gate[Symbol.dispose]();
         await this.#lock.runExclusive(async () => await this.#queue?.[Symbol.asyncDispose]());
@@ -94,7 +113,9 @@ export class SleepGates {
 
   #tryUpdate(): Promise<void> {
     return this.#update().catch((error) => {
-      this.#log.error("cannot hold the connections of sleeping workloads", { error: reasonOf(error) });
+      this.#log.error("cannot hold the connections of workloads that sleep or switch", {
+        error: reasonOf(error),
+      });
     });
   }
 
@@ -103,17 +124,17 @@ export class SleepGates {
     this.#timer = undefined;
     return this.#lock.runExclusive(async () => {
       if (!this.#isStarted) return;
-      if (this.#gates.size > 0 && this.#queue === undefined) {
+      const write = () => this.#rules.set([...this.#gates.values()], this.#switches.active());
+      if (this.#queue === undefined && this.#gates.size + this.#switches.active().length > 0) {
         await this.#rules.ensureQueueRules();
         // Before the queue is open, because the kernel empties it when a table is replaced.
-        await this.#rules.set([...this.#gates.values()]);
+        await write();
         this.#queue = new PacketQueue(this.#rules.queue, (packet) => {
-          const gate = this.#gates.get(packet.address);
-          if (gate === undefined) packet.decide("accept");
-          else gate.receive(packet);
+          const sleeping = packet.isTranslated && this.#gates.get(packet.address);
+          passGates(packet, [...sleeping ? [sleeping] : [], ...this.#switches.gatesOf(packet)]);
         });
       }
-      await this.#rules.set([...this.#gates.values()]);
+      await write();
     });
   }
 }

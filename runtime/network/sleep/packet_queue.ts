@@ -15,6 +15,7 @@ const MSG_PACKET = 0x300, MSG_VERDICT = 0x301, MSG_CONFIG = 0x302;
 const CFG_CMD = 1, CFG_PARAMS = 2, CFG_QUEUE_MAXLEN = 3, CMD_BIND = 1, COPY_PACKET = 2;
 const CFG_MASK = 4, CFG_FLAGS = 5, CFG_F_GSO = 4;
 const PACKET_HDR = 1, VERDICT_HDR = 2, PAYLOAD = 10;
+const HOOK_POSTROUTING = 4;
 const VERDICTS = { drop: 0, accept: 1 };
 const IPPROTO_TCP = 6, IPPROTO_UDP = 17;
 /** Sizes of `struct nlmsghdr` and `struct nfgenmsg`, bytes. */
@@ -44,9 +45,11 @@ export interface QueuedPacket {
   protocol: "tcp" | "udp";
   /** Source, as `address:port`. */
   client: string;
-  /** Destination, after address translation; also over IPv6 the container's IPv4 address. */
+  /** Destination; of an IPv6 address the last four bytes, which are a container's IPv4 address. */
   address: string;
   isIpv6?: boolean;
+  /** Whether it has passed address translation, and is about to enter a container. */
+  isTranslated?: boolean;
   port: number;
   /** Lets the packet go on, or drops it. Must be called once. */
   decide(verdict: Verdict): void;
@@ -117,12 +120,12 @@ export class PacketQueue implements AsyncDisposable {
     for (const { type, body } of messages) {
       if (type !== MSG_PACKET) continue; // a verdict came for a packet that the kernel had dropped
       const attributes = parseAttributes(body.subarray(FIXED_BYTES));
-      const id = attributes.get(PACKET_HDR)!.slice(0, 4);
+      const header = attributes.get(PACKET_HDR)!, id = header.slice(0, 4), hook = header[6];
       const decide = (verdict: Verdict) =>
         void this.#send(MSG_VERDICT, attribute(VERDICT_HDR, [...uint32(VERDICTS[verdict]), ...id]));
       const ends = parseEnds(attributes.get(PAYLOAD));
       if (ends === undefined) decide("drop");
-      else this.onPacket({ ...ends, decide });
+      else this.onPacket({ ...ends, isTranslated: hook === HOOK_POSTROUTING, decide });
     }
   }
 

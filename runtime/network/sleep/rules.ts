@@ -8,10 +8,14 @@ import { tableName } from "../ruleset.ts";
 import { cidrsOf, type Subnet } from "../subnet.ts";
 import { ADMITTED_BIT, type Chain, IS_ADMITTED, ManagedTable, type NamedSet } from "../tables.ts";
 import type { ForwardedActivity, Gate, GateState } from "./gate.ts";
+import type { ActiveWait } from "./switch_gates.ts";
+import { switchChains } from "./switch_rules.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Bits of the packet mark that send a packet to the queue. Without an agent, the first drops it, and the second lets it pass. */
 const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
+/** The same before address translation, where the first bit is free. Without an agent, the packet passes. */
+const SWITCHING_MARK = ASLEEP_MARK;
 const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 /** Timeout of the nft set `used`, longer than the week that a workload may idle. Each packet restarts it, so the rest tells when the last one came. */
 const USED_DAYS = 8;
@@ -41,7 +45,7 @@ const DYNAMIC_SETS = [IPV4, IPV6].flatMap(({ ip, suffix, used }) => [
 
 /**
  * The firewall's part of sleep. An nft table notes when workloads were used, and marks the packets that must wait. iptables queues
- * these, because some kernels lack nft's own statement for that. Both come after all filters. All methods throw `failed`.
+ * these, because some kernels lack nft's own statement for that. For sleep, both come after all filters. All methods throw `failed`.
  */
 export class SleepRules {
   /** Number of the netfilter queue. It depends on the subnet, so that several agents can share a machine. */
@@ -64,9 +68,13 @@ export class SleepRules {
     this.#table = new ManagedTable({ table: this.#name, run, sets: DYNAMIC_SETS });
   }
 
-  /** Replaces the nft table; without gates, removes it. */
-  set(gates: readonly Gate[]): Promise<void> {
-    return this.#table.set(gates.length === 0 ? [] : chainsOf(gates));
+  /** Replaces the nft table; without gates and waits, removes it. */
+  set(gates: readonly Gate[], waits: readonly ActiveWait[]): Promise<void> {
+    if (gates.length + waits.length === 0) return this.#table.set([]);
+    return this.#table.set([
+      ...chainsOf(gates),
+      ...switchChains(waits, { early: SWITCHING_MARK, late: WAKING_MARK }),
+    ]);
   }
 
   /** Restores the nft table; returns whether it was damaged. */
@@ -76,30 +84,26 @@ export class SleepRules {
 
   /** Adds the missing iptables rules; returns whether there were any. */
   async ensureQueueRules(): Promise<boolean> {
-    const present = await this.presentQueueRules();
-    const missing = this.#families().flatMap((family) => this.#queueRules(family)).filter((rule) =>
-      !present.includes(rule)
+    const counts = await Promise.all(
+      this.#families().map(async (family) => {
+        const present = await this.#present(family);
+        const missing = this.#queueRules(family).filter((rule) => !present.includes(rule));
+        await this.#commit(family, missing.map((rule) => `-A ${rule}`));
+        return missing.length;
+      }),
     );
-    for (const rule of missing) await this.#change("-A", rule);
-    return missing.length > 0;
+    return counts.some((count) => count > 0);
   }
 
   /** Returns the iptables rules that exist, once per copy. */
   async presentQueueRules(): Promise<string[]> {
-    const present: string[] = [];
-    for (const family of this.#families()) {
-      const lines = (await this.#iptables(family, "-S POSTROUTING")).split("\n");
-      present.push(
-        ...lines.map((line) => line.slice("-A ".length)).filter((rule) =>
-          this.#queueRules(family).includes(rule)
-        ),
-      );
-    }
-    return present;
+    return (await Promise.all(this.#families().map((family) => this.#present(family)))).flat();
   }
 
   async removeQueueRules(): Promise<void> {
-    for (const rule of await this.presentQueueRules()) await this.#change("-D", rule);
+    for (const family of this.#families()) {
+      await this.#commit(family, (await this.#present(family)).map((rule) => `-D ${rule}`));
+    }
   }
 
   /** Returns the use of an address that has a gate. `idleMs` is Infinity if the table has seen no packet. */
@@ -135,31 +139,40 @@ export class SleepRules {
 
   /** Returns the rules of the iptables table `mangle`, as `iptables -S` prints them, without `-A`. */
   #queueRules({ of }: Family): string[] {
-    const rule = (cidr: string, mark: string) =>
-      `POSTROUTING -d ${of(cidr)} -m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
-    return cidrsOf(this.#subnet).flatMap((
-      cidr,
-    ) => [rule(cidr, ASLEEP_MARK), `${rule(cidr, WAKING_MARK)} --queue-bypass`]);
+    const queue = (mark: string) => `-m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
+    return [
+      ...cidrsOf(this.#subnet).flatMap((cidr) => [
+        `POSTROUTING -d ${of(cidr)} ${queue(ASLEEP_MARK)}`,
+        `POSTROUTING -d ${of(cidr)} ${queue(WAKING_MARK)} --queue-bypass`,
+      ]),
+      ...["PREROUTING", "OUTPUT"].map((chain) =>
+        `${chain} -p tcp -m tcp --tcp-flags SYN,ACK SYN ${queue(SWITCHING_MARK)} --queue-bypass`
+      ),
+    ];
   }
 
-  #change(verb: "-A" | "-D", rule: string): Promise<string> {
-    return this.#iptables(this.#queueRules(IPV6).includes(rule) ? IPV6 : IPV4, `${verb} ${rule}`);
+  async #present(family: Family): Promise<string[]> {
+    const lines = (await this.#output(family.iptables, "-w 20 -t mangle -S")).split("\n");
+    const own = this.#queueRules(family);
+    return lines.map((line) => line.slice("-A ".length)).filter((rule) => own.includes(rule));
   }
 
-  #iptables({ iptables }: Family, args: string): Promise<string> {
-    return this.#output(iptables, `-w 20 -t mangle ${args}`);
+  async #commit({ iptables }: Family, commands: readonly string[]): Promise<void> {
+    if (commands.length === 0) return;
+    await this.#output(`${iptables}-restore`, "-w 20 --noflush", `*mangle\n${commands.join("\n")}\nCOMMIT\n`);
   }
 
-  async #output(program: string, args: string): Promise<string> {
+  async #output(program: string, args: string, stdin?: string): Promise<string> {
     const { code, stdout, stderr } = await this.#run({
       program,
       args: args.split(" "),
+      stdin,
       timeoutMs: TIMEOUT_MS,
       maxOutputBytes: MAX_LISTING_BYTES,
     });
     if (code === 0) return stdout;
     const reason = stderr.trim() || `${program} exited with code ${code}`;
-    throw new RuntimeError("failed", `Cannot watch the connections of workloads that sleep: ${reason}`);
+    throw new RuntimeError("failed", `Cannot hold the connections of workloads: ${reason}`);
   }
 }
 

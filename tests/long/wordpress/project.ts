@@ -1,6 +1,12 @@
 import { packagesLayer } from "../../support/debian_layer.ts";
 import type { TestDocker } from "../../support/docker.ts";
-import { buildImage, buildIndex, busyboxImage, type TestIndex } from "../../support/images.ts";
+import {
+  buildImage,
+  buildIndex,
+  busyboxImage,
+  type TestImage,
+  type TestIndex,
+} from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { ADDRESS, UPLOADS, WEB_USER } from "../../e2e/site/machines.ts";
 
@@ -85,9 +91,22 @@ require ABSPATH . 'wp-admin/includes/upgrade.php';
 $id = wp_install('Site', 'author', 'author@example.com', false)['user_id'];
 echo 'author:', WP_Application_Passwords::create_new_application_password($id, ['name' => 'test'])[0];`;
 
+const ENV = ["PATH=/usr/sbin:/usr/bin:/bin"];
+
+/** Returns MariaDB with the database and user `wordpress`, whose password is the variable `DB_PASSWORD`. */
+export async function mariadbImage(): Promise<TestImage> {
+  return busyboxImage({
+    compression: "none",
+    layers: [await packagesLayer("mariadb-server"), {
+      ...accounts("mysql", 999),
+      "bin/start": { content: START_MARIADB, mode: 0o755 },
+    }],
+    config: { Env: ENV, ExposedPorts: { "3306/tcp": {} }, Volumes: { "/var/lib/mysql": {} } },
+  });
+}
+
 /** Returns the images of {@linkcode COMPOSE} by their names. Each is an index with a second entry, like a build with an attestation. */
 export async function wordPressImages(): Promise<Record<string, TestIndex>> {
-  const Env = ["PATH=/usr/sbin:/usr/bin:/bin"];
   const wordpress = busyboxImage({
     compression: "none",
     layers: [await packagesLayer("wordpress", "wordpress-theme-twentytwentythree"), {
@@ -97,15 +116,12 @@ export async function wordPressImages(): Promise<Record<string, TestIndex>> {
       "etc/php/8.2/cli/php.ini": { content: PHP_CONFIG },
       "etc/wordpress/config-default.php": { content: WORDPRESS_CONFIG },
     }],
-    config: { Env, Cmd: ["apache2", "-DFOREGROUND"], ExposedPorts: { "80/tcp": {} }, StopSignal: "SIGWINCH" },
-  });
-  const mariadb = busyboxImage({
-    compression: "none",
-    layers: [await packagesLayer("mariadb-server"), {
-      ...accounts("mysql", 999),
-      "bin/start": { content: START_MARIADB, mode: 0o755 },
-    }],
-    config: { Env, ExposedPorts: { "3306/tcp": {} }, Volumes: { "/var/lib/mysql": {} } },
+    config: {
+      Env: ENV,
+      Cmd: ["apache2", "-DFOREGROUND"],
+      ExposedPorts: { "80/tcp": {} },
+      StopSignal: "SIGWINCH",
+    },
   });
   const other = buildImage({
     layers: [{ note: { content: "{}" } }],
@@ -113,7 +129,7 @@ export async function wordPressImages(): Promise<Record<string, TestIndex>> {
   });
   return {
     "debian-wordpress:6": buildIndex([wordpress, other]),
-    "debian-mariadb:10": buildIndex([mariadb, other]),
+    "debian-mariadb:10": buildIndex([await mariadbImage(), other]),
   };
 }
 

@@ -119,7 +119,7 @@ export class NetworkPlan {
       owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
       slot,
       createdAtMs: Number(state.createdAtMs),
-      ...this.#switching?.availabilityOf(id) === "switching" && { isSwitching: true },
+      ...(this.#switching?.availabilityOf(id) ?? "down") !== "down" && { isAwaited: true },
       copies: instances.map(({ nodeId, state }) => (
         { nodeId, address: state.address, status: statusOf(state), isLive: this.#instances.isLive(nodeId) }
       )),

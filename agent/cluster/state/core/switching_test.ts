@@ -59,9 +59,9 @@ class Shop {
     this.bench.advance(ms);
     const plan = this.#entry.routePlan, [port] = plan.published();
     const { routes, outages, services } = plan.group(plan.groups().next().value ?? "");
-    const namesWait = this.#entry.networkMembers().some(({ isSwitching }) => isSwitching);
+    const namesWait = this.#entry.networkMembers().some(({ id, isAwaited }) => id !== "client" && isAwaited);
     const waits = routes.length === 0 && [...services, ...outages].some(({ isSwitching }) => isSwitching);
-    assert.equal(namesWait, waits);
+    assert.equal(namesWait, waits || routes.length > 0);
     if (routes.length > 0) return "served";
     assert.equal(port?.isSwitching === true, waits);
     return waits ? "wait" : outages.length > 0 ? "refused" : "unknown";

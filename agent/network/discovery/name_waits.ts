@@ -1,0 +1,91 @@
+import { Successors } from "../../../runtime/network/sleep/successors.ts";
+import type { Wait } from "../../../runtime/network/sleep/switch_gates.ts";
+import type { MemberInstance, NetworkMember } from "../../proxy/names/member.ts";
+import { zoneKey } from "../../proxy/names/member_names.ts";
+import { targetOf } from "../../proxy/names/receivers.ts";
+import type { DirectoryState } from "../../proxy/names/table.ts";
+
+/** Decides which new connections in private networks wait on this node (docs/explanations/network.md). */
+export class NameWaits {
+  readonly #successors = new Successors();
+
+  /** Returns the waits for the next state. `deadNodes` are the ids of the nodes whose machines do not answer. */
+  next(
+    state: DirectoryState,
+    { deadNodes, nowMs }: { deadNodes: ReadonlySet<string>; nowMs: number },
+  ): MemberWait[] {
+    const services = Array.from(Map.groupBy(state.members, ({ owner }) => owner), ([key, replicas]) => ({
+      key,
+      replicas,
+      isAwaited: replicas.some(({ isAwaited }) => isAwaited),
+      hasTarget: replicas.map(targetOf).some((target) => target && !deadNodes.has(target.nodeId)),
+      containers: replicas.flatMap((each) => localCopies(each, state)).filter(runs).map(({ address }) =>
+        address
+      ),
+    }));
+    const successors = this.#successors.update(services, nowMs);
+    const awaited = services.filter(({ isAwaited }) => isAwaited);
+    const away = new Set(awaited.filter(({ hasTarget }) => !hasTarget).map(({ key }) => key));
+    return [
+      ...atVirtualAddresses(state, away),
+      ...awaited.flatMap(({ replicas }) => replicas).flatMap((member) =>
+        atContainers(member, { state, successors, isAway: away.has(member.owner) })
+      ),
+    ].filter(({ clients }) => clients.length > 0);
+  }
+}
+
+type MemberWait = Exclude<Wait, { kind: "port" }> & { clients: readonly string[] };
+
+/** Returns the waits of this node's containers for the owners that are `away`. */
+function atVirtualAddresses(state: DirectoryState, away: ReadonlySet<string>): MemberWait[] {
+  if (away.size === 0) return [];
+  const zones = Map.groupBy(state.members, zoneKey), byAddress = new Map<string, string[]>();
+  for (const [key, entries] of state.addresses) {
+    for (const [address, { owner }] of entries.filter(([, { owner }]) => away.has(owner))) {
+      const local = waitersFor(owner, zones.get(key) ?? []).filter(({ nodeId }) => nodeId === state.selfId);
+      byAddress.set(address, [...byAddress.get(address) ?? [], ...addressesOf(local)]);
+    }
+  }
+  return Array.from(byAddress, ([address, clients]) => ({ kind: "address", address, clients }));
+}
+
+/** Returns the waits for a member's container on this node, if that has just started or is ending. */
+function atContainers(
+  member: NetworkMember,
+  { state, successors, isAway }: {
+    state: DirectoryState;
+    successors: ReadonlyMap<string, number>;
+    isAway: boolean;
+  },
+): MemberWait[] {
+  const isNeighbor = ({ networks }: NetworkMember) => networks.some((each) => member.networks.includes(each));
+  const waiters = () => waitersFor(member.owner, state.members.filter(isNeighbor));
+  return localCopies(member, state).flatMap(({ address, status }): MemberWait[] => {
+    if (successors.has(address)) {
+      return [{ kind: "start", address, clients: addressesOf(waiters()), awaitsHealth: status !== "ready" }];
+    }
+    if (!isAway && status !== "stopping") return [];
+    // Other nodes lead here until they hear of the end. They then translate the client's next attempt anew.
+    const remote = waiters().filter(({ nodeId }) => nodeId !== state.selfId);
+    return [{ kind: "address", address, clients: addressesOf(remote) }];
+  });
+}
+
+/** Returns the containers that wait for an owner. Its own replicas and those that are not ready do not, because it may be waiting for them. */
+function waitersFor(owner: string, members: readonly NetworkMember[]): MemberInstance[] {
+  return members.filter((member) => member.owner !== owner).flatMap(({ copies }) => copies)
+    .filter(({ address, status }) => address !== "" && status === "ready");
+}
+
+function localCopies({ copies }: NetworkMember, { selfId }: DirectoryState): MemberInstance[] {
+  return copies.filter(({ nodeId, address }) => nodeId === selfId && address !== "");
+}
+
+function runs({ status }: MemberInstance): boolean {
+  return status === "ready" || status === "running";
+}
+
+function addressesOf(instances: readonly MemberInstance[]): string[] {
+  return instances.map(({ address }) => address);
+}

@@ -1,0 +1,50 @@
+import { Successors } from "../../../runtime/network/sleep/successors.ts";
+import type { Wait } from "../../../runtime/network/sleep/switch_gates.ts";
+import type { Publisher, ServedPort } from "../../cluster/state/route_set.ts";
+import { hostPortsText } from "../../spec/ports.ts";
+
+/** A TCP port with the targets that this node uses, and with the addresses at which it has the port; undefined for all. */
+export type OpenPort = ServedPort & { hosts: readonly string[] | undefined };
+
+/** Decides which new connections to published ports wait on this node (docs/explanations/network.md). */
+export class PortWaits {
+  readonly #successors = new Successors();
+  #untilMs: ReadonlyMap<string, number> = new Map();
+
+  /** Returns the waits for the next state of the ports. `nowMs` is in milliseconds since the epoch. */
+  next(
+    ports: readonly OpenPort[],
+    { publishers, nowMs }: { publishers: readonly Publisher[]; nowMs: number },
+  ): Wait[] {
+    const local = Map.groupBy(
+      publishers.flatMap(({ address, published }) => published.map((port) => ({ address, port }))),
+      ({ port }) => hostPortsText(port),
+    );
+    const replicasOf = (port: ServedPort) =>
+      local.get(hostPortsText(port))?.map(({ address }) => address) ?? [];
+    const services = ports.map((port) => ({
+      key: hostPortsText(port),
+      isAwaited: port.isSwitching === true,
+      containers: [...replicasOf(port), ...port.targets.map(({ address }) => address)],
+    }));
+    this.#untilMs = this.#successors.update(services, nowMs);
+    return [
+      ...ports.filter(({ isSwitching, targets }) => isSwitching && targets.length === 0).map((port): Wait => (
+        {
+          kind: "port",
+          hostPort: port.hostPort,
+          count: port.count,
+          hosts: port.hosts,
+          spared: replicasOf(port),
+        }
+      )),
+      ...publishers.filter(({ address }) => this.#untilMs.has(address))
+        .map(({ address }): Wait => ({ kind: "start", address })),
+    ];
+  }
+
+  /** Returns the time until which a target of a port may not listen yet, milliseconds since the epoch; 0 if none is new. */
+  startsUntilMs({ targets }: ServedPort): number {
+    return Math.max(0, ...targets.map(({ address }) => this.#untilMs.get(address) ?? 0));
+  }
+}
