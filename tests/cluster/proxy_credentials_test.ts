@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { sign, X509Certificate } from "node:crypto";
 import { requestEnrolment } from "../../agent/cluster/members/enrol_client.ts";
 import { ClusterSecrets } from "../../agent/cluster/members/cluster_secrets.ts";
+import { PROXY_CERTIFICATE_FILE } from "../../agent/cluster/peer/certificate.ts";
 import { dialPeer, PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";
 import { PeerKeys } from "../../agent/cluster/peer/handshake/peer_keys.ts";
 import { fingerprintOf } from "../../agent/cluster/peer/handshake/transcript.ts";
@@ -90,3 +91,31 @@ for (const isEnrolled of [true, false]) {
     });
   });
 }
+
+Deno.test("a restart without the proxy's file revokes its key, and keeps its spare port", async () => {
+  await using proxy = await realProxy();
+  const taken = new TakenProxy();
+  let isDefaultPort = true;
+  const setHop = taken.setHop.bind(taken);
+  taken.setHop = (settings) => {
+    if (!isDefaultPort) return setHop(settings);
+    isDefaultPort = false;
+    return Promise.reject(new Error("the port is taken"));
+  };
+  await using cluster = await startNodes(
+    ["n1", "n2"],
+    (name) => ({ parts: { proxy: name === "n1" ? proxy : taken } }),
+  );
+  const [n1, { running, dataDir, identity }] = cluster.nodes, stolen = taken.settings;
+  await until("the key opens the hop port", () => hopsWith(stolen, n1));
+  await running[Symbol.asyncDispose]();
+  await Deno.remove(`${dataDir}/${PROXY_CERTIFICATE_FILE}`);
+  isDefaultPort = true;
+  await using _again = await startNodes(
+    ["n2"],
+    () => ({ config: { dataDir }, parts: { proxy: taken, identity } }),
+  );
+  await until("the new key does", () => hopsWith(taken.settings, n1));
+  assert(!await hopsWith(stolen, n1));
+  assert.equal(taken.settings.port, stolen.port);
+});

@@ -1,4 +1,4 @@
-import { hkdfSync } from "node:crypto";
+import { createHash, hkdfSync } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -17,8 +17,10 @@ import type { Records } from "../records/records.ts";
 const HOP_REPAIR_MS = 5_000;
 /** Maximum size of an announced certificate, bytes. Larger ones are ignored. */
 const MAX_PROXY_CERTIFICATE_BYTES = 1_024;
-/** Number of random ports to try if the default port is in use. */
+/** Number of other ports to try if the default port is in use. */
 const OTHER_PORTS = 4;
+/** They are among the dynamic ports (RFC 6335), which begin here. */
+const FIRST_DYNAMIC_PORT = 49_152;
 
 export interface HopPortOptions {
   nodeId: string;
@@ -58,13 +60,13 @@ export class HopPort implements Feature {
 
   /** Opens the port. If that fails, logs an error; other nodes then cannot forward requests to this node's workloads. */
   async open(): Promise<void> {
-    const { gossip, records, enrolled, log } = this.#options;
+    const { nodeId, gossip, records, enrolled, log } = this.#options;
     for (const record of records.list(PROXY_PREFIX)) this.#read(record);
     this.#stack.defer(records.listen(PROXY_PREFIX, (record) => this.#read(record)));
     this.#stack.defer(enrolled.listen(() => this.renew()));
     const reasons: string[] = [];
     for (let tries = 0; tries <= OTHER_PORTS; tries++) {
-      const port = tries === 0 && gossip.port < 65_535 ? gossip.port + 1 : freePort(gossip.host);
+      const port = tries === 0 && gossip.port < 65_535 ? gossip.port + 1 : otherPort(nodeId, tries);
       try {
         await this.#send(this.#settings(port));
         this.port = port;
@@ -156,7 +158,8 @@ export function forwardingKey(gossipKey: Uint8Array): string {
     .toHex();
 }
 
-function freePort(hostname: string): number {
-  using listener = Deno.listen({ hostname, port: 0 });
-  return listener.addr.port;
+/** Returns the same port to each agent of a node, so that an adopted proxy keeps the one to which the others forward. */
+function otherPort(nodeId: string, index: number): number {
+  const drawn = createHash("sha256").update(`${nodeId} ${index}`).digest().readUint16BE();
+  return FIRST_DYNAMIC_PORT + drawn % (65_536 - FIRST_DYNAMIC_PORT);
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { freePort } from "../../../tests/support/free_port.ts";
+import { HopMembers } from "../hop/members.ts";
 import { WindowBudget } from "../hop/mux/windows.ts";
 import { HopListener } from "../hop/listener.ts";
 import { makeNodeCertificate } from "../hop/test_node.ts";
@@ -41,13 +42,13 @@ Deno.test("workers retry host ports and hop ports that are briefly in use", asyn
   await listeners.stop(0);
   const hops = new HopListener({
     ...UNUSED,
-    beginHandshake: () => assert.fail("nobody connects"),
+    members: new HopMembers(),
     maxOpenings: 1,
     budget: new WindowBudget(),
   });
   const certificate = await makeNodeCertificate();
-  const identity = { certificate, bindHosts: [HOST], port: freePort() };
-  await whileInUse(identity.port, () => hops.setIdentity(identity, "00"));
+  const identity = { node: "a", members: {}, certificate, bindHosts: [HOST], port: freePort() };
+  await whileInUse(identity.port, () => hops.setIdentity(identity));
   await hops.stop(0);
 });
 

@@ -123,11 +123,14 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
   const id = await n3.spawn("--image", "test/web:1", "--ports", "8080:8080");
   await until("n1 serves it", async () => /Hello/.test(await n1.page(id)));
 
-  await step(test, "an agent that gets SIGTERM leaves, and no node routes requests to it", async () => {
+  await step(test, "an agent that gets SIGTERM leaves, and the proxies forward without agents", async () => {
     await n3.end("SIGTERM");
     assert.equal(await goneAs(n1, "n3"), "left");
-    assert.doesNotMatch(await n1.page(id), /Hello/);
-    assert.doesNotMatch(await n2.page(id), /Hello/);
+    assert.match(await n1.page(id), /Hello/);
+    assert.equal(await goneAs(n2, "n3"), "left");
+    // The first request of n2's proxy, so it needs a handshake.
+    n2.signal("SIGSTOP");
+    assert.match(await n2.page(id).finally(() => n2.signal("SIGCONT")), /Hello/);
     const left = (await n1.list()).find((workload) => workload.id === id);
     assert.equal(left?.status, "unreachable");
   });
