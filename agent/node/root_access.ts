@@ -1,3 +1,4 @@
+import { basename, dirname, resolve } from "node:path";
 import {
   allowCommand,
   type AllowedPath,
@@ -18,6 +19,9 @@ import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ForeignTrees } from "../../runtime/files/foreign_trees.ts";
+import { removeAll } from "../../runtime/lib/files.ts";
+import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 
 export { allowCommand, entryFor, PlainCopy, subjectOf };
 export type { Destination, Place, PlacedFolder, SourceFacts };
@@ -100,6 +104,33 @@ export class RootAccess {
   async changedFiles(folder: PlacedFolder, sinceMs: number): Promise<string[]> {
     using mounts = new PlaceMounts(this.dataDir), files = await mounts.openFiles(folder);
     return await lateChanges(files, { sinceMs });
+  }
+
+  /**
+   * Creates a folder that only root can enter, with the files that `write` puts into a draft in the data directory. No workload that may write
+   * around the folder can redirect that. Throws `AlreadyExists`, or `precondition` if a workload may have made a link in its path.
+   */
+  async createFolder(path: string, write: (draft: string) => Promise<void>): Promise<void> {
+    using trees = new ForeignTrees();
+    const outer = await this.realPath(dirname(path)), name = basename(path);
+    if (outer === undefined) {
+      throw new RuntimeError("precondition", "a workload can change where that path leads");
+    }
+    using parent = trees.openWithoutLinks(outer);
+    await Deno.mkdir(`${parent.path}/${name}`, { mode: 0o700 });
+    try {
+      await using held = new AsyncDisposableStack();
+      const folder = held.use(parent.open(name));
+      const draft = held.adopt(
+        await Deno.makeTempDir({ dir: resolve(this.dataDir), prefix: "draft-" }),
+        removeAll,
+      );
+      await write(draft);
+      await copyInto(folder, { source: draft });
+    } catch (error) {
+      await removeAll(`${parent.path}/${name}`);
+      throw error;
+    }
   }
 
   /** Opens the copy that makes a plain folder or file of a volume's part. */

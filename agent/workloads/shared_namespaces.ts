@@ -3,12 +3,17 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { notAllowed } from "../../runtime/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { allowedFolder, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { hostPrivileges } from "../spec/host_privileges.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import type { WorkloadContext } from "./context.ts";
-import { interruptWorkload } from "./interruptions.ts";
+import { interruptWorkload, restartWorkload } from "./interruptions.ts";
 import { owningApplication } from "../spec/replica_name.ts";
+import { FILTER_LABEL, UnfilteredNetworkError } from "../../runtime/volumes/setuid_files.ts";
+import { containmentOf } from "../spec/mounts.ts";
+import type { Workload } from "./workload.ts";
+
+const FILTERED = { [FILTER_LABEL]: "true" };
 
 /**
  * Throws `precondition` unless this node allows the host privileges of a request, or if the network rules of a policy would not reach
@@ -40,6 +45,56 @@ export async function checkSharing(
     "precondition",
     `Cannot use network mode "${request.networkMode}": the network rules of its policies need a network of its own`,
   );
+}
+
+/**
+ * Returns the label that gives a workload with `--userns host` the setuid filter: it could set the bit on any file that another workload passes
+ * to it. Returns none if root trusts it with host privileges, or with a folder for setuid files.
+ */
+export function filterLabels(
+  { options: { allowlist } }: WorkloadContext,
+  { spec, record: { request } }: Workload,
+): Record<string, string> {
+  if (request.userns !== "host" || hostPrivileges(request).length > 0 || !canBeFiltered(spec)) return {};
+  const allowed = allowlist.paths(owningApplication(request));
+  const isTrusted = spec.mounts.some((mount) =>
+    mount.type === "bind" && allowedFolder({ path: mount.source, access: "suid" }, allowed) !== undefined
+  );
+  return isTrusted ? {} : FILTERED;
+}
+
+/**
+ * Starts a container. If it has the setuid filter, and joins the network and thus the user ids of a workload without it, restarts that one
+ * with the filter first. `permit` is the caller's permit to start, which that restart may need.
+ */
+export async function startJoined<T>(
+  context: WorkloadContext,
+  { record }: Workload,
+  { start, permit }: { start: () => Promise<T>; permit: Disposable },
+): Promise<T> {
+  const { workloads, queue, options: { engine } } = context;
+  const owner = workloads.get(joinedWorkload(record.request) ?? "");
+  if (owner === undefined || owner.spec.job !== undefined || !canBeFiltered(owner.spec)) return await start();
+  const { generation } = owner.record, key = `filtering ${owner.id}`;
+  try {
+    return await start();
+  } catch (error) {
+    // Several workloads can join at once. One restart serves them all, and meanwhile the network is missing.
+    const isUnfiltered = error instanceof UnfilteredNetworkError;
+    if (!isUnfiltered && !queue.isBusy(key)) throw error;
+    permit[Symbol.dispose]();
+    await queue.run(key, async () => {
+      if (!isUnfiltered || owner.record.generation !== generation) return;
+      await engine.setLabels(owner.id, FILTERED);
+      if (owner.phase !== "stopped") await restartWorkload(context, owner);
+    });
+    return await start();
+  }
+}
+
+function canBeFiltered(spec: Workload["spec"]): boolean {
+  const { obstacle, isVm } = containmentOf(spec);
+  return !isVm && obstacle === undefined && spec.security?.seccomp === undefined;
 }
 
 /** Restarts the workloads that have joined the network of another, if that has got a new one since. */

@@ -24,7 +24,7 @@ import type { WorkloadContext } from "./context.ts";
 import { useImagePort } from "./image_port.ts";
 import { encodeLabels, encodeState, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
-import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
+import { checkSharing, filterLabels, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
 import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
@@ -214,7 +214,7 @@ async function createAndRoute(
   await using _ports = await reservePorts(context, spec);
   using place = await context.startsOf(spec).acquire(signal);
   const beganMs = context.options.nowMs();
-  const container = await createContainer(context, workload, { ...options, secrets, signal });
+  const container = await createContainer(context, workload, { ...options, secrets, permit: place, signal });
   if (isVm(spec)) workload.bootedFromMs = Math.max(beganMs, container.createdAtMs);
   try {
     await useImagePort(context, workload, container);
@@ -240,7 +240,7 @@ async function createAndRoute(
 async function createContainer(
   context: WorkloadContext,
   workload: Workload,
-  { secrets, admission, ...options }: AdmittedStart & { secrets: OpenedSecrets },
+  { secrets, admission, permit, ...options }: AdmittedStart & { secrets: OpenedSecrets; permit: Disposable },
 ): Promise<ContainerInfo> {
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
@@ -256,11 +256,14 @@ async function createContainer(
   const slot = spec.replica && new SlotVolumes(context, workload);
   const { mounts } = acquired;
   const given = containerSpec(workload, { admission, secrets, mounts, capacity: ledger.capacity });
-  try {
-    return await engine.create(given, {
+  const labels = { ...given.labels, ...filterLabels(context, workload) };
+  const start = () =>
+    engine.create({ ...given, labels }, {
       ...options,
       ...(slot !== undefined && { mountDeclared: (targets) => slot.mount(targets) }),
     });
+  try {
+    return await startJoined(context, workload, { start, permit });
   } catch (error) {
     await acquired.undo();
     await slot?.undo();

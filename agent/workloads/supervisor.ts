@@ -9,7 +9,7 @@ import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
-import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
+import { checkSharing, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
 import { discardVm } from "./sleep/suspension.ts";
 import { stopWorkload } from "./stopper.ts";
@@ -302,9 +302,10 @@ export class Supervisor {
       }
       await checkSharing(this.#context, record.request, workload.spec.mounts);
       const secrets = await this.#context.openSecrets(workload, signal);
-      using _place = await this.#context.startsOf(workload.spec).acquire(signal);
+      using permit = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };
-      const container = await engine.restart(workload.id, options).catch((error) =>
+      const start = () => engine.restart(workload.id, options);
+      const container = await startJoined(this.#context, workload, { start, permit }).catch((error) =>
         this.#started(workload, error)
       );
       if (signal.aborted) return;

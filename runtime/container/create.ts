@@ -36,7 +36,6 @@ import {
 import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
-import { applicationByLabels } from "../volumes/application_label.ts";
 
 /** Progress messages by name of the creation step. Other steps are not reported. */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
@@ -233,6 +232,7 @@ export class Creation {
       rules: this.#spec.networkRules,
       connectionsLimit: this.#spec.connectionsLimit,
       idGroup: this.#spec.idGroup,
+      isFiltered: !this.#runtime.vm && this.#context.folders.needsFilter(this.#spec),
       hasUserNamespace: this.#hasUserNamespace && this.#context.userNamespaces.obstacle === undefined,
       signal,
       onAddress: reachable.resolve,
@@ -273,7 +273,7 @@ export class Creation {
       ownMounts: [...own.mounts, ...files.mounts],
     });
     this.#taskSpec = this.#namespace.adapt(this.#built.spec, {
-      application: applicationByLabels(this.#spec.labels),
+      labels: this.#spec.labels,
       snapshot: mounts,
       runtime: this.#runtime,
       files: this.#spec.files,

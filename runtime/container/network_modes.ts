@@ -4,6 +4,8 @@ import { ignoreMissing } from "../lib/files.ts";
 import type { ContainerNetwork, NetworkAttachOptions } from "../network/mod.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { decodeRecord } from "./record.ts";
+import { isFilteredRange } from "../userns/id_ranges.ts";
+import { UnfilteredNetworkError } from "../volumes/setuid_files.ts";
 
 const HOST_NETWORK: ContainerNetwork = { netnsPath: "", address: "", gateway: "127.0.0.1" };
 
@@ -26,8 +28,13 @@ export async function enterNetwork(
     throw refusal(networkMode.id, "it is not running on this node, or has no network of its own");
   }
   if (!options.hasUserNamespace) return { ...joined, firstHostId: undefined };
-  if (joined.firstHostId !== undefined) return joined;
-  throw refusal(networkMode.id, "it has no user namespace; run this workload with --userns host too");
+  if (joined.firstHostId === undefined) {
+    throw refusal(networkMode.id, "it has no user namespace; run this workload with --userns host too");
+  }
+  if (options.isFiltered && !isFilteredRange(joined.firstHostId)) {
+    throw new UnfilteredNetworkError(networkMode.id);
+  }
+  return joined;
 }
 
 /** Returns the address that leads to a container; empty if it has none of its own. */

@@ -209,8 +209,8 @@ class Restart {
   }
 
   async #attachNetwork(signal: AbortSignal): Promise<void> {
-    const { userNamespaces } = this.#context;
-    const { id } = this.#container;
+    const { userNamespaces, folders } = this.#context;
+    const { id, labels } = this.#container;
     const { vm, networkRules, hasUserNamespace, options: { connectionsLimit, networkMode } } = this.#record;
     this.#network = await enterNetwork(this.#context, {
       id,
@@ -219,6 +219,7 @@ class Restart {
       rules: networkRules ?? undefined,
       connectionsLimit,
       idGroup: this.#record.options.idGroup,
+      isFiltered: vm === null && folders.needsFilter({ mounts: this.#record.options.mounts, labels }),
       hasUserNamespace: hasUserNamespace && userNamespaces.obstacle === undefined,
       signal,
     });
@@ -261,7 +262,7 @@ class Restart {
     // The previous machine may still use the files that the next one replaces.
     if (this.#runtime.vm) await this.#clearing;
     const spec = this.#namespace!.adapt(this.#spec, {
-      application: applicationByLabels(this.#container.labels),
+      labels: this.#container.labels,
       snapshot: this.#mounts,
       runtime: this.#runtime,
       files: this.#options.files,

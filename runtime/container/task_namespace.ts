@@ -14,6 +14,9 @@ import type { EngineContext } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
 import { needsOwners } from "../volumes/node_paths.ts";
+import { isFilteredRange } from "../userns/id_ranges.ts";
+import { applicationByLabels } from "../volumes/application_label.ts";
+import { FILTER_LABEL } from "../volumes/setuid_files.ts";
 
 /** Key of the annotation in which {@linkcode TaskNamespace.adapt} stores the original mounts of a spec. */
 const MOUNTS = `${ENGINE_PREFIX}mounts`;
@@ -119,8 +122,8 @@ export class TaskNamespace implements AsyncDisposable {
    */
   adapt(
     original: Record<string, unknown>,
-    { snapshot, runtime, files, application }: {
-      application: string | undefined;
+    { snapshot, runtime, files, labels }: {
+      labels: Readonly<Record<string, string>>;
       snapshot: Mount[];
       runtime: Pick<ResolvedRuntime, "hasUserNamespaces" | "vm">;
       files?: readonly RamFile[];
@@ -130,12 +133,17 @@ export class TaskNamespace implements AsyncDisposable {
     this.#rootfs = snapshot;
     this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
     const { userNamespaces, folders, vms } = this.#context;
-    if (firstHostId === undefined && !folders.isNeeded(original) && !runtime.vm) return original;
+    // A VMM shares its ids with nobody, so only its mounts decide.
+    const byRange = firstHostId === undefined || runtime.vm ? undefined : isFilteredRange(firstHostId);
+    const isFiltered = FILTER_LABEL in labels || byRange, application = applicationByLabels(labels);
+    if (firstHostId === undefined && !isFiltered && !folders.isNeeded(original) && !runtime.vm) {
+      return original;
+    }
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
     // Only runtimes that use the node's kernel support user namespaces.
-    const options = { snapshot, application, hasHostKernel: runtime.hasUserNamespaces };
+    const options = { snapshot, application, isFiltered, hasHostKernel: runtime.hasUserNamespaces };
     if (runtime.vm === undefined) return this.#mount(original, options);
     // virtiofsd acts as the guest's users.
     if (firstHostId !== undefined) checkUserIds(original);
@@ -154,7 +162,8 @@ export class TaskNamespace implements AsyncDisposable {
   /** Starts mounting the layers and directories of a spec, and returns one that uses these mounts. */
   #mount(
     original: Record<string, unknown>,
-    { snapshot, application, hasHostKernel }: {
+    { snapshot, ...options }: {
+      isFiltered?: boolean;
       snapshot: Mount[];
       application?: string;
       hasHostKernel: boolean;
@@ -165,7 +174,7 @@ export class TaskNamespace implements AsyncDisposable {
     const dir = userNamespaces.mountDir(this.#id);
     const hasHostUsers = firstHostId === undefined;
     const opened = marked(
-      folders.mount(original, { dir, hasHostKernel, hasHostUsers, application }),
+      folders.mount(original, { ...options, dir, hasHostUsers }),
       original,
     );
     if (firstHostId === undefined) return opened;

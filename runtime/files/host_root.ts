@@ -6,6 +6,7 @@ import { syncFileSystem } from "../lib/files.ts";
 import { memoryCgroupOf, requireRoom } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
 import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
+import { WITHOUT_GROUPS } from "../volumes/sandbox.ts";
 
 const TAR = "/bin/tar";
 const EXDEV = 18;
@@ -59,13 +60,14 @@ export function hostRoot(
       yield* tar.output;
       checkTar(TAR, await tar.ended(), { isExact });
     },
-    async unpack(path, { args, archive, umask, signal }) {
+    async unpack(path, { args, archive, umask, dropsSetgid, signal }) {
       using directory = open(`${path}/.`);
       await using tar = new ConfinedProgram([TAR, ...args], {
         namespaces,
         directory: directory.path,
         cgroup,
         umask,
+        dropsSetgid,
         signal,
       });
       await untilAborted(tar.feed(archive), signal);
@@ -134,6 +136,8 @@ interface Place {
   cgroup?: string;
   /** The umask, in octal; 022 by default. */
   umask?: string;
+  /** See {@linkcode WITHOUT_GROUPS}. */
+  dropsSetgid?: boolean;
   signal?: AbortSignal;
 }
 
@@ -145,7 +149,7 @@ class ConfinedProgram implements AsyncDisposable {
 
   constructor(
     command: readonly string[],
-    { directory, namespaces, cgroup, umask = "022", signal }: Place,
+    { directory, namespaces, cgroup, umask = "022", dropsSetgid, signal }: Place,
   ) {
     this.#scope = new AbortScope([signal]);
     // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
@@ -156,7 +160,13 @@ class ConfinedProgram implements AsyncDisposable {
         ...["sh", "-c", CONFINE, umask],
         ...user === undefined ? [] : [`--user=${user}`],
         ...[`--mount=${mount}`, `--wd=${directory}`, "--"],
-        ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, ...command],
+        ...[
+          "/bin/setpriv",
+          "--no-new-privs",
+          `--bounding-set=${CAPABILITIES}${dropsSetgid ? ",-fsetid" : ""}`,
+        ],
+        ...dropsSetgid ? WITHOUT_GROUPS : [],
+        ...command,
       ],
       env: { ...helperEnvironment(), LC_ALL: "C" },
       clearEnv: true,

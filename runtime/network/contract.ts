@@ -27,6 +27,8 @@ export interface NetworkAttachOptions {
   hasUserNamespace?: boolean;
   /** Name of the containers with which it shares that id range; none by default. */
   idGroup?: string;
+  /** Whether that range is one for containers with the setuid filter. A network with the other kind is replaced. */
+  isFiltered?: boolean;
   signal?: AbortSignal;
   /**
    * Called once a new network has a namespace and an address, but before it is isolated. The container can be created from then on,

@@ -64,6 +64,7 @@ import {
   PrivateChains,
   type PrivateNetworkRules,
 } from "./virtual_addresses.ts";
+import { isFilteredRange } from "../userns/id_ranges.ts";
 
 export type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 export type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
@@ -405,8 +406,9 @@ export class ContainerNetworks implements Network {
     return this.#change(id, async () => {
       using _pause = this.pause();
       const existing = await this.#existing(id);
-      const { rules, hasUserNamespace = false } = options;
-      if (existing && (existing.firstHostId !== undefined) === hasUserNamespace) {
+      const { rules, hasUserNamespace = false, isFiltered = false } = options;
+      const hasRightIds = isFilteredRange(existing?.firstHostId) === (hasUserNamespace && isFiltered);
+      if (existing && (existing.firstHostId !== undefined) === hasUserNamespace && hasRightIds) {
         await this.#setRules(id, rules);
         return existing;
       }
@@ -583,7 +585,9 @@ export class ContainerNetworks implements Network {
   async #create(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
     const { tap = false, rules, connectionsLimit, idGroup, hasUserNamespace = false } = options;
     try {
-      const firstHostId = hasUserNamespace ? (await this.#records.idRanges()).take(id, idGroup) : undefined;
+      const firstHostId = hasUserNamespace
+        ? (await this.#records.idRanges()).take(id, idGroup, options)
+        : undefined;
       const cniId = isPreparedId(id) ? id : undefined;
       const record = { id, cniId, tap, complete: false, rules, connectionsLimit, firstHostId, idGroup };
       return await this.#attach(record, options);

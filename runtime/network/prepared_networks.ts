@@ -55,9 +55,9 @@ export class PreparedNetworks implements AsyncDisposable {
    * none.
    */
   take(
-    { tap = false, connectionsLimit, idGroup, hasUserNamespace = false }: NetworkAttachOptions,
+    { tap = false, connectionsLimit, idGroup, isFiltered, hasUserNamespace = false }: NetworkAttachOptions,
   ): string | undefined {
-    const isUsual = !tap && connectionsLimit === undefined && idGroup === undefined;
+    const isUsual = !tap && connectionsLimit === undefined && idGroup === undefined && !isFiltered;
     return isUsual && hasUserNamespace === this.#options.hasUserNamespace ? this.#ready.shift() : undefined;
   }
 

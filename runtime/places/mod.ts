@@ -4,6 +4,7 @@
  * them, place_store.ts has root's consent, and plain_copy.ts makes a plain folder again. agent/storage/places decides when to cover.
  */
 
+import { readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { type ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
@@ -17,6 +18,7 @@ import { coversIn, mountsOfPlace, openMount } from "./covers.ts";
 import { type Entry, PlaceCalls } from "./place_calls.ts";
 import { locationOf, type Place, type PlacedFolder, PlaceStore } from "./place_store.ts";
 import { programsIn, remainingWriters } from "./programs.ts";
+import { UNMAPPED_ID } from "../userns/id_ranges.ts";
 
 /** Name of the folders that keep originals. */
 export const ORIGINALS = ".hypercore-originals";
@@ -131,12 +133,12 @@ export class PlaceMounts implements Disposable {
    */
   async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
     const path = await Deno.readLink(parent.path), { dev } = await Deno.stat(parent.path);
-    for (const candidate of [await Deno.realPath(this.#dataDir), mountsAt(path)[0].path, path]) {
+    const dataDir = await Deno.realPath(this.#dataDir);
+    for (const candidate of [dataDir, mountsAt(path)[0].path, path]) {
       using outer = candidate === path ? parent.open(".") : this.trees.openWithoutLinks(candidate);
       if (mountId(outer.fd) !== mountId(parent.fd) || (await Deno.stat(outer.path)).dev !== dev) continue;
       using originals = this.calls.openOrCreate({ parent: outer, name: ORIGINALS });
-      const { uid, mode } = await Deno.stat(originals.path);
-      if (uid !== 0 || (mode! & 0o077) !== 0) continue;
+      if (candidate !== dataDir && !closeToWorkloads(originals)) continue;
       await Deno.writeTextFile(`${originals.path}/.gitignore`, "*\n", { createNew: true }).catch((error) => {
         if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
       });
@@ -144,7 +146,7 @@ export class PlaceMounts implements Disposable {
     }
     throw new RuntimeError(
       "precondition",
-      `Cannot use "${path}/${ORIGINALS}": others than root have access to it`,
+      `Cannot use "${path}/${ORIGINALS}": others than root may have access to it; rename it`,
     );
   }
 
@@ -203,6 +205,22 @@ export async function blockPlaces(
     }
   }
   return problems;
+}
+
+/**
+ * Gives a new folder of root an owner that no user namespace knows. The root of a workload that mounts a folder around it can then neither
+ * enter, rename nor take it. Returns false if others may have access to it, or to something in it.
+ */
+function closeToWorkloads({ path }: ForeignFile): boolean {
+  const isPrivateTo = (owner: number) => {
+    const { isDirectory, uid, mode } = Deno.statSync(path);
+    return isDirectory && uid === owner && (mode! & 0o077) === 0;
+  };
+  if (!isPrivateTo(0)) return isPrivateTo(UNMAPPED_ID);
+  Deno.chownSync(path, UNMAPPED_ID, 0);
+  if (isPrivateTo(UNMAPPED_ID) && readdirSync(path).length === 0) return true;
+  Deno.chownSync(path, 0, 0);
+  return false;
 }
 
 function refusal({ path }: PlacedFolder, reason: string): RuntimeError {

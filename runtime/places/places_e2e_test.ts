@@ -7,13 +7,13 @@ import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { receiveFiles } from "../volumes/file_edits.ts";
+import { applyReceived, discardReceived, receiveFiles } from "../volumes/file_edits.ts";
 import { packFiles } from "../volumes/file_tools.ts";
 import { fillIfEmpty } from "../volumes/fill.ts";
 import { parseMountTable } from "../volumes/mount_table.ts";
 import { NodeSources } from "../volumes/node_sources.ts";
 import { placeMounts } from "../volumes/place_mounts.ts";
-import { disarm } from "../volumes/setuid_files.ts";
+import { copyInto, disarm } from "../volumes/setuid_files.ts";
 import { PlaceConsent } from "./consent.ts";
 import { barsContainers, mountsOfPlace } from "./covers.ts";
 import { PlaceEnding, type Remains } from "./ending.ts";
@@ -21,6 +21,7 @@ import { blockPlaces, ORIGINALS, PlaceMounts } from "./mod.ts";
 import { PlaceStore } from "./place_store.ts";
 import { PlainCopy } from "./plain_copy.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
+import { FileHelper } from "../volumes/file_helper.ts";
 
 /** A machine on a tmpfs, whose folder `site 1/data` is in place. `prepare` is a script that runs in that folder's parent before. */
 async function placedFolder(prepare = "") {
@@ -252,4 +253,50 @@ Deno.test("edits that are sent to a path in place bring no setuid file or device
   await Deno.remove(`${sent}/null`);
   await receiveFiles(part, { archive: packFiles(sent, signal), signal });
   assert.equal(await shell('find "$1" -name tool -printf %m', site.volume), "777");
+});
+
+Deno.test("edits and copies keep setgid folders, though their programs cannot set that bit", async () => {
+  await using site = await placedFolder();
+  const { signal } = new AbortController(), { volume: root } = site, source = `${site.dir}/sent`;
+  await shell(
+    'mkdir -p "$1/shared"; : >"$1/shared/new"; install -d -m 2770 -g 33 "$2/part/shared"',
+    source,
+    root,
+  );
+  const modes = (subpath: string) =>
+    shell('cd "$1"; stat -c "%a %g" shared shared/new photo', `${root}/${subpath}`);
+  await using chmod = new FileHelper("chmod", ["2644", `${root}/part/photo`], {
+    writable: [root],
+    dropsSetgid: true,
+    signal,
+  });
+  await chmod.end();
+  const part = { root, subpath: "part" };
+  await receiveFiles(part, { archive: packFiles(source, signal), signal });
+  await applyReceived(part, { paths: [], signal });
+  await discardReceived(part);
+  using files = site.mounts.trees.openRoot(root), copy = files.openOrCreate("copy");
+  await copyInto(copy, { source: `${root}/part` });
+  for (const name of ["part", "copy"]) assert.equal(await modes(name), "2770 33\n644 0\n644 0");
+});
+
+Deno.test("the root of a user namespace can neither reach nor plant a folder of originals", async () => {
+  await using site = await placedFolder(
+    "mkdir own planted; mount -t tmpfs tmpfs own; mount -t tmpfs tmpfs planted",
+  );
+  const { mounts } = site, [own, planted] = ["own", "planted"].map((name) => `${site.dir}/site 1/${name}`);
+  const open = async (path: string) => {
+    using parent = mounts.trees.openRoot(path), _originals = await mounts.openOriginals(parent);
+  };
+  await shell('umask 077; mkdir -p "$1/draft"', `${planted}/${ORIGINALS}`);
+  for (let attempt = 0; attempt < 2; attempt++) {
+    await open(own);
+    await assert.rejects(open(planted), /others than root/);
+  }
+  for (const command of ["ls", "chown 0", "chmod 777"]) {
+    assert.match(
+      await shell(`unshare --map-root-user ${command} "$1"`, `${own}/${ORIGINALS}`),
+      /originals.*(denied|not permitted)/,
+    );
+  }
 });

@@ -16,11 +16,29 @@ export const LAST_HOST_ID = 1_879_048_191;
  */
 export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;
 
+/** The ranges of ordinary containers, and of those with the setuid filter. The one in between has the users of mirrors. */
+const POOLS = {
+  ordinary: { first: 0, size: MAX_ID_RANGES },
+  filtered: { first: MAX_ID_RANGES + 1, size: 4_000 },
+};
+
+/** An id that no user and no container has. */
+export const UNMAPPED_ID = firstId(POOLS.filtered.first + POOLS.filtered.size);
+
+/**
+ * Reports whether all containers with this first host id have the setuid filter. One without it could otherwise set the bit on an open
+ * file that another passes to it.
+ */
+export function isFilteredRange(firstHostId: number | undefined): boolean {
+  return firstHostId !== undefined && firstHostId > LAST_HOST_ID;
+}
+
 /** Assigns a separate range of host user and group ids to each container or group of containers, so that no others share a host user. */
 export class IdRanges {
   readonly #indexes = new Map<string, number>();
   /** Number of containers by range. */
   readonly #taken = new Map<number, number>();
+  /** By {@linkcode groupKey}. */
   readonly #groups = new Map<string, number>();
 
   /**
@@ -30,24 +48,25 @@ export class IdRanges {
    * A container that is recreated usually gets the same range again, because the search for a free range starts at a hash of its
    * id.
    */
-  take(containerId: string, group?: string): number {
+  take(containerId: string, group?: string, { isFiltered = false } = {}): number {
     const own = this.#indexes.get(containerId);
     if (own !== undefined) return firstId(own);
-    const index = (group === undefined ? undefined : this.#groups.get(group)) ?? this.#freeIndex(containerId);
+    const shared = group === undefined ? undefined : this.#groups.get(groupKey(group, isFiltered));
+    const index = shared ?? this.#freeIndex(containerId, isFiltered ? POOLS.filtered : POOLS.ordinary);
     this.#add(containerId, { index, group });
     return firstId(index);
   }
 
-  #freeIndex(containerId: string): number {
-    if (this.#taken.size === MAX_ID_RANGES) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot assign ids to container "${containerId}": all ${MAX_ID_RANGES} ranges are taken`,
-      );
+  #freeIndex(containerId: string, { first, size }: { first: number; size: number }): number {
+    const hash = fnv1a(containerId);
+    for (let step = 0; step < size; step++) {
+      const index = first + (hash + step) % size;
+      if (!this.#taken.has(index)) return index;
     }
-    let index = fnv1a(containerId) % MAX_ID_RANGES;
-    while (this.#taken.has(index)) index = (index + 1) % MAX_ID_RANGES;
-    return index;
+    throw new RuntimeError(
+      "exhausted",
+      `Cannot assign ids to container "${containerId}": all ${size} ranges are taken`,
+    );
   }
 
   /** Records a range that an earlier agent process assigned to a container. */
@@ -77,10 +96,15 @@ export class IdRanges {
   #add(containerId: string, { index, group }: { index: number; group?: string }): void {
     this.#indexes.set(containerId, index);
     this.#taken.set(index, (this.#taken.get(index) ?? 0) + 1);
-    if (group !== undefined) this.#groups.set(group, index);
+    if (group !== undefined) this.#groups.set(groupKey(group, isFilteredRange(firstId(index))), index);
   }
 }
 
 function firstId(index: number): number {
   return FIRST_HOST_ID + index * IDS_PER_CONTAINER;
+}
+
+/** A group has one range in each pool. */
+function groupKey(group: string, isFiltered: boolean): string {
+  return `${group} ${isFiltered}`;
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { IdRanges, IDS_PER_CONTAINER, MAX_ID_RANGES } from "./id_ranges.ts";
+import { IdRanges, IDS_PER_CONTAINER, isFilteredRange, MAX_ID_RANGES } from "./id_ranges.ts";
 
 Deno.test("each container has an id range of its own, and usually the same again", () => {
   const ranges = new IdRanges();
@@ -36,4 +36,13 @@ Deno.test("a group keeps its range until its last container is gone", () => {
   for (const id of ["x", "web"]) ranges.free(id);
   assert.equal(ranges.take("x"), firstHostId);
   assert.notEqual(ranges.take("db", "shop"), firstHostId);
+});
+
+Deno.test("containers with the setuid filter share no ids with others of their group", () => {
+  const ranges = new IdRanges(), filtered = { isFiltered: true };
+  const ids = [ranges.take("a", "app"), ranges.take("b", "app", filtered)];
+  assert.deepEqual(ids.map(isFilteredRange), [false, true]);
+  const next = new IdRanges();
+  for (const firstHostId of ids) next.adopt(String(firstHostId), { firstHostId, group: "app" });
+  assert.deepEqual([next.take("c", "app"), next.take("d", "app", filtered)], ids);
 });

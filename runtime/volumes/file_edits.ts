@@ -2,6 +2,8 @@
 
 import type { FolderFile } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { FileHelper } from "./file_helper.ts";
+import { COPY_SETGID } from "./setuid_files.ts";
+import { NO_GROUP } from "./sandbox.ts";
 
 /** Directory in the volume for received files. There they are on the same mount, so putting them in place copies nothing. */
 const STAGE = "./.hypercore-update";
@@ -16,12 +18,16 @@ xargs -0r sh -c 'find "$@" ${options} -ignore_readdir_race -path ${STAGE} -prune
 const LIST = String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0"`;
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
+/** Extracts the standard input without setuid, setgid and sticky bits, since the volume may be in place by its end. */
+const RECEIVE = /* sh */ `cd ${STAGE} || exit
+umask 0; tar --extract --no-same-permissions --same-owner --numeric-owner --ignore-zeros --file=-`;
+
 /**
- * Extracts the standard input without setuid, setgid and sticky bits, since the volume may be in place by its end. What exists keeps its
- * owner, and a directory its mode, because services often set those. With `/.`, no file that replaces a directory gets that mode.
+ * What exists keeps its owner, and a directory its mode, because services often set those. With `/.`, no file that replaces a directory gets
+ * that mode.
  */
-const RECEIVE = /* sh */ `rm -rf ${STAGE}; mkdir ${STAGE}; cd ${STAGE} || exit
-umask 0; tar --extract --no-same-permissions --same-owner --numeric-owner --ignore-zeros --file=-
+const KEEP_ACCESS = /* sh */ `cd ${STAGE} || exit
+find . -type d -gid ${NO_GROUP} -exec chgrp -h 0 {} +
 find . ! -type l -exec sh -ec 'for p; do
   if [ -e "../$p" ]; then chown --reference="../$p" "$p"; fi
   if [ -d "../$p" ] && [ -d "$p" ]; then chmod --reference="../$p" "$p/."; fi
@@ -83,12 +89,18 @@ export async function receiveFiles(
   dir: VolumeFolder,
   { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal: AbortSignal },
 ): Promise<void> {
-  await run(RECEIVE, { dir, input: archive, signal });
+  await run(`rm -rf ${STAGE}; mkdir ${STAGE}`, { dir, signal });
+  await run(RECEIVE, { dir, input: archive, dropsSetgid: true, signal });
+  await run(KEEP_ACCESS, { dir, signal });
 }
 
 /** Deletes `paths`, and puts the received files in place. The caller syncs them. */
 export async function applyReceived(dir: VolumeFolder, { paths, signal }: PathOptions): Promise<void> {
-  await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), signal });
+  try {
+    await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), dropsSetgid: true, signal });
+  } finally {
+    await run(`cd ${STAGE}; set -- ..; ${COPY_SETGID}`, { dir, signal: new AbortController().signal });
+  }
 }
 
 /** Sets the permissions of files. The caller syncs them. */
@@ -97,7 +109,8 @@ export async function changeModes(
   { modes, signal }: { modes: readonly { path: string; mode: number }[]; signal: AbortSignal },
 ): Promise<void> {
   for (const [mode, files] of Map.groupBy(modes, ({ mode }) => mode & 0o777)) {
-    await run(`xargs -0r chmod ${mode.toString(8)}`, {
+    // With fewer than five digits, chmod repeats the setgid bit of a directory that it has seen at the path.
+    await run(`xargs -0r chmod ${mode.toString(8).padStart(5, "0")}`, {
       dir,
       input: pathList(files.map(({ path }) => path)),
       signal,
@@ -151,13 +164,14 @@ interface ShellOptions {
   dir: VolumeFolder;
   /** Further directories, which are the script's arguments. */
   others?: string[];
+  dropsSetgid?: boolean;
   signal: AbortSignal;
 }
 
 /** Runs a shell script in `dir`. Returns the fields of its output, each of which ends with a zero byte. */
 async function run(
   script: string,
-  { input, ...options }: ShellOptions & { input: AsyncIterable<Uint8Array> },
+  { input = pathList([]), ...options }: ShellOptions & { input?: AsyncIterable<Uint8Array> },
 ): Promise<string[]> {
   await using shell = startShell(script, options);
   const [failure, output] = await Promise.all([
@@ -169,7 +183,7 @@ async function run(
   return output.split("\0").slice(0, -1);
 }
 
-function startShell(script: string, { dir, others = [], signal }: ShellOptions): FileHelper {
+function startShell(script: string, { dir, others = [], dropsSetgid, signal }: ShellOptions): FileHelper {
   const args = [
     "-ec",
     `${ENTER}\n${script}`,
@@ -179,6 +193,7 @@ function startShell(script: string, { dir, others = [], signal }: ShellOptions):
   return new FileHelper("sh", args, {
     writable: [dir.root, ...others],
     makesNoDevices: true,
+    dropsSetgid,
     signal,
   });
 }

@@ -19,7 +19,7 @@ import {
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
-import { disarm } from "./setuid_files.ts";
+import { copyInto, disarm } from "./setuid_files.ts";
 
 /** Number of bytes by which a file in a volume is compared with deployed ones, which are all smaller. */
 const COMPARED_BYTES = 1 << 20;
@@ -99,6 +99,9 @@ export async function fillIfEmpty(
   if (await isSameFileSystem(draft, path)) {
     await copy(moveTo(path), options);
     await syncDirectory(path);
+  } else if (options.isDisarmed) {
+    await copyInto(directory, { source: draft, signal: options.signal });
+    await syncFileSystem(path, options.signal);
   } else {
     // Into a mirrored volume, mv copies by paths, in which a running container could replace a directory by a link.
     await copy(sandboxed(moveTo(OPENED_DIRECTORY), { writable: [draft], opened: directory }), options);

@@ -10,13 +10,17 @@ import { honorsSetuidOrDevices, mountId, mountTree, readMountTable } from "./mou
 import { isWithin, volumePart } from "./names.ts";
 import {
   allowedFolder,
+  honorsSetuid,
   mountRefusal,
   needsSetuidGuard,
   resolveSources,
   setuidRefusal,
 } from "./node_paths.ts";
-import { inPlaceRefusal, isInPlace } from "./setuid_files.ts";
+import { FILTER_LABEL, inPlaceRefusal, isInPlace } from "./setuid_files.ts";
 import { needsPlace, partBehind, type PlaceMount, placeMounts } from "./place_mounts.ts";
+import type { ContainerSpec } from "../engine.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { applicationByLabels } from "./application_label.ts";
 
 /** Options that the kernel does not let a user namespace clear. runc 1.1.5 fails unless they are repeated. */
 const LOCKED_OPTIONS = ["ro", "nodev", "noexec"];
@@ -58,6 +62,18 @@ export class FolderMounts implements Disposable {
       this.inPlace(spec).length > 0;
   }
 
+  /** Predicts whether {@linkcode mount} will give a container the setuid filter, because its ids are chosen before. */
+  needsFilter({ mounts = [], labels }: Pick<ContainerSpec, "mounts" | "labels">): boolean {
+    const { allowlist, volumesDir } = this.#options;
+    return FILTER_LABEL in labels || mounts.some((mount) => {
+      if (mount.isReadOnly || mount.type === "tmpfs") return false;
+      if (mount.type === "volume") return isInPlace(`${volumesDir}/${mount.name}/data`);
+      const allowed = allowlist.paths(applicationByLabels(labels));
+      return needsSetuidGuard(mount, { allowed, obstacle: undefined }) &&
+        (honorsSetuid(mount, allowed) || placeMounts().some((place) => needsPlace(mount.source, place)));
+    });
+  }
+
   /** Returns the mounts of a spec whose volumes have a folder in place, on any node. */
   inPlace(spec: Record<string, unknown>): SpecMount[] {
     return mountsOf(spec).filter((mount) => {
@@ -92,14 +108,16 @@ export class FolderMounts implements Disposable {
    */
   mount(
     spec: Record<string, unknown>,
-    { dir, hasHostKernel, hasHostUsers, application }: {
+    { dir, hasHostKernel, hasHostUsers, application, isFiltered }: {
+      /** Whether the containers with its ids have that filter; absent if only its mounts decide. */
+      isFiltered?: boolean;
       application?: string;
       dir: string;
       hasHostKernel: boolean;
       hasHostUsers: boolean;
     },
   ): Record<string, unknown> {
-    if (!this.isNeeded(spec)) return spec;
+    if (!isFiltered && !this.isNeeded(spec)) return spec;
     const { linux, process } = spec as unknown as RuntimeSpec;
     const canRemount = process.capabilities.bounding.includes("CAP_SYS_ADMIN");
     // Such a container is root on the node, whatever it mounts.
@@ -133,12 +151,20 @@ export class FolderMounts implements Disposable {
     if (placed !== undefined && seccomp === undefined) {
       throw inPlaceRefusal(posix.basename(posix.dirname(this.split(placed).base)), obstacle);
     }
+    const hasFilter = isFiltered || guarded.length > 0 || placed !== undefined;
+    if (hasFilter && seccomp === undefined) throw sharingRefusal(obstacle);
+    if (hasFilter && isFiltered === false) {
+      throw new RuntimeError(
+        "unavailable",
+        "Cannot start the container: its folders have just changed; try again",
+      );
+    }
     const isShared = mounts.some(({ options }) => propagationOf(options) === "rshared");
     return {
       ...spec,
       linux: {
         ...linux,
-        ...(guarded.length > 0 || placed !== undefined) && { seccomp },
+        ...hasFilter && { seccomp },
         ...isShared && { rootfsPropagation: "shared" },
       },
       mounts,
@@ -245,6 +271,14 @@ function withPropagation(
   const asked = propagationOf(mount.options);
   if (!isWithin(dir, mount.source) && (asked !== "rshared" || isPrivileged)) return mount;
   return { ...mount, options: mount.options.map((each) => each === asked ? "rslave" : each) };
+}
+
+function sharingRefusal(obstacle: string): RuntimeError {
+  return new RuntimeError(
+    "precondition",
+    `Cannot share a network with a workload that writes to folders of the node: with ${obstacle} this one could leave setuid files there; ` +
+      "do without that, or make those folders readonly",
+  );
 }
 
 function sourceOf({ source, options }: SpecMount) {

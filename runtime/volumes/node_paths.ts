@@ -126,13 +126,17 @@ function checkSetuid(
   mounts: readonly Source[],
   options: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle },
 ): void {
-  const paths = mounts.filter((mount) => needsSetuidGuard(mount, options)).filter(
-    ({ source: path, isReadOnly }) => {
-      const folder = allowedFolder({ path, access: isReadOnly ? "ro" : "rw" }, options.allowed)!;
-      return [mountsAt(folder)[0], ...mountsAt(path)].some(honorsSetuidOrDevices);
-    },
-  ).map(({ source }) => source);
+  const paths = mounts.filter((mount) =>
+    needsSetuidGuard(mount, options) && honorsSetuid(mount, options.allowed)
+  )
+    .map(({ source }) => source);
   if (paths.length > 0) throw setuidRefusal(paths, options.obstacle);
+}
+
+/** Reports whether setuid bits or devices have an effect in a resolved mount's source, or in the allowed folder around it. */
+export function honorsSetuid({ source: path, isReadOnly }: Source, allowed: readonly AllowedPath[]): boolean {
+  const folder = allowedFolder({ path, access: isReadOnly ? "ro" : "rw" }, allowed) ?? path;
+  return [mountsAt(folder)[0], ...mountsAt(path)].some(honorsSetuidOrDevices);
 }
 
 /** Reports whether a container creates files through a mount, which must not get the host ids of its user namespace. */

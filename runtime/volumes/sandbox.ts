@@ -12,11 +12,20 @@ export const OPENED_DIRECTORY = "/opened";
  * Capabilities with which a program can read and create all kinds of files but devices. Not CAP_DAC_READ_SEARCH, with which it could open any
  * file of the same disk by a handle.
  */
-const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap";
+const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+setfcap";
+
+/** A reserved group id, which has no members and no rights. */
+export const NO_GROUP = 65_535;
+
+/**
+ * Options of setpriv for a program without CAP_FSETID. The kernel then drops each setgid bit that it sets, except for
+ * {@linkcode NO_GROUP}. Programs set the mode of a folder by its path, where a workload may have put a file by then.
+ */
+export const WITHOUT_GROUPS = [`--regid=${NO_GROUP}`, "--clear-groups"];
 
 /**
  * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` and mount options if it starts in
- * {@linkcode Access.opened}, pairs of mount options and a path, then `--`, the option of setpriv with the capabilities, and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
+ * {@linkcode Access.opened}, pairs of mount options and a path, then `--`, options of setpriv, and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
  * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
  * A failure has the exit code 125, which none of the programs uses.
  */
@@ -52,6 +61,8 @@ export interface Access {
    */
   isOnNetwork?: boolean;
   makesNoDevices?: boolean;
+  /** See {@linkcode WITHOUT_GROUPS}. The program should set the group of what it creates. */
+  dropsSetgid?: boolean;
 }
 
 /** A program and its arguments. */
@@ -70,7 +81,16 @@ export interface Command {
  */
 export function sandboxed(
   command: Command,
-  { readable = [], writable = [], opened, isOpenedReadOnly, cwd = "/", isOnNetwork, makesNoDevices }: Access,
+  {
+    readable = [],
+    writable = [],
+    opened,
+    isOpenedReadOnly,
+    cwd = "/",
+    isOnNetwork,
+    makesNoDevices,
+    dropsSetgid,
+  }: Access,
 ): Command {
   const path = findProgram(command.program);
   if (path === undefined || Deno.uid() !== 0) return command;
@@ -83,7 +103,7 @@ export function sandboxed(
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
   ];
-  const capabilities = `--bounding-set=${CAPABILITIES}${makesNoDevices ? "" : ",+mknod"}`;
+  const capabilities = [CAPABILITIES, ...makesNoDevices ? [] : ["+mknod"], ...dropsSetgid ? [] : ["+fsetid"]];
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
   const args = [
     ...namespaces,
@@ -94,7 +114,8 @@ export function sandboxed(
     cwd,
     ...mounts,
     "--",
-    capabilities,
+    `--bounding-set=${capabilities.join(",")}`,
+    ...dropsSetgid ? WITHOUT_GROUPS : [],
     "--",
     program,
     ...command.args,

@@ -5,9 +5,25 @@
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
-import type { RuntimeError } from "../lib/errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 import { type FilterObstacle, mountRefusal } from "./node_paths.ts";
+import { openedPath } from "./sandbox.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
+
+/** Label of a container that gets the setuid filter from its next start on, whatever it mounts. */
+export const FILTER_LABEL = "hypercore.setuid-filter";
+
+/** Error for a container with the setuid filter that would share the user namespace of one without it. */
+export class UnfilteredNetworkError extends RuntimeError {
+  constructor(ownerId: string) {
+    super(
+      "precondition",
+      `Cannot join the network of "${ownerId}": that could leave setuid files in this workload's folders; make them readonly, or ` +
+        "run it as a service without SYS_ADMIN and with the default seccomp profile",
+    );
+  }
+}
 
 /** Number of the system call lremovexattr(2). No program that every node has makes it by its name. */
 const SYS_LREMOVEXATTR = Deno.build.arch === "aarch64" ? 15 : 198;
@@ -24,8 +40,36 @@ const REMOVE_CAPABILITIES = String.raw`for $path (@ARGV) {
  */
 const DISARM = /* sh */ String.raw`find . -ignore_readdir_race \
   -type f,d -exec perl -e '${REMOVE_CAPABILITIES}' {} + , \
-  -type f -perm /6000 -exec chmod ug-s {} + -o -type d -perm /4000 -exec chmod u-s {} + -o \
+  -type f -perm /6000 -exec chmod ug-s {} + -o -type d -perm /4000 -exec chmod u-s {}/. \; -o \
   -type b,c -exec sh -ec 'for p; do [ "$(stat -c %t:%T "$p")" = 0:0 ] || rm -f "$p"; done' sh {} +`;
+
+/** A shell command that gives the folders at and below $1 the setgid bits of those in the working directory. With `/.`, no file gets one. */
+export const COPY_SETGID = /* sh */ `find . -type d -perm -2000 -exec sh -ec 'for p; do
+  if [ -d "$0/$p" ]; then chmod g+s "$0/$p/."; fi
+done' "$1" {} +`;
+
+/** A shell command that copies the entries of the working directory to $1. */
+const COPY_ENTRIES = /* sh */ `find . -mindepth 1 -maxdepth 1 -exec cp --archive --update -t "$1" {} +`;
+
+/**
+ * Copies a directory that only root can reach into one that workloads may change meanwhile, where newer files stay. They can neither lead
+ * the copy out of that, nor gain a setgid file. The source must have no setuid files. The caller syncs the copy.
+ */
+export async function copyInto(
+  target: ForeignFile,
+  { source, signal = new AbortController().signal }: { source: string; signal?: AbortSignal },
+): Promise<void> {
+  for (const [script, dropsSetgid] of [[COPY_ENTRIES, true], [COPY_SETGID, false]] as const) {
+    const args = ["-ec", `cd "$0"\n${script}`, source, openedPath(target)];
+    await using shell = new FileHelper("sh", args, {
+      readable: [source],
+      opened: target,
+      dropsSetgid,
+      signal,
+    });
+    await shell.end();
+  }
+}
 
 /** Reports whether the volume with this data directory has the mark `in-place`. */
 export function isInPlace(dataPath: string): boolean {

@@ -5,6 +5,8 @@ import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { writeTar } from "../support/tar.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { PlaceStore } from "../../runtime/places/place_store.ts";
+import { PlaceService } from "../../proto/gen/hypercore/v1/place_pb.ts";
 
 const VOLUME = "blog.data";
 
@@ -66,6 +68,20 @@ Deno.test("the volumes of a group follow the home of their application", async (
     await homes.withdraw("wiki");
     await untilRecordsAgree(nodes);
     await cli(`volume remove ${name}`);
+  });
+
+  await step("other nodes ask for the setuid filter as soon as root has consented", async () => {
+    const store = new PlaceStore(n1.dataDir), id = store.idOf("/srv/new"), application = "new";
+    using _lock = await store.lock(id);
+    await store.put({ id, application, path: "/srv/new", volume: "fresh", subpath: "", askedAtMs: 1 });
+    await clientOf(n1, PlaceService).settle({ application });
+    await cli("spawn --image web:1 --name first --node n2 --volume fresh:/data");
+    Deno.statSync(`${nodes[1].dataDir}/volumes/fresh/in-place`);
+    await store.remove(id);
+    await clientOf(n1, PlaceService).settle({ application });
+    assert.ok(!n1.running.volumeRecords.homes.isConsented("fresh"));
+    await cli("stop first");
+    await cli("volume remove fresh");
   });
 
   await step("they wait for a restore, and a stopped service stays stopped", async () => {

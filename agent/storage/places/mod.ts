@@ -84,6 +84,7 @@ export class Places implements Feature, PlacedVolumes {
 
   async isInPlace(name: string): Promise<boolean> {
     const { homes } = this.#options;
+    if (homes.isConsented(name)) return true;
     // A former home can become the home again, and does not search the volume once more.
     const published = [...homes.all(), ...homes.former()].flatMap(({ folders }) => folders);
     return [...published, ...await this.#read()].some(({ volume }) => volume === name);
@@ -199,8 +200,11 @@ export class Places implements Feature, PlacedVolumes {
 
   async #publish(): Promise<void> {
     const { homes, nodeName: node } = this.#options, { leased } = this.#reconciler;
-    const leasedIds = [...leased.keys()], placed = (await this.#read()).filter(({ isPlaced }) => isPlaced);
+    const leasedIds = [...leased.keys()],
+      all = await this.#read(),
+      placed = all.filter(({ isPlaced }) => isPlaced);
     for (const id of leasedIds) if (!placed.some((each) => each.id === id)) leased.delete(id);
+    await homes.setConsented(all.map(({ volume }) => volume));
     const byApplication = Map.groupBy(placed, ({ application }) => application);
     for (const [application, places] of byApplication) {
       const folders = await Promise.all(places.map(async (place) => {

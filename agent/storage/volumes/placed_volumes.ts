@@ -5,7 +5,7 @@ import type { VolumeUser } from "../../workloads/volume_provider.ts";
 export interface PlacedVolumes {
   /** Returns the places that need a lease, as if each were a workload. */
   users(): VolumeUser[];
-  /** Reports whether a folder of a volume is in place on any node, or is about to be on this one. */
+  /** Reports whether a folder of a volume is in place on any node, or is about to be. */
   isInPlace(name: string): Promise<boolean>;
   /** Returns the paths of this machine that belong to a volume, whether or not they are live. */
   pathsOf(name: string): Promise<string[]>;

@@ -1,4 +1,6 @@
+import { existsSync } from "node:fs";
 import { dirname, isAbsolute, join, resolve } from "node:path";
+import { RootAccess } from "../../../agent/node/root_access.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import type { GetProjectResponse, ProjectFile } from "../../../proto/gen/hypercore/v1/project_pb.ts";
@@ -44,19 +46,37 @@ export async function checkout(
   const { signal } = interrupt;
   const answer = await api.client(AppService).getProject({ application }, { signal })
     .catch(api.failure(action, interrupt));
-  await Deno.mkdir(folder, { mode: 0o700 }).catch((error) => {
-    const reason = error instanceof Deno.errors.AlreadyExists ? "it exists" : fileProblem(error);
-    throw new CommandError(`${action} to "${printable(folder)}": ${reason}; name a new folder`);
-  });
   const { files, missing } = answer.project!;
-  try {
+  const writeAll = async (folder: string) => {
     for (const file of files) missing.push(...await write(file, { application, folder, api, signal }));
+  };
+  // Whichever agent is called, the workloads of this machine may have a folder around the new one.
+  const isNode = Deno.uid() === 0 && existsSync(options.dataDir);
+  try {
+    if (isNode) await new RootAccess(options.dataDir, application).createFolder(folder, writeAll);
+    else await createFolder(folder, writeAll);
   } catch (error) {
-    await Deno.remove(folder, { recursive: true });
-    throw interrupt.error(action, () => new CommandError(`${action}: ${printable(fileProblem(error))}`));
+    const reason = error instanceof Deno.errors.AlreadyExists
+      ? "it exists; name a new folder"
+      : fileProblem(error);
+    throw interrupt.error(
+      action,
+      () => new CommandError(`${action} to "${printable(folder)}": ${printable(reason)}`),
+    );
   }
   await io.out(formatLines(reportOf(answer, { application, folder })));
   return exitCode.ok;
+}
+
+/** Creates a private folder, and removes it again if `fill` fails. */
+async function createFolder(folder: string, fill: (folder: string) => Promise<void>): Promise<void> {
+  await Deno.mkdir(folder, { mode: 0o700 });
+  try {
+    await fill(folder);
+  } catch (error) {
+    await Deno.remove(folder, { recursive: true });
+    throw error;
+  }
 }
 
 /** Writes a file or folder. Returns what is still missing of it. */

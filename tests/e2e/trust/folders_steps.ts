@@ -23,6 +23,31 @@ export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
     assert.equal((await Deno.stat(`${n1.dataDir}/containers/${id}`)).mode! & 0o077, 0);
   });
 
+  await test.step("a workload shares its user ids with none that lacks its setuid filter", async () => {
+    const file = `${n1.dir}/pair/compose.yaml`,
+      deploy = { placement: { constraints: ["node.hostname==n1"] } };
+    const box = { image: IMAGE, command: "sleep 999", stop_grace_period: "0s", deploy };
+    const writer = { ...box, volumes: [`${folder}:/a`, "sockets:/b"], network_mode: "service:vpn" };
+    const services = {
+      vpn: box,
+      first: writer,
+      second: writer,
+      db: { ...box, volumes: ["sockets:/b"] },
+      host: { ...box, userns_mode: "host" },
+    };
+    await Deno.mkdir(`${n1.dir}/pair`);
+    await Deno.writeTextFile(file, JSON.stringify({ services, volumes: { sockets: {} } }));
+    await n1.ok("up", "-f", file, "--yes");
+    const probe = "touch /tmp/empty; chmod u+s /tmp/empty 2>&1; cat /proc/self/uid_map";
+    const [vpn, first, second, db, host] = await Promise.all(
+      Object.keys(services).map((name) => n1.ok("exec", `pair/${name}`, "sh", "-c", probe)),
+    );
+    assert.deepEqual([first, second], [vpn, vpn]);
+    assert.deepEqual([vpn, host, db].map((text) => text.includes("not permitted")), [true, true, false]);
+    assert.ok(!vpn.includes(db));
+    await n1.ok("-f", file, "down", "--volumes", "--yes");
+  });
+
   await test.step("a workload cannot redirect the folder of another one by a link", async () => {
     const other = await n1.spawn(...mounting(`${folder}/inner`));
     assert.equal((await shell("mv /folder/inner /folder/moved; ln -s /etc /folder/inner")).code, 0);

@@ -7,7 +7,7 @@ import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { BASE_IMAGE, loadBaseImage } from "../../faults/confirmed_writes.ts";
 import { vmFlags } from "../../support/guest_kernel.ts";
 
-const VOLUME = "site.files";
+const VOLUME = "site.web--files";
 const COMPOSE = `name: site
 services:
   web:

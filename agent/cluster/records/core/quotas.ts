@@ -54,6 +54,7 @@ export const QUOTAS = {
       "app-folders",
       "folder",
       "home",
+      "in-place",
       "moved-away",
       "read-folder",
     ],

@@ -34,6 +34,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "certificate-order",
     "certificate-request",
     "home",
+    "in-place",
     "moved-away",
     "offsite/progress",
     "offsite/recovery",

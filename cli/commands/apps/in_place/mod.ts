@@ -117,7 +117,13 @@ class Placing implements DeployTask {
   async accept(): Promise<void> {
     for (const { path, sharedVolume } of this.#chosen) if (sharedVolume) await createSharedParent(path);
     const fresh = this.#chosen.filter((each) => !this.#older.includes(each));
-    if (fresh.length > 0) this.#withdraw = await this.#deployment.root.allowInPlace(this.#foldersOf(fresh));
+    if (fresh.length === 0) return;
+    const { project, root, api, action } = this.#deployment;
+    this.#withdraw = await root.allowInPlace(this.#foldersOf(fresh));
+    // The agent publishes the consent, so that the first workloads get the setuid filter on every node.
+    await api.client(PlaceService).settle({ application: project.application.name }, { timeoutMs: 0 }).catch(
+      api.failure(action),
+    );
   }
 
   /** Stores it for the volumes that served before. The agent covers those at once, which had to wait until their edits were sent. */
