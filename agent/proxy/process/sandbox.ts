@@ -24,9 +24,11 @@ const F_SETFD = 2, FD_CLOEXEC = 1;
  * Shell script that builds a root directory with only the system's programs and libraries, enters it, and runs the executable as the proxy's
  * user. $1 is the process's folder, $2 the executable, $3 the directory of the scripts or empty, and the rest are arguments. The executable is
  * mounted if that user may read it, so that it shares its memory with the agent. The script needs new namespaces for mounts and pids.
+ * Core dumps get none of the memory, which has the sites' keys, and the error output ends at 1 MiB.
  */
 const ENTER = /* sh */ `set -e; umask 022
 read -r stat </proc/self/stat; echo "$stat" >"$1/${STAT_FILE}"
+[ ! -e /proc/self/coredump_filter ] || echo 0 >/proc/self/coredump_filter
 mount -nci -t tmpfs -o nosuid,nodev,mode=755 proxy /sys; cd /sys
 mkdir -p .${OWN_FOLDER} bin dev lib lib64 old proc tmp usr/bin usr/lib usr/lib64; : >dev/null; : >hypercore
 show() { mount -nci -o bind,ro,nosuid "$1" "./$2"; }

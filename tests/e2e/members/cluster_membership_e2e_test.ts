@@ -452,6 +452,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
   await step(test, "leave ends an agent, and its containers keep running", async () => {
     assert.match(await n3.ok("leave"), /left the cluster; the agent exits/);
     await n3.ended();
+    assert.deepEqual(await n3.proxyPids(), []);
     assert.equal(await goneAs(n1, "n3"), "left");
     assert.equal(n3.shimPids(id).length, 1);
     await n3.run();

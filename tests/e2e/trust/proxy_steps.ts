@@ -25,6 +25,7 @@ export const steps: Steps = async (test, trust) => {
         [[`${PROXY_USER}`], [], [CAP_NET_BIND_SERVICE], ["1"]],
       );
     }
+    assert.equal(parseInt(Deno.readTextFileSync(`/proc/${pid}/coredump_filter`), 16), 0);
     const variables = Deno.readTextFileSync(`/proc/${pid}/environ`).split("\0");
     const harmless = /^$|^(PATH|(OLD)?PWD|SHLVL|NO_COLOR|DENO_DIR|DENO_NO_UPDATE_CHECK)=/;
     assert.deepEqual(variables.filter((each) => !harmless.test(each)), []);
