@@ -176,7 +176,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log,
     }),
   );
-  proxy.open().catch(() => {}); // starts beside the runtime, and is awaited after it
+  proxy.open().catch(() => {}); // awaited after the runtime
   const { engine, images, networks, check: runtimeCheck, processes, adopted, watchResolvers } = stack.use(
     await openRuntime<NodeImages>({
       ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),

@@ -64,13 +64,17 @@ export class ProxyClient implements Proxy {
     return this.#keeper.hasFoundProcess;
   }
 
-  /** Adopts or starts the process; further calls wait for the first. Throws an Error if that fails, or if the certificate is not usable. */
+  /**
+   * Adopts the process, or begins to start one; further calls wait for the first. Throws an Error if the certificate is not usable. If no
+   * process can be started, `commit` throws at the latest.
+   */
   open(): Promise<void> {
     return this.#opening ??= this.#open();
   }
 
   async commit(resync: () => Promise<unknown>): Promise<void> {
     const { predecessors } = this.#keeper;
+    await this.#keeper.ready;
     await predecessors.call("closeUdpPorts");
     if (!this.#isRestored) {
       await this.#insist((process) => this.#restore(process));
@@ -168,6 +172,7 @@ export class ProxyClient implements Proxy {
   readonly setNames: Proxy["setNames"] = async (change) => {
     Object.assign(this.#state.names, change);
     if (!this.#isFrozen) await this.#ask("setNames", change);
+    if (change.clients?.length) await this.#keeper.ready;
   };
 
   async setDefaultCertificate(pair: KeyPair | undefined): Promise<void> {

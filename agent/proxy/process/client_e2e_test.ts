@@ -46,6 +46,7 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
   let proxy = await open();
   stack.defer(() => proxy[Symbol.asyncDispose]());
   const commit = () => proxy.commit(() => Promise.resolve());
+  await commit();
   const first = await pids();
 
   await t.step("serves routes, and reports ports, counters and errors", async () => {

@@ -51,23 +51,23 @@ export class ProxyKeeper {
     this.predecessors = new Predecessors(options.log);
   }
 
-  /** Adopts or starts a process. Throws if none can be started. */
+  /** Adopts a process, or begins to start one. Waits for that start only if it follows a predecessor; `ready` has its outcome. */
   async open(): Promise<void> {
-    await (this.ready = this.#first());
+    const { stateDir, fixed } = this.options;
+    this.#program = await proxyProgram(resolve(stateDir, "proxy-code"));
+    this.#kind = JSON.stringify([this.#program.digest, Deno.readLinkSync("/proc/self/ns/net"), fixed]);
+    this.ready = Promise.resolve(await this.#adopt() ?? this.#start()).then((process) =>
+      this.#watch(process)
+    );
+    if (this.hasFoundProcess) await this.ready;
+    else this.ready.catch(() => {}); // its users get the error
   }
 
   /** Replaces no process any more. Returns the current one. */
   async close(): Promise<ProxyProcess | undefined> {
     this.#closing.abort();
-    await this.ready?.catch(() => {}); // reported by `open` or `#replace`
+    await this.ready?.catch(() => {}); // reported by its users or `#replace`
     return this.current;
-  }
-
-  async #first(): Promise<ProxyProcess> {
-    const { stateDir, fixed } = this.options;
-    this.#program = await proxyProgram(resolve(stateDir, "proxy-code"));
-    this.#kind = JSON.stringify([this.#program.digest, Deno.readLinkSync("/proc/self/ns/net"), fixed]);
-    return this.#watch(await this.#adopt() ?? await this.#start());
   }
 
   /** Returns the running process if it has this agent's build and options. All others become predecessors. */
@@ -85,9 +85,10 @@ export class ProxyKeeper {
         if (this.current === undefined && child.kind === this.#kind) {
           this.current = await this.#attach(child, how);
           log.info("adopted the running proxy", { pid: child.pid });
-        } else {await this.predecessors.add(
-            await this.#attach(child, how, { ...this.options.agent, ports() {} }),
-          );}
+        } else {
+          const agent = { ...this.options.agent, ports() {} };
+          await this.predecessors.add(await this.#attach(child, how, agent));
+        }
       } catch (error) {
         log.warn("cannot adopt the running proxy, starting another", { reason: reasonOf(error) });
         await child.stop(0);
