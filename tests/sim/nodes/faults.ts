@@ -15,7 +15,7 @@ import type { Roles, World, WorldOptions } from "./world.ts";
 import { interruptRestores } from "./interrupted_restores.ts";
 
 /** Longest waits of a client: for a planned restart, for a failover or a dropped mirror, and on a bad link or disk; milliseconds. */
-const [PLANNED_MS, BRIEF_MS, AILING_MS] = [10_000, 25_000, 50_000];
+export const [PLANNED_MS, BRIEF_MS, AILING_MS] = [10_000, 25_000, 50_000];
 /** Time in which an update or a move takes its steps, milliseconds. */
 const CHANGE_MS = 1_500;
 const CLOCK_STEP_MS = 3_600_000;

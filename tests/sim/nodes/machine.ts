@@ -7,7 +7,6 @@ import type { Mirrors } from "../../../agent/storage/mirrors/mod.ts";
 import type { Register } from "../../../agent/storage/volumes/core/register.ts";
 import type { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
-import { FakeProxy } from "../../../agent/workloads/testing.ts";
 import { type CliResult, runCli } from "../../../cli/testing/run_cli.ts";
 import { diskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -20,6 +19,7 @@ import { DataPath } from "./data_path.ts";
 import { Host, MTU } from "./os/host.ts";
 import { type Process, scheduler } from "./os/scheduler.ts";
 import { record, seconds } from "./timeline.ts";
+import { VisitedProxy } from "./visitors.ts";
 import { Watchdog } from "./watchdog.ts";
 import type { NodeBackups } from "../../../agent/storage/backups/mod.ts";
 
@@ -60,7 +60,7 @@ export class Machine extends Host {
   /** A new one after each boot. */
   dataPath!: DataPath;
   /** A new one for each run of the agent. */
-  proxy = new FakeProxy();
+  proxy: VisitedProxy = new VisitedProxy(this);
   readonly #options: MachineOptions;
   readonly #identity = memoryIdentity();
   #watchdog!: Watchdog;
@@ -254,7 +254,7 @@ export class Machine extends Host {
       this.#proxyProcess = this.spawn();
       this.#proxyProcess.run(() => net.createServer(hangUp).listen({ port: GOSSIP_PORT + 1 }, () => {}));
     }
-    return this.proxy = Object.assign(new FakeProxy(), { wasAdopted });
+    return this.proxy = Object.assign(new VisitedProxy(this), { wasAdopted });
   }
 
   #config(): AgentConfig {

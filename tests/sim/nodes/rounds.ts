@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { NO_WAIT_MS } from "./database.ts";
-import { type Fault, type FaultName, FAULTS } from "./faults.ts";
+import { BRIEF_MS, type Fault, type FaultName, FAULTS } from "./faults.ts";
 import { IncidentAudit } from "./incidents.ts";
 import { shuffled } from "./os/random.ts";
 import { checkReports, watchOutages } from "./reports.ts";
 import { record, seconds } from "./timeline.ts";
+import { watchVisitors } from "./visitors.ts";
 import { type Roles, World } from "./world.ts";
 
 /** `copies` and `min_copies` of the volume, by the seed modulo their number. */
@@ -53,6 +54,7 @@ async function runRound(
   const { maxWaitMs, maxStarts = Infinity } = minCopies < copies ? fault : withoutSpareCopy;
   const kept = keeps.map((role) => roles[role]).filter((machine) => database.copies.includes(machine));
   database.observe();
+  const checkVisitors = watchVisitors([roles.mirror, roles.third]);
   await fault.story(world, roles);
   await world.pass(LASTING_MS);
   // The service must return while the fault lasts.
@@ -71,6 +73,7 @@ async function runRound(
     longestWaitMs <= maxWaitMs,
     `the client waits for ${seconds(longestWaitMs)}, of ${seconds(maxWaitMs)} allowed`,
   );
+  if (maxWaitMs <= BRIEF_MS) checkVisitors();
   await checkReports(world);
   await world.heal();
   await checkReports(world);

@@ -1,0 +1,182 @@
+/** Visitors of a site with one replica and a mirrored volume, during routine work and its node's death. Part of `deno task updates`. */
+import assert from "node:assert/strict";
+import { writeCertificate } from "../../../agent/proxy/testing/certificate.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
+import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
+import { busyboxImage } from "../../support/images.ts";
+import { TestLan } from "../../support/lan.ts";
+import type { Visit } from "./visitor.ts";
+
+const IMAGE = "test/shop:1";
+/** Notes each POST before it reads the body, and takes so long that some requests are always under way. */
+const ORDER = /* sh */ `#!/bin/sh
+bytes=0
+if [ "$REQUEST_METHOD" = POST ]; then
+  echo "$QUERY_STRING" >>/data/orders && sync /data/orders || exit
+  bytes=$(head -c "$CONTENT_LENGTH" | wc -c)
+fi
+sleep 0.3
+page="$QUERY_STRING $bytes"
+printf 'Connection: close\\r\\nContent-Length: %s\\r\\n\\r\\n%s\\n' "$((\${#page} + 1))" "$page"
+`;
+/** Number of requests that must have ended before and after each event. */
+const ENOUGH = 12;
+
+/** The program needs two seconds to start, and finishes no request when it is stopped. */
+function compose(changes: object): string {
+  const web = {
+    image: IMAGE,
+    command: ["sh", "-c", "sleep 2; exec httpd -f -p 80 -h /www"],
+    ports: ["80"],
+    healthcheck: { test: "wget -qO/dev/null http://127.0.0.1/" },
+    stop_signal: "SIGKILL",
+    volumes: ["data:/data"],
+    ...changes,
+  };
+  return JSON.stringify({
+    name: "shop",
+    services: { web },
+    volumes: { data: { "x-hypercore": { copies: 2, size: "256m" } } },
+  });
+}
+
+/** Lets the program `visitor.ts` use a node from the spare host. */
+class Visitors implements AsyncDisposable {
+  readonly visits: Visit[] = [];
+  readonly #child: Deno.ChildProcess;
+  readonly #read: Promise<void>;
+
+  constructor(private readonly cluster: LiveCluster, via: LiveAgent) {
+    const program = new URL("./visitor.ts", import.meta.url).pathname;
+    const args = ["run", "-A", "--no-config", program, TestLan.address(cluster.agents.indexOf(via))];
+    this.#child = cluster.lan.hosts.at(-1)!.spawn(Deno.execPath(), args, {
+      stdin: "piped",
+      stdout: "piped",
+      stderr: "inherit",
+    });
+    this.#read = this.#follow();
+  }
+
+  /** Waits until requests that are sent from now on succeed. */
+  untilServed(): Promise<void> {
+    const nowMs = Date.now(),
+      isServed = ({ sentMs, failure }: Visit) => sentMs > nowMs && failure === undefined;
+    return this.cluster.until("visitors are served", () => this.visits.filter(isServed).length >= ENOUGH);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#child.stdin.close();
+    await this.#read;
+    assert.ok((await this.#child.status).success);
+  }
+
+  async #follow(): Promise<void> {
+    let rest = "";
+    for await (const text of this.#child.stdout.pipeThrough(new TextDecoderStream())) {
+      const lines = (rest + text).split("\n");
+      rest = lines.pop()!;
+      this.visits.push(...lines.map((line) => JSON.parse(line)));
+    }
+  }
+}
+
+/** Returns the requests that visitors have sent through these nodes before, during and after `act`. */
+async function visit(
+  cluster: LiveCluster,
+  { via, act }: { via: LiveAgent[]; act: () => Promise<unknown> },
+): Promise<Visit[]> {
+  await using stack = new AsyncDisposableStack();
+  const all = via.map((agent) => stack.use(new Visitors(cluster, agent)));
+  await cluster.until("visitors have come", () => all.every(({ visits }) => visits.length >= ENOUGH));
+  assert.deepEqual(all.flatMap(({ visits }) => failed(visits)), []);
+  await act();
+  await Promise.all(all.map((each) => each.untilServed()));
+  await stack.disposeAsync();
+  const visits = all.flatMap(({ visits }) => visits);
+  const longestMs = Math.max(...visits.map(({ sentMs, endedMs }) => endedMs! - sentMs));
+  console.log(`${visits.length} requests, ${failed(visits).length} failed, longest wait ${longestMs} ms`);
+  return visits;
+}
+
+function failed(visits: Visit[]): Visit[] {
+  return visits.filter(({ failure }) => failure !== undefined);
+}
+
+/** Asserts that the application has begun no POST twice, and has each one that it has confirmed. */
+async function checkOrders(agent: LiveAgent, visits: Visit[]): Promise<void> {
+  const orders = (await agent.ok("exec", "shop/web", "cat", "/data/orders")).trim().split("\n");
+  assert.deepEqual(orders.filter((id, index) => orders.indexOf(id) !== index), [], "executed twice");
+  const confirmed = visits.filter(({ method, failure }) => method === "POST" && failure === undefined);
+  assert.deepEqual(confirmed.filter(({ id }) => !orders.includes(id)), [], "confirmed, but lost");
+}
+
+Deno.test("visitors wait for a site that is switching, and no POST is executed twice", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { certFile, keyFile } = await writeCertificate(dir, "shop");
+  const flags = ["--profile", "lan", "--cluster-tls-cert", certFile, "--cluster-tls-key", keyFile];
+  const cluster = stack.use(await LiveCluster.start(3, { flags, isUrgent: true, spareHosts: 1 }));
+  const { agents, agents: [n1], lan } = cluster;
+  const image = busyboxImage({
+    layers: [{ "www/cgi-bin": { dir: true }, "www/cgi-bin/order": { content: ORDER, mode: 0o755 } }],
+  });
+  for (const agent of agents) await agent.load(image, IMAGE);
+  const deploy = async (changes: object, { fails = false } = {}) => {
+    await Deno.writeTextFile(`${dir}/compose.yaml`, compose(changes));
+    const { code, err } = await n1.cli(["deploy", "--yes", "-f", `${dir}/compose.yaml`]);
+    assert.equal(code !== 0, fails, err);
+  };
+  const findRoles = async () => {
+    const [holder, mirror] = await untilInSync(cluster, { name: "shop_data", count: 2 });
+    return { holder, mirror, voter: agents.find((agent) => agent !== holder && agent !== mirror)! };
+  };
+  const unnoticed = (name: string, act: (roles: Awaited<ReturnType<typeof findRoles>>) => Promise<unknown>) =>
+    step(t, `${name} fails no request`, async () => {
+      const roles = await findRoles();
+      const visits = await visit(cluster, { via: [roles.holder, roles.voter], act: () => act(roles) });
+      assert.equal(
+        failed(visits).length,
+        0,
+        `${Deno.inspect(failed(visits).slice(0, 8))}\n${await cluster.logs()}`,
+      );
+      await checkOrders(n1, visits);
+    });
+  const replaceAgent = async (agent: LiveAgent, signal: Deno.Signal) => {
+    await agent.end(signal);
+    await agent.run();
+    await cluster.isWhole();
+  };
+  await deploy({});
+
+  await unnoticed("an update", () => deploy({ environment: { VERSION: "2" } }));
+  await unnoticed("an update that is rolled back", () => deploy({ command: ["false"] }, { fails: true }));
+  await unnoticed("an update without a health check", () => deploy({ healthcheck: undefined }));
+  await unnoticed("a restart", () => n1.ok("restart", "shop"));
+  await unnoticed("a move", ({ mirror }) => n1.ok("move", "shop/web", "--to", mirror.name));
+  await unnoticed("a restart of the agent", ({ holder }) => replaceAgent(holder, "SIGTERM"));
+  await unnoticed("a crash of the agent", ({ holder }) => replaceAgent(holder, "SIGKILL"));
+
+  await step(t, "its node's death fails only what was sent there and cannot be repeated", async () => {
+    const { holder, mirror, voter } = await findRoles();
+    const act = () => lan.unplug([agents.indexOf(holder)]).then(() => holder.killMachine());
+    const beganMs = Date.now(), visits = await visit(cluster, { via: [mirror, voter], act });
+    const noticedMs = Math.max(
+      ...await Promise.all([mirror, voter].map((agent) => noticeOf(holder, { agent, beganMs }))),
+    );
+    const isExcused = ({ sentMs, method, status }: Visit) =>
+      sentMs <= noticedMs && (method === "POST" || status === 200);
+    assert.deepEqual(failed(visits).filter((each) => !isExcused(each)), []);
+    await checkOrders(voter, visits);
+  });
+});
+
+/** Returns when an agent has first reported the failure of a node after `beganMs`; both are milliseconds since the epoch. */
+async function noticeOf(
+  dead: LiveAgent,
+  { agent, beganMs }: { agent: LiveAgent; beganMs: number },
+): Promise<number> {
+  const events = await agent.ok("events", "--since", "1h");
+  const reports = events.matchAll(new RegExp(`^(\\S+) {2}${dead.name} .*(failed|no heartbeats)$`, "gm"));
+  return reports.map(([, time]) => Date.parse(time)).find((atMs) => atMs > beganMs) ?? assert.fail(events);
+}
