@@ -7,7 +7,7 @@ import type { ProxyLimits } from "../limits.ts";
 export const PLACE_BYTES = 16 * 1024;
 /** Interval at which a queue lets requests try again, milliseconds. */
 export const RETRY_MS = 100;
-/** Number of requests that a queue releases together. It is below the listen backlog of most servers. */
+/** Number of requests that a queue releases together. */
 export const BATCH = 32;
 
 type Limits = Pick<ProxyLimits, "maxWaitingBytes" | "staleRouteWaitMs" | "switchWaitMs">;

@@ -4,11 +4,14 @@ import { type HopRefusal, Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Shares } from "../io/shares.ts";
 import type { LocalUpstream, WorkloadActivity } from "../types.ts";
+import { Rush } from "./rush.ts";
 
 /** Maximum retry delay while a starting workload refuses connections, in milliseconds. */
 const MAX_RETRY_MS = 250;
 /** Retry delay, as a fraction of the time since the first attempt; at least one millisecond. */
 const RETRY_SHARE = 1 / 8;
+/** Time for which a {@linkcode Rush} outlasts the startup period, or a health check that passes later; milliseconds. */
+const RUSH_MS = 10_000;
 /** Value of Retry-After for a workload that cannot be woken, seconds. */
 const RETRY_AFTER_SECONDS = 5;
 
@@ -30,6 +33,7 @@ export class LocalWorkload {
    * which have already accepted a connection.
    */
   starting?: { untilMs: number; ports: Set<number> };
+  rush?: Rush;
   /** Start time that was last passed to {@linkcode LocalWorkloads.started}, milliseconds since the epoch. */
   startedAtMs?: number;
 
@@ -193,6 +197,7 @@ export class LocalWorkloads {
   #starts(workload: LocalWorkload, timeoutMs: number): void {
     const untilMs = Math.max(this.options.now() + timeoutMs, workload.starting?.untilMs ?? 0);
     workload.starting = { untilMs, ports: new Set() };
+    workload.rush = new Rush(Math.max(untilMs, this.options.now()) + RUSH_MS);
   }
 
   /** Returns the timeout for connecting to a port, milliseconds. It is longer while the workload is asleep or may be starting. */
@@ -273,8 +278,10 @@ export class LocalWorkloads {
     workload: LocalWorkload,
     { hostname, port, signal }: DialTarget,
   ): Promise<Deno.TcpConn | undefined> {
+    const dial = (signal: AbortSignal) => connectTcp({ hostname, port, autoSelectFamily: false, signal });
+    if (workload.rush && workload.rush.untilMs < this.options.now()) workload.rush = undefined;
     try {
-      const conn = await connectTcp({ hostname, port, autoSelectFamily: false, signal });
+      const conn = await (workload.rush?.connect({ port, signal }, dial) ?? dial(signal));
       workload.starting?.ports.add(port);
       return conn;
     } catch (error) {
