@@ -133,7 +133,7 @@ export class Switching {
     const { instances, serving, isStopped, failsOverSoon } = this.#options;
     const [{ state: last }] = served, replica = last.sourceRequest?.replica;
     if (replica === undefined ? isStopped(last.id) : !serving.isWanted(replica)) return false;
-    const present = ids.filter((id) => instances.of(id).some(({ state }) => state.status !== "stopping"));
+    const present = ids.filter((id) => !this.#isMissing(id, served));
     // The controller starts a missing replica. Any other workload is missing only while a mirror takes over.
     if (present.length === 0) return replica !== undefined || last.mirrored;
     if (served.some(({ state }) => !present.includes(state.id) && this.#isSelected(state))) return true;
@@ -141,6 +141,13 @@ export class Switching {
       const live = instances.live(id);
       return live.length > 0 ? live.some(({ state }) => isAboutToServe(state)) : failsOverSoon(id);
     });
+  }
+
+  /** Reports whether no node has a workload any more. A dead node from which it has failed over does not count. */
+  #isMissing(id: string, served: Service["served"]): boolean {
+    const { instances } = this.#options, lastOn = served.find(({ state }) => state.id === id)?.nodeId;
+    if (lastOn !== undefined && instances.isLive(lastOn)) return instances.live(id).length === 0;
+    return instances.of(id).every(({ state }) => state.status === "stopping");
   }
 
   #isSelected({ id, sourceRequest }: WorkloadState): boolean {

@@ -149,3 +149,10 @@ Deno.test("clients wait after a node's death only if a failover lies ahead", () 
   const bound = web("old", { sourceRequest: { ...REPLICA, restart: "no" } });
   assert.equal(new Shop(bound).kill("b"), "refused");
 });
+
+Deno.test("clients wait during an update that follows a failover", () => {
+  const shop = new Shop(), generation = 2n;
+  shop.kill("b");
+  assert.equal(shop.runOn("c", web("old", { generation })), "served");
+  assert.equal(shop.runOn("c", web("old", { generation, status: "stopping" })), "wait");
+});
