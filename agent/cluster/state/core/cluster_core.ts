@@ -38,7 +38,7 @@ import { StateTracker } from "./state_tracker.ts";
 import { Switching } from "./switching.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
-import type { WitnessQuestion } from "./witnesses.ts";
+import type { WitnessQuestion } from "./liveness/witnesses.ts";
 import { type Condition, conditionText, type ProbeResults } from "./liveness/conditions.ts";
 
 /** Least time between two effects `message-refused`, so that a member cannot fill the log; milliseconds. */

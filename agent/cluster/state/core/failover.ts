@@ -20,7 +20,7 @@ import {
   type RescheduleView,
 } from "./reschedule.ts";
 import { UnattendedWorkloads } from "./unattended.ts";
-import { Witnesses } from "./witnesses.ts";
+import { Witnesses } from "./liveness/witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
 const REPLAN_MS = 500;

@@ -58,7 +58,7 @@ class Shop {
   after(ms: number): "served" | "wait" | "refused" | "unknown" {
     this.bench.advance(ms);
     const plan = this.#entry.routePlan, [port] = plan.published();
-    const { routes, outages, services } = plan.group(plan.groups().next().value ?? "");
+    const { routes, outages, services } = plan.group([...plan.groups()].at(0) ?? "");
     const namesWait = this.#entry.networkMembers().some(({ id, isAwaited }) => id !== "client" && isAwaited);
     const waits = routes.length === 0 && [...services, ...outages].some(({ isSwitching }) => isSwitching);
     assert.equal(namesWait, waits || routes.length > 0);

@@ -1,5 +1,5 @@
-import type { Random } from "../../../../gossip/random.ts";
-import { MAX_WITNESSES, WITNESS_RETRY_MS } from "./limits.ts";
+import type { Random } from "../../../../../gossip/random.ts";
+import { MAX_WITNESSES, WITNESS_RETRY_MS } from "../limits.ts";
 
 /** Number of other nodes that must confirm a failure. In small clusters, half of the members suffice. */
 const AGREEING = 3;

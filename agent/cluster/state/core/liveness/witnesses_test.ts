@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { seededRandom } from "../../../../gossip/random.ts";
-import { MAX_WITNESSES, WITNESS_RETRY_MS } from "./limits.ts";
+import { seededRandom } from "../../../../../gossip/random.ts";
+import { MAX_WITNESSES, WITNESS_RETRY_MS } from "../limits.ts";
 import { Witnesses } from "./witnesses.ts";
 
 /** Simulates five nodes of which `x` failed. `answer` returns the nodes that a witness cannot reach. */
