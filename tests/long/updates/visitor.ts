@@ -5,10 +5,10 @@
  * @module
  */
 import { once } from "node:events";
-import { type ClientHttp2Session, connect } from "node:http2";
 import { Agent, request } from "node:https";
 import type { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
+import http2 from "../../../runtime/deno/http2.ts";
 
 /** A request and its outcome. Times are milliseconds since the epoch. */
 export interface Visit {
@@ -33,7 +33,7 @@ const EVERY_MS = 100;
 const BODY_BYTES = [0, 100, 200_000];
 
 const agent = new Agent({ keepAlive: true, ...TLS });
-let session: ClientHttp2Session | undefined;
+let session: ReturnType<typeof http2.connect> | undefined;
 
 type Reply = { status: number; body: Readable };
 
@@ -47,7 +47,7 @@ async function sendHttp1({ id, method, bodyBytes }: Visit): Promise<Reply> {
 
 function sendHttp2({ id, method, bodyBytes }: Visit): Promise<Reply> {
   if (session === undefined || session.closed || session.destroyed) {
-    session = connect(`https://${address}:${PORT}`, TLS).on("error", () => {}); // its streams fail too
+    session = http2.connect(`https://${address}:${PORT}`, TLS).on("error", () => {}); // its streams fail too
   }
   const body = session.request({
     ":authority": HOST,
