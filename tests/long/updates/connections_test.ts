@@ -174,3 +174,24 @@ Deno.test("the clients of a microVM wait while it boots again", async () => {
   await cluster.until("it serves", async () => (await visit(published)).text === "fine");
   assert.deepEqual(await failuresDuring({ published }, () => agent.ok("restart", id)), []);
 });
+
+Deno.test("services whose health checks need each other are updated together", async () => {
+  await using cluster = await LiveCluster.start(1);
+  const [agent] = cluster.agents, file = `${agent.dir}/compose.yaml`;
+  await agent.load(busyboxImage(), "test/web:1");
+  for (const version of ["1", "2"]) {
+    const needing = (other: string) => ({
+      image: "test/web:1",
+      environment: { VERSION: version },
+      healthcheck: { test: `wget -qO- http://${other}:8080/`, interval: "1s", timeout: "1s", retries: 20 },
+      deploy: { update_config: { order: "stop-first" } },
+    });
+    await Deno.writeTextFile(file, JSON.stringify({ services: { a: needing("b"), b: needing("a") } }));
+    await agent.ok("deploy", "--yes", "-p", "pair", "-f", file);
+  }
+  await agent.ok("restart", "pair");
+  await cluster.until(
+    "both are healthy",
+    async () => (await agent.list()).every(({ health }) => health === "healthy"),
+  );
+});
