@@ -26,7 +26,10 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
     )
   );
   await host.run("sh", "-c", "iptables -A FORWARD -s 10.9.0.0/16 -j ACCEPT; iptables -A INPUT -j ACCEPT");
-  await host.run("sh", "-c", "iptables -A OUTPUT -j ACCEPT; iptables -t mangle -A POSTROUTING -j ACCEPT");
+  await host.run("sh", "-c", "iptables -A OUTPUT -j ACCEPT");
+  for (const chain of ["PREROUTING", "OUTPUT", "POSTROUTING"]) {
+    await host.run("iptables", "-t", "mangle", "-A", chain, "-j", "ACCEPT");
+  }
   const listings =
     "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all; ip -4 rule; ip -4 netconf";
   const network = async () =>
