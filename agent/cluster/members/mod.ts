@@ -231,6 +231,11 @@ export class Members implements AsyncDisposable {
     return this.enrolled.isEnforced ? [...this.#addresses.all.values()] : [];
   }
 
+  /** Returns the one of {@linkcode knownAddresses} that belongs to a member, if any. */
+  knownAddressOf(nodeId: string): HostPort | undefined {
+    return this.enrolled.isEnforced ? this.#addresses.all.get(nodeId) : undefined;
+  }
+
   get keyringFile(): string | undefined {
     return this.#options.keys.ring.file;
   }

@@ -16,7 +16,7 @@ import type { SerfMember } from "./serf_member.ts";
 import { protectionsVersion, type StoredRules, withStoredRoutes } from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
-  core: Pick<ClusterCore, "isStopped" | "routePlan">;
+  core: Pick<ClusterCore, "isStopped" | "loneProxy" | "routePlan">;
   membership: Pick<SerfMember, "members">;
   apps: StoredRules;
 }
@@ -165,7 +165,10 @@ export class ClusterRoutes {
    */
   #upstream(nodeId: string, hostPort: number): Upstream | undefined {
     const member = this.#options.membership.members().get(nodeId);
-    if (member === undefined) return undefined;
+    if (member === undefined) {
+      const { address } = this.#options.core.loneProxy(nodeId);
+      return address && { kind: "peer", node: nodeId, hostname: address.host, port: address.port };
+    }
     const hostname = member.address.host, port = hopPortOf(member);
     // A node that runs the Go original serves workloads on their host ports. Like this node, it selects the workload by the id in
     // the host name.

@@ -66,7 +66,7 @@ export class HopPort implements Feature {
     this.#stack.defer(enrolled.listen(() => this.renew()));
     const reasons: string[] = [];
     for (let tries = 0; tries <= OTHER_PORTS; tries++) {
-      const port = tries === 0 && gossip.port < 65_535 ? gossip.port + 1 : otherPort(nodeId, tries);
+      const port = (tries === 0 && usualHopAddress(gossip)?.port) || otherPort(nodeId, tries);
       try {
         await this.#send(this.#settings(port));
         this.port = port;
@@ -156,6 +156,11 @@ function certificateIn({ key, version, value }: StoredRecord): string | undefine
 export function forwardingKey(gossipKey: Uint8Array): string {
   return new Uint8Array(hkdfSync("sha256", gossipKey, new Uint8Array(), "hypercore forwarding 1", 32))
     .toHex();
+}
+
+/** Returns where the proxy of a node with this gossip address listens, unless that port was in use. */
+export function usualHopAddress(gossip: HostPort | undefined): HostPort | undefined {
+  return gossip && gossip.port < 65_535 ? { host: gossip.host, port: gossip.port + 1 } : undefined;
 }
 
 /** Returns the same port to each agent of a node, so that an adopted proxy keeps the one to which the others forward. */

@@ -32,6 +32,7 @@ import type { StateSigner, StateVerifier } from "./core/contract.ts";
 import { isForeign, TAG } from "./core/tags.ts";
 import { CoreDriver } from "./core_driver.ts";
 import type { DurableState } from "./durable.ts";
+import { usualHopAddress } from "./hop_port.ts";
 import type { RequestRecords } from "./request_records.ts";
 import { SerfMember } from "./serf_member.ts";
 import type { StoredRules } from "./service_rules.ts";
@@ -229,6 +230,7 @@ async function startCore(options: ClusterOptions, membership: SerfMember): Promi
     startedMs: options.startedMs,
     isJoining: (config.joins.length > 0 || durable.hadPeers) && !enrolled.isOnlyMember(nodeId),
     isOnlyMember: () => enrolled.isOnlyMember(nodeId),
+    lastProxyOf: (id) => usualHopAddress(options.members.knownAddressOf(id)),
     random: systemRandom(),
     nowMs: Date.now(),
     respawn: config.respawn,

@@ -293,6 +293,8 @@ const OF_AGENTS = {
       await holder.stopAgent();
       await world.pass(AGENT_GRACE_MS);
       third.start();
+      await world.until("the agent is ready", () => third.isReady, { everyMs: 5 });
+      assert(third.proxy.routes.length > 0, "the new agent has no route to the holder's proxy");
     },
   },
 } satisfies Record<string, Fault>;

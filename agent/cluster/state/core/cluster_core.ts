@@ -92,7 +92,7 @@ export class ClusterCore {
       tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
       heard: (view, channel) => this.#detector.heard(view, channel),
     });
-    const proxies = this.#proxies = new LoneProxies(context);
+    const proxies = this.#proxies = new LoneProxies(context, options.lastProxyOf);
     this.#detector = new FailureDetector(context, {
       ask: (nodeIds) => this.#heartbeats.ask(nodeIds),
       isUnresponsive: (nodeId) => this.#sync.isUnresponsive(nodeId),
@@ -403,10 +403,11 @@ export class ClusterCore {
     return steadyMs && this.#context.clock.toWallMs(steadyMs);
   }
 
-  /** Returns whether the proxy of an unreachable node serves, and when it has last answered, in milliseconds since the epoch. */
-  loneProxy(nodeId: string): { isUp: boolean; answeredMs?: number } {
+  /** Returns whether and where the proxy of an unreachable node serves, and when it has last answered, in milliseconds since the epoch. */
+  loneProxy(nodeId: string): { isUp: boolean; answeredMs?: number; address?: ProxyProbe["address"] } {
     const steadyMs = this.#proxies.answeredMs(nodeId);
     return {
+      address: this.#proxies.addressOf(nodeId),
       isUp: this.#proxies.isUp(nodeId),
       answeredMs: steadyMs && this.#context.clock.toWallMs(steadyMs),
     };

@@ -43,6 +43,8 @@ export interface ClusterCoreOptions {
   awaited?: readonly string[];
   /** Reports whether all other members were revoked, so that this node need not wait for any. */
   isOnlyMember?: () => boolean;
+  /** Returns where the proxy of a member has listened before this agent started; undefined if that is unknown. */
+  lastProxyOf?: (nodeId: string) => { host: string; port: number } | undefined;
   /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
   tombstones?: string;
   signer?: StateSigner;

@@ -1,5 +1,5 @@
 import { requestedVolumes } from "../../../../spec/mounts.ts";
-import type { CoreContext } from "../context.ts";
+import type { ClusterCoreOptions, CoreContext } from "../context.ts";
 import type { ProxyProbe } from "../contract.ts";
 import { type Instance, isServing } from "../instances.ts";
 import { MAX_MACHINE_PROBES, PROXY_MISSES, PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_MS } from "../limits.ts";
@@ -8,8 +8,8 @@ import { hopPortOf } from "../tags.ts";
 
 /** The proxy of a node whose agent is away. Times are monotonic milliseconds. */
 interface LoneProxy {
-  view: NodeView;
-  port: number;
+  nodeId: string;
+  address: ProxyProbe["address"];
   /** Number of probes since the last that it has accepted. */
   misses: number;
   answeredMs?: number;
@@ -30,7 +30,7 @@ export class LoneProxies {
   /** By node id. */
   readonly #proxies = new Map<string, LoneProxy>();
 
-  constructor(context: CoreContext) {
+  constructor(context: CoreContext, private readonly lastProxyOf?: ClusterCoreOptions["lastProxyOf"]) {
     this.#context = context;
   }
 
@@ -42,17 +42,35 @@ export class LoneProxies {
     // A probe is small enough for a bad link, but requests are not.
     const isUseless = isSilent || view.hasBadLink;
     const start = isUseless ? { misses: PROXY_MISSES, dueMs: Infinity } : { misses: 0, dueMs: nowMs };
-    this.#proxies.set(view.id, { view, port, ...start, replaced: new Set() });
+    const address = { host: view.member.address.host, port };
+    this.#proxies.set(view.id, { nodeId: view.id, address, ...start, replaced: new Set() });
   }
 
   /** Re-evaluates a workload. One with volumes is replaced as soon as another node starts it, any other once that serves. */
   check(id: string): void {
-    if (this.#proxies.size === 0) return;
     const { instances } = this.#context;
+    for (const { nodeId } of instances.of(id)) this.#checkAbsent(nodeId);
+    if (this.#proxies.size === 0) return;
     const hasTakenOver = ({ state, state: { sourceRequest } }: Instance) =>
       isServing(state) || (sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0);
     if (!instances.live(id).some(hasTakenOver)) return;
     for (const { nodeId } of instances.of(id)) this.#proxies.get(nodeId)?.replaced.add(id);
+  }
+
+  /** Includes a node whose agent was stopped before this one started, of which gossip says nothing. */
+  #checkAbsent(nodeId: string): void {
+    const { absent, nowMs } = this.#context, node = absent.get(nodeId);
+    if (node === undefined) return;
+    const address = node.hasLeft || node.isAwaited ? this.lastProxyOf?.(nodeId) : undefined;
+    if (address === undefined) this.#proxies.delete(nodeId);
+    else if (!this.#proxies.has(nodeId)) {
+      this.#proxies.set(nodeId, { nodeId, address, misses: 0, dueMs: nowMs, replaced: new Set() });
+    }
+  }
+
+  /** Returns the address of an unreachable node's proxy; undefined if it is unknown. */
+  addressOf(nodeId: string): ProxyProbe["address"] | undefined {
+    return this.#proxies.get(nodeId)?.address;
   }
 
   /** Returns the instance of a workload that gets requests although its agent is away, if any. */
@@ -80,7 +98,7 @@ export class LoneProxies {
   probed(probe: ProxyProbe, isOpen: boolean): void {
     const { nowMs, size } = this.#context, proxy = this.#proxies.get(probe.nodeId);
     if (proxy?.probe?.atMs !== probe.atMs) return;
-    if (isOpen !== this.isUp(probe.nodeId)) this.#context.touch(proxy.view);
+    if (isOpen !== this.isUp(probe.nodeId)) this.#touch(probe.nodeId);
     if (isOpen) proxy.answeredMs = nowMs;
     proxy.probe = undefined;
     proxy.misses = isOpen ? 0 : proxy.misses + 1;
@@ -104,10 +122,16 @@ export class LoneProxies {
     return this.#proxies.values().reduce((nextMs, { dueMs }) => Math.min(nextMs, dueMs), Infinity);
   }
 
+  #touch(nodeId: string): void {
+    const { table, absent } = this.#context, view = table.get(nodeId);
+    if (view?.state === undefined) absent.touch();
+    else this.#context.touch(view);
+  }
+
   #probe(proxy: LoneProxy): void {
-    const { view: { id, member }, port } = proxy;
+    const { nodeId, address } = proxy;
     proxy.dueMs = Infinity;
-    proxy.probe = { nodeId: id, address: { host: member.address.host, port }, atMs: this.#context.nowMs };
+    proxy.probe = { nodeId, address, atMs: this.#context.nowMs };
     this.#context.emit({ kind: "probe-proxy", ...proxy.probe });
   }
 }
