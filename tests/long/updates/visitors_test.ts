@@ -155,6 +155,11 @@ Deno.test("visitors wait for a site that is switching, and no POST is executed t
   await unnoticed("a restart", () => n1.ok("restart", "shop"));
   await unnoticed("a move", ({ mirror }) => n1.ok("move", "shop/web", "--to", mirror.name));
   await unnoticed("a restart of the agent", ({ holder }) => replaceAgent(holder, "SIGTERM"));
+  await unnoticed("a restart of two agents", async ({ holder, voter }) => {
+    for (const agent of [holder, voter]) await agent.end("SIGTERM");
+    for (const agent of [voter, holder]) await agent.run();
+    await cluster.isWhole();
+  });
   await unnoticed("a crash of the agent", ({ holder }) => replaceAgent(holder, "SIGKILL"));
 
   await step(t, "its node's death fails only what was sent there and cannot be repeated", async () => {
