@@ -1,8 +1,8 @@
-import type { Plan, Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
-import type { FolderUse } from "../placement/folder_choice.ts";
-import { replicaCount } from "./core/releases.ts";
-import { tiedGroups } from "./core/service_groups.ts";
+import type { Plan, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../../spec/folders.ts";
+import type { FolderUse } from "../../placement/folder_choice.ts";
+import { replicaCount } from "../core/releases.ts";
+import { tiedGroups } from "../core/service_groups.ts";
 
 export interface DataNotesOptions {
   changes: readonly ServiceChange[];
