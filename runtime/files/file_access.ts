@@ -80,8 +80,8 @@ export interface ContainerRoot extends Disposable {
       args: readonly string[];
       archive: AsyncIterable<Uint8Array>;
       umask: string;
-      /** Whether tar must not be able to set setgid bits. The filter of a VMM sees to that by itself. */
-      dropsSetgid?: boolean;
+      /** Whether tar must not be able to set setuid and setgid bits. The filter of a VMM sees to that by itself. */
+      dropsSetId?: boolean;
       signal?: AbortSignal;
     },
   ): Promise<void>;

@@ -6,7 +6,7 @@ import { syncFileSystem } from "../lib/files.ts";
 import { memoryCgroupOf, requireRoom } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
 import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
-import { WITHOUT_GROUPS } from "../volumes/sandbox.ts";
+import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../volumes/set_id_guard.ts";
 
 const TAR = "/bin/tar";
 const EXDEV = 18;
@@ -60,14 +60,14 @@ export function hostRoot(
       yield* tar.output;
       checkTar(TAR, await tar.ended(), { isExact });
     },
-    async unpack(path, { args, archive, umask, dropsSetgid, signal }) {
+    async unpack(path, { args, archive, umask, dropsSetId, signal }) {
       using directory = open(`${path}/.`);
       await using tar = new ConfinedProgram([TAR, ...args], {
         namespaces,
         directory: directory.path,
         cgroup,
         umask,
-        dropsSetgid,
+        dropsSetId,
         signal,
       });
       await untilAborted(tar.feed(archive), signal);
@@ -136,8 +136,8 @@ interface Place {
   cgroup?: string;
   /** The umask, in octal; 022 by default. */
   umask?: string;
-  /** See {@linkcode WITHOUT_GROUPS}. */
-  dropsSetgid?: boolean;
+  /** See {@linkcode WITHOUT_SETUID} and {@linkcode WITHOUT_GROUPS}. */
+  dropsSetId?: boolean;
   signal?: AbortSignal;
 }
 
@@ -149,7 +149,7 @@ class ConfinedProgram implements AsyncDisposable {
 
   constructor(
     command: readonly string[],
-    { directory, namespaces, cgroup, umask = "022", dropsSetgid, signal }: Place,
+    { directory, namespaces, cgroup, umask = "022", dropsSetId, signal }: Place,
   ) {
     this.#scope = new AbortScope([signal]);
     // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
@@ -157,15 +157,16 @@ class ConfinedProgram implements AsyncDisposable {
     this.#child = new Deno.Command("unshare", {
       args: [
         ...["--mount", "--", ...cgroup === undefined ? [] : ["sh", "-c", CHARGE, cgroup]],
+        ...dropsSetId ? WITHOUT_SETUID : [],
         ...["sh", "-c", CONFINE, umask],
         ...user === undefined ? [] : [`--user=${user}`],
         ...[`--mount=${mount}`, `--wd=${directory}`, "--"],
         ...[
           "/bin/setpriv",
           "--no-new-privs",
-          `--bounding-set=${CAPABILITIES}${dropsSetgid ? ",-fsetid" : ""}`,
+          `--bounding-set=${CAPABILITIES}${dropsSetId ? ",-fsetid" : ""}`,
         ],
-        ...dropsSetgid ? WITHOUT_GROUPS : [],
+        ...dropsSetId ? WITHOUT_GROUPS : [],
         ...command,
       ],
       env: { ...helperEnvironment(), LC_ALL: "C" },

@@ -108,7 +108,7 @@ export class ContainerFiles implements FileAccess, Disposable {
         args,
         archive,
         umask: root.writesToNode ? "0" : "022",
-        dropsSetgid: root.writesToNode,
+        dropsSetId: root.writesToNode,
         signal: running.signal,
       });
     } catch (error) {

@@ -15,15 +15,16 @@ const CLEAN_UP_MS = 30_000;
 
 /**
  * Shell script that replaces the file $1 by its input, which must have $3 bytes. $2 is the name of the draft, and $4 the owner of a
- * new file. It runs with GNU's programs and with BusyBox, and reports the reason of a failure as its last line.
+ * new file. It runs with GNU's programs and with BusyBox, and reports the reason of a failure as its last line. With fewer than five
+ * digits, chmod would repeat the setgid bit of a directory that a workload has put at the path for an instant.
  */
-const REPLACE = /* sh */ `file=./$1 draft=./$2 size=$3 owner=$4 mode=644
+const REPLACE = /* sh */ `file=./$1 draft=./$2 size=$3 owner=$4 mode=00644
 refuse() { echo "$1" >&2; exit 1; }
 [ ! -L "$file" ] || refuse "it is a symbolic link; name its target"
 if [ -e "$file" ]; then
   [ -f "$file" ] || refuse "it is not a regular file"
   old=$(stat -c '%u:%g %a' "$file") || exit
-  owner=\${old% *} mode=$(printf %o $((0\${old#* } & 0777)))
+  owner=\${old% *} mode=$(printf %05o $((0\${old#* } & 0777)))
 fi
 umask 077; set -C
 cat >"$draft" && { [ "$(stat -c %s "$draft")" = "$size" ] || { echo "the upload is incomplete" >&2; false; }; } &&

@@ -267,7 +267,7 @@ Deno.test("edits and copies keep setgid folders, though their programs cannot se
     shell('cd "$1"; stat -c "%a %g" shared shared/new photo', `${root}/${subpath}`);
   await using chmod = new FileHelper("chmod", ["2644", `${root}/part/photo`], {
     writable: [root],
-    dropsSetgid: true,
+    dropsSetId: true,
     signal,
   });
   await chmod.end();
@@ -278,6 +278,19 @@ Deno.test("edits and copies keep setgid folders, though their programs cannot se
   using files = site.mounts.trees.openRoot(root), copy = files.openOrCreate("copy");
   await copyInto(copy, { source: `${root}/part` });
   for (const name of ["part", "copy"]) assert.equal(await modes(name), "2770 33\n644 0\n644 0");
+});
+
+Deno.test("the programs of edits and copies cannot set a setuid bit or a capability", async () => {
+  await using site = await placedFolder();
+  const { signal } = new AbortController(), path = `${site.volume}/part/photo`;
+  const script = 'chmod 600 "$0"; chmod 4600 "$0"; ! setcap cap_wake_alarm=p "$0"';
+  await using helper = new FileHelper("sh", ["-ec", script, path], {
+    writable: [site.volume],
+    dropsSetId: true,
+    signal,
+  });
+  await helper.end();
+  assert.equal(await shell('stat -c %a "$1"; getcap "$1"', path), "600");
 });
 
 Deno.test("the root of a user namespace can neither reach nor plant a folder of originals", async () => {

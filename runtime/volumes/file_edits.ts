@@ -3,7 +3,7 @@
 import type { FolderFile } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { FileHelper } from "./file_helper.ts";
 import { COPY_SETGID } from "./setuid_files.ts";
-import { NO_GROUP } from "./sandbox.ts";
+import { NO_GROUP } from "./set_id_guard.ts";
 
 /** Directory in the volume for received files. There they are on the same mount, so putting them in place copies nothing. */
 const STAGE = "./.hypercore-update";
@@ -90,14 +90,14 @@ export async function receiveFiles(
   { archive, signal }: { archive: AsyncIterable<Uint8Array>; signal: AbortSignal },
 ): Promise<void> {
   await run(`rm -rf ${STAGE}; mkdir ${STAGE}`, { dir, signal });
-  await run(RECEIVE, { dir, input: archive, dropsSetgid: true, signal });
+  await run(RECEIVE, { dir, input: archive, dropsSetId: true, signal });
   await run(KEEP_ACCESS, { dir, signal });
 }
 
 /** Deletes `paths`, and puts the received files in place. The caller syncs them. */
 export async function applyReceived(dir: VolumeFolder, { paths, signal }: PathOptions): Promise<void> {
   try {
-    await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), dropsSetgid: true, signal });
+    await run(APPLY, { dir, input: pathList(paths.toSorted().reverse()), dropsSetId: true, signal });
   } finally {
     await run(`cd ${STAGE}; set -- ..; ${COPY_SETGID}`, { dir, signal: new AbortController().signal });
   }
@@ -164,7 +164,7 @@ interface ShellOptions {
   dir: VolumeFolder;
   /** Further directories, which are the script's arguments. */
   others?: string[];
-  dropsSetgid?: boolean;
+  dropsSetId?: boolean;
   signal: AbortSignal;
 }
 
@@ -183,7 +183,7 @@ async function run(
   return output.split("\0").slice(0, -1);
 }
 
-function startShell(script: string, { dir, others = [], dropsSetgid, signal }: ShellOptions): FileHelper {
+function startShell(script: string, { dir, others = [], dropsSetId, signal }: ShellOptions): FileHelper {
   const args = [
     "-ec",
     `${ENTER}\n${script}`,
@@ -193,7 +193,7 @@ function startShell(script: string, { dir, others = [], dropsSetgid, signal }: S
   return new FileHelper("sh", args, {
     writable: [dir.root, ...others],
     makesNoDevices: true,
-    dropsSetgid,
+    dropsSetId,
     signal,
   });
 }

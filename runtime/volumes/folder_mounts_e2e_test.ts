@@ -191,6 +191,24 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     await assert.rejects(bench.engine.restart(second.id), /symbolic link/);
   });
 
+  await t.step("copies and uploads to a folder keep their groups and modes in a user namespace", async () => {
+    const id = bench.id(), { files } = bench.engine;
+    await bench.engine.create(bench.spec(id, { mounts }));
+    const archive = writeTar({ sent: { dir: true, gid: 33 }, "sent/old": { content: "", mode: 0o640 } });
+    await files.write(id, "/folder", { archive: ReadableStream.from([archive]) });
+    for (const name of ["old", "new"]) {
+      await files.put(id, `/folder/sent/${name}`, {
+        sizeBytes: 1,
+        data: ReadableStream.from([Uint8Array.of(0)]),
+      });
+    }
+    assert.equal(
+      await run(id, "sh", "-c", "cd /folder/sent; stat -c '%a %g' . old new"),
+      "755 33\n640 0\n644 0\n",
+    );
+    await bench.engine.remove(id, { graceMs: 0 });
+  });
+
   await t.step("setuid files are possible only while the node mounts the folder nosuid", async () => {
     const python = ["/usr", "/lib", "/lib64"].filter(existsSync).map((path) =>
       bind(Deno.realPathSync(path), path)

@@ -1,6 +1,7 @@
 import { resolve } from "node:path";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
+import { WITHOUT_GROUPS, WITHOUT_SETUID } from "./set_id_guard.ts";
 
 /** Size of the sandbox's own root directory, in which restic keeps its temporary files. It is memory, taken only when it is used. */
 const ROOT_SIZE = "512m";
@@ -12,16 +13,7 @@ export const OPENED_DIRECTORY = "/opened";
  * Capabilities with which a program can read and create all kinds of files but devices. Not CAP_DAC_READ_SEARCH, with which it could open any
  * file of the same disk by a handle.
  */
-const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+setfcap";
-
-/** A reserved group id, which has no members and no rights. */
-export const NO_GROUP = 65_535;
-
-/**
- * Options of setpriv for a program without CAP_FSETID. The kernel then drops each setgid bit that it sets, except for
- * {@linkcode NO_GROUP}. Programs set the mode of a folder by its path, where a workload may have put a file by then.
- */
-export const WITHOUT_GROUPS = [`--regid=${NO_GROUP}`, "--clear-groups"];
+const CAPABILITIES = "-all,+chown,+dac_override,+fowner";
 
 /**
  * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` and mount options if it starts in
@@ -61,8 +53,8 @@ export interface Access {
    */
   isOnNetwork?: boolean;
   makesNoDevices?: boolean;
-  /** See {@linkcode WITHOUT_GROUPS}. The program should set the group of what it creates. */
-  dropsSetgid?: boolean;
+  /** Whether it sets no setuid bits, setgid bits or file capabilities. It should then set the group of what it creates. */
+  dropsSetId?: boolean;
 }
 
 /** A program and its arguments. */
@@ -89,7 +81,7 @@ export function sandboxed(
     cwd = "/",
     isOnNetwork,
     makesNoDevices,
-    dropsSetgid,
+    dropsSetId,
   }: Access,
 ): Command {
   const path = findProgram(command.program);
@@ -103,7 +95,11 @@ export function sandboxed(
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
   ];
-  const capabilities = [CAPABILITIES, ...makesNoDevices ? [] : ["+mknod"], ...dropsSetgid ? [] : ["+fsetid"]];
+  const capabilities = [
+    CAPABILITIES,
+    ...makesNoDevices ? [] : ["+mknod"],
+    ...dropsSetId ? [] : ["+fsetid", "+setfcap"],
+  ];
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
   const args = [
     ...namespaces,
@@ -115,15 +111,16 @@ export function sandboxed(
     ...mounts,
     "--",
     `--bounding-set=${capabilities.join(",")}`,
-    ...dropsSetgid ? WITHOUT_GROUPS : [],
+    ...dropsSetId ? WITHOUT_GROUPS : [],
     "--",
     program,
     ...command.args,
   ];
   // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
   const enter = opened === undefined ? [] : ["env", `--chdir=${opened.path}`];
+  const guard = dropsSetId ? WITHOUT_SETUID : [];
   // The copy of a killed agent must not go on writing beside that of the next one.
-  return { program: "setpriv", args: ["--pdeathsig", "KILL", ...enter, "unshare", ...args] };
+  return { program: "setpriv", args: ["--pdeathsig", "KILL", ...guard, ...enter, "unshare", ...args] };
 }
 
 /** Kills the {@linkcode sandboxed} programs that have a file system mounted, also those of an earlier agent. `device` is `MAJOR:MINOR`. */

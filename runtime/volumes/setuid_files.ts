@@ -59,12 +59,12 @@ export async function copyInto(
   target: ForeignFile,
   { source, signal = new AbortController().signal }: { source: string; signal?: AbortSignal },
 ): Promise<void> {
-  for (const [script, dropsSetgid] of [[COPY_ENTRIES, true], [COPY_SETGID, false]] as const) {
+  for (const [script, dropsSetId] of [[COPY_ENTRIES, true], [COPY_SETGID, false]] as const) {
     const args = ["-ec", `cd "$0"\n${script}`, source, openedPath(target)];
     await using shell = new FileHelper("sh", args, {
       readable: [source],
       opened: target,
-      dropsSetgid,
+      dropsSetId,
       signal,
     });
     await shell.end();
