@@ -16,7 +16,7 @@ import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { enableListenerMigration, raiseKernelLimits } from "../runtime/kernel_limits.ts";
-import { hasContainers, removeSubnet } from "../runtime/traces.ts";
+import { findFloatingTraces, hasContainers, removeSubnet } from "../runtime/traces.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
@@ -233,7 +233,6 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       signal,
     ),
   );
-  stack.defer(() => proxy.freeze());
   const { membership } = node.cluster;
   const membersAre = () => {
     proxy.setAlone(membership.participants().size <= 1 && node.knownHosts().length === 0);
@@ -275,6 +274,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
   try {
+    for (const address of await findFloatingTraces(config.entry?.addresses ?? [])) await address.remove();
     await stopProxies(config.stateDir);
     await endProcesses(config, { log });
   } finally {

@@ -6,7 +6,7 @@ import { runCompiled } from "../runtime/deno/compiled_program.ts";
  */
 const [word = ""] = Deno.args;
 // A compiled executable can run no other script. This one never returns.
-if (word === "proxy" && Deno.pid === 1) await import(new URL("proxy.js", import.meta.url).href);
+if (word === "proxy-process") await import(new URL("proxy.js", import.meta.url).href);
 // `cluster` is an alias of `agent`.
 const isAgent = ["agent", "cluster"].includes(word);
 const command = isAgent ? "agent" : /^[a-z][a-z-]{0,31}$/.test(word) ? word : "hypercore";

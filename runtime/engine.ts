@@ -192,7 +192,7 @@ export interface ContainerSpec extends OciOptions {
   /** Size limits of the log; the engine's by default. */
   logLimits?: LogLimits;
   /**
-   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses only the agent's name server. If
+   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses only the node's name server. If
    * absent or empty, it uses that one first, and then the node's.
    */
   dns?: readonly string[];

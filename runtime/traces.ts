@@ -84,7 +84,7 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   return traces;
 }
 
-/** Returns those of these floating addresses that an ended agent has left, because no other node could take over. */
+/** Returns those of these floating addresses that an ended agent has left. */
 export async function findFloatingTraces(addresses: readonly string[]): Promise<Trace[]> {
   const traces: Trace[] = [];
   for (const address of addresses) {

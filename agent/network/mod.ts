@@ -152,9 +152,10 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       config,
       nodeId,
       cluster,
+      proxy,
       // Without its disk, a node learns no new revisions, so its routes become outdated.
       isHealthy: () =>
-        (options.runtimeCheck.failure ?? tunnel?.failure) === undefined &&
+        (options.runtimeCheck.failure ?? tunnel?.failure ?? proxy.failure) === undefined &&
         !cluster.core.reads.conditions(nodeId).includes("disk"),
       tunnel,
       machineNetwork: () => options.addresses.read(),
@@ -195,7 +196,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     async serve() {
       discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
       await manager.syncRoutes();
-      await options.proxy.commit?.(() => manager.syncRoutes());
+      stack.defer(() => proxy.freeze?.());
+      await proxy.commit?.(() => manager.syncRoutes());
       await entry.serve();
     },
   };

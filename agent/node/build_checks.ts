@@ -2,12 +2,16 @@ import { once } from "node:events";
 import { returnFreeMemory } from "../../runtime/deno/free_memory.ts";
 import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
+import { runCommand } from "../../runtime/lib/command.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { PAGE_PATHS, Pages } from "../api/http/dashboard.ts";
 import { listenApi } from "../api/listener.ts";
 import { ApiSession } from "../api/tls/api_session.ts";
 import { pem } from "../cluster/peer/certificate.ts";
 import { openProxy } from "../proxy/mod.ts";
+import { ProxyClient } from "../proxy/process/client.ts";
+import { maySandbox, PROXY_VARIABLES, proxyArguments, proxyProgram } from "../proxy/process/sandbox.ts";
+import type { Proxy } from "../proxy/types.ts";
 
 const HOST = "127.0.0.1";
 /** Timeout of a request, milliseconds. Long enough for an emulated CPU. */
@@ -23,13 +27,34 @@ export const BUILD_CHECKS: Readonly<Record<string, () => unknown>> = {
   "UDP": () => Deno.listenDatagram({ transport: "udp", hostname: HOST, port: 0 }).close(),
   "lazily loaded code": async () => new (await import("../trust/policy/parse.ts")).PolicyParser(),
   "dashboard files": () => Promise.all(PAGE_PATHS.map((path) => new Pages().get(path))),
-  "proxy workers": askProxy,
+  "proxy": checkProxy,
   "TLS": askApi,
 };
 
+/** Runs the proxy as an agent does. Without the privileges for that, runs its main script and a worker apart. */
+async function checkProxy(): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const stateDir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const fixed = { bindHosts: [HOST], workers: 1 };
+  if (await maySandbox()) {
+    const proxy = stack.use(new ProxyClient({ stateDir, fixed, log: silentLog }));
+    await proxy.open();
+    await proxy.commit(() => Promise.resolve());
+    return await askProxy(proxy);
+  }
+  // It finds no agent, and ends.
+  const { code, stderr } = await runCommand({
+    program: Deno.execPath(),
+    args: proxyArguments((await proxyProgram(stateDir)).dir),
+    env: { ...Deno.env.toObject(), ...PROXY_VARIABLES },
+    timeoutMs: TIMEOUT_MS,
+  });
+  if (code !== 0) throw new Error(stderr.trim() || `its process has ended with the exit code ${code}`);
+  await askProxy(stack.use(await openProxy({ ...fixed, log: silentLog })));
+}
+
 /** Requests an error page from a worker, which loads further code for it. */
-async function askProxy(): Promise<void> {
-  await using proxy = await openProxy({ bindHosts: [HOST], workers: 1, log: silentLog });
+async function askProxy(proxy: Proxy): Promise<void> {
   const port = freePort();
   await proxy.reserve(port);
   using client = directHttpClient({ hostname: HOST, port });

@@ -201,6 +201,7 @@ export async function startNode(
     new NodeConditions(node, {
       processes: machine.processes,
       runtimeCheck: machine.runtimeCheck,
+      proxy,
       cluster,
       manager,
       storage,

@@ -272,6 +272,12 @@ export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;
   /** Whether a proxy of the previous agent was still serving when this one started. */
   readonly wasAdopted?: boolean;
+  /** Why no process can be started in place of one that has failed; undefined while one runs. */
+  readonly failure?: string;
+  /** Time for which it would go on serving if the agent stopped now, milliseconds; may be 0 or infinite. */
+  readonly unattendedMs?: number;
+  /** Ignores further changes. An agent that stops loses its view of the cluster, and the proxy must keep the last complete one. */
+  freeze?(): void;
   /**
    * Says that the agent's view is complete. Until then, a proxy that has outlived the last agent serves what that one gave it. `resync` is
    * called whenever a process has got the whole state, to find and retry the ports that it could not open.

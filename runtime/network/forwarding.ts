@@ -12,7 +12,7 @@ const LOCK_WAIT_S = "20";
 
 /**
  * Adds iptables rules that accept packets from containers: all forwarded packets and their replies (chain FORWARD), and packets to
- * the agent's name server (chain INPUT). They also accept what comes out of the tunnel, which the nft table has filtered.
+ * the node's name server (chain INPUT). They also accept what comes out of the tunnel, which the nft table has filtered.
  * The rules are necessary because Docker, ufw and other programs set the policy of
  * these chains to DROP, which discards packets even if the agent's nft table accepts them.
  *

@@ -11,7 +11,7 @@ const MAX_LENGTH = 64 << 10;
 const UPSTREAM_RESOLV_CONF = "/run/systemd/resolve/resolv.conf";
 /** Maximum number of name servers in resolv.conf that C libraries use. */
 const MAX_NAMESERVERS = 3;
-/** Search domain for the names of workloads, which the agent's name server resolves. */
+/** Search domain for the names of workloads, which the node's name server resolves. */
 const WORKLOAD_DOMAIN = "internal";
 const DNS_PORT = 53;
 
@@ -29,7 +29,7 @@ export interface HostResolvers {
 export interface ResolvConfOptions {
   /** Name servers; empty or absent means the host's. {@linkcode HOST_GATEWAY} stands for the agent's. */
   dns?: readonly string[];
-  /** Address at which the container reaches the host, and the agent's name server. */
+  /** Address at which the container reaches the host, and the node's name server. */
   gateway?: string;
   networkMode?: NetworkMode;
   networkRules?: NetworkRules;

@@ -11,7 +11,7 @@ import { listedMembers } from "../e2e/support/listed.ts";
 import { LiveAgent } from "../e2e/support/live_agent.ts";
 import { isWhole, joinAddress, step } from "../e2e/support/live_cluster.ts";
 
-const [IPV4, IPV6] = ["10.77.0.100", "fd77::100"];
+const [IPV4, IPV6, FORMER] = ["10.77.0.100", "fd77::100", "10.77.0.99"];
 const CLIENT = 3;
 const DOMAIN = "shop.example.org";
 
@@ -173,13 +173,18 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
   });
 
   await step(t, "a conflict keeps a node from starting only if the address is new to it", async () => {
+    n1.flags = ["--floating-address", FORMER];
+    await n1.run();
+    await until("it has the address", () => has(n1, FORMER));
+    await n1.end("SIGTERM");
     n1.flags = flags;
     await n1.run();
     await holderAmong([n1]);
+    assert.equal(await has(n1, FORMER), false);
     const install = await n1.cli(["install", "--dry-run", "--floating-address", TestLan.address(CLIENT)]);
     assert.match(install.err, /^hypercore: Cannot use the floating address .*: another machine has it .*\n$/);
     await n1.end("SIGTERM");
-    assert.ok(await has(n1), "without a successor it stays");
+    assert.match((await n1.host.run("ip", "address", "show", "to", IPV4)).stdout, /valid_lft \d{10}sec/);
     await n1.host.run("ip", "address", "delete", `${IPV4}/32`, "dev", "lan0");
     await client.run("ip", "address", "add", `${IPV4}/32`, "dev", "lan0");
     n1.flags = [...flags, "--floating-address", TestLan.address(CLIENT)];
@@ -261,13 +266,22 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     assert.equal(await holderAmong(agents), holder);
   });
 
-  await step(t, "a stopping agent hands over first, and does not take it back", async () => {
+  await step(t, "a stopped agent keeps the addresses until its proxy is ended", async () => {
     const first = await holderAmong(agents);
     await first.end("SIGTERM");
-    assert.deepEqual([
-      await has(first),
-      (await Promise.all(others(first).map((each) => has(each)))).includes(true),
-    ], [false, true]);
+    await until(
+      "check says so",
+      async () => (await n1.cli(["check"])).out.includes(`${first.name} keeps it while its agent restarts`),
+    );
+    await serves();
+    assert.deepEqual(
+      await Promise.all(agents.map((each) => has(each))),
+      agents.map((each) => each === first),
+    );
+    first.flags = [...flags, "--stop-workloads"];
+    assert.equal((await first.runToEnd()).code, 0);
+    first.flags = flags;
+    assert.equal(await has(first), false);
     const second = await holderAmong(others(first));
     await first.run();
     await recordsAre(agents);

@@ -28,6 +28,7 @@ const FAULTS: Record<string, Fault> = {
   partition: { ...setting({ side: 1 }, { side: 0 }), maxGapMs: 2_500 },
   drain: { ...setting({ isCordoned: true }, { isCordoned: false }), maxGapMs: 0 },
   stop: { begin: (world, machine) => world.stop(machine), end: restart, maxGapMs: 0 },
+  shutdown: { begin: (world, machine) => world.stop(machine, { isFinal: true }), end: restart, maxGapMs: 0 },
 };
 
 /** Time in which the address leaves a node that lives but cannot serve, milliseconds. */
@@ -247,18 +248,38 @@ Deno.test("the address stays on a LAN that loses a fifth of its packets", () => 
   }, [3]);
 });
 
-Deno.test("an only node keeps the address through a restart, but not for ever", () => {
+Deno.test("the address stays through restarts of agents, unless the machine dies meanwhile", () => {
+  forSeeds((world, what) => {
+    world.moves = world.longestGapMs = 0;
+    for (const machine of world.machines) {
+      world.stop(machine);
+      world.run(15_000 + world.random.int(40_000));
+      world.start(machine);
+      world.run(5_000);
+    }
+    world.run(SETTLE_MS);
+    assert.deepEqual([world.moves, world.longestGapMs], [0, 0], what);
+    const holder = world.target!;
+    world.stop(holder);
+    world.run(15_000);
+    world.cutPower(holder);
+    world.run(SETTLE_MS);
+    assert.ok(world.longestGapMs <= FAULTS.power.maxGapMs, what);
+  }, [2, 3, 5]);
+});
+
+Deno.test("an only node keeps the address for as long as its proxy serves", () => {
   const world = new EntryWorld(1, seededRandom(SEED)), [only] = world.machines;
   world.run(10_000);
   world.longestGapMs = 0;
   for (const { begin } of [FAULTS.stop, FAULTS.kill]) {
     begin(world, only);
-    world.run(60_000);
+    world.run(2 * LONE_LIFETIME_S * 1_000);
     world.start(only);
     world.run(200_000);
   }
   assert.equal(world.longestGapMs, 0);
-  world.stop(only);
+  world.stop(only, { isFinal: true });
   world.run(LONE_LIFETIME_S * 1_000 + 1_000);
   assert.deepEqual(world.having, []);
 });

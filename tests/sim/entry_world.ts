@@ -46,6 +46,7 @@ interface Agent {
   tickMs: number;
   /** Set while it hands over before its stop. */
   stopsMs?: number;
+  isRestarting?: boolean;
 }
 
 /** A machine, whose id is also its MAC address. */
@@ -120,8 +121,9 @@ export class EntryWorld {
     );
   }
 
-  stop(machine: Machine): void {
-    machine.agent!.stopsMs = this.nowMs + HAND_OVER_MS;
+  /** Stops the agent. With `isFinal`, its proxy ends too. */
+  stop(machine: Machine, { isFinal = false } = {}): void {
+    Object.assign(machine.agent!, { stopsMs: this.nowMs + HAND_OVER_MS, isRestarting: !isFinal });
   }
 
   cutPower(machine: Machine): void {
@@ -208,11 +210,17 @@ export class EntryWorld {
   }
 
   #ballot(machine: Machine, subject: Subject): Ballot {
-    const { known, stopsMs, reach } = machine.agent!, hasSmallFrames = this.#hasSmallFrames(machine);
+    const { known, stopsMs, isRestarting, reach } = machine.agent!,
+      hasSmallFrames = this.#hasSmallFrames(machine);
     const others = [...known].map(([other, { heardMs, hasLeft, [subject]: standing }]) => {
       const limitMs = this.#reaches(machine, other) && other.isOn ? SILENT_AGENT_MS : SILENT_MACHINE_MS;
       const isStale = !hasSmallFrames && this.#hasSmallFrames(other);
-      return { ...standing, id: other.id, isLive: !hasLeft && !isStale && this.nowMs - heardMs < limitMs };
+      return {
+        ...standing,
+        id: other.id,
+        hasLeft,
+        isLive: !hasLeft && !isStale && this.nowMs - heardMs < limitMs,
+      };
     });
     const alive = 1 + others.filter(({ isLive }) => isLive).length, size = this.#size(machine);
     const hasQuorum = size <= 2 || 2 * alive > size;
@@ -221,7 +229,16 @@ export class EntryWorld {
       : machine.isCordoned
       ? FITNESS.lastResort
       : FITNESS.ready;
-    return { selfId: machine.id, fitness, hasQuorum, unreached: reach.unreached, hasSmallFrames, others };
+    const proxy = { isRestarting, servesEndlessly: this.machines.length === 1 && isRestarting !== false };
+    return {
+      ...proxy,
+      selfId: machine.id,
+      fitness,
+      hasQuorum,
+      unreached: reach.unreached,
+      hasSmallFrames,
+      others,
+    };
   }
 
   #size({ agent }: Machine): number {

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { isIP } from "node:net";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
@@ -26,11 +27,15 @@ export async function newEntry(entry: EntryConfig | undefined, dataDir: string):
   };
 }
 
-/** Stores that an agent has started with `entry`. */
+/** Stores that an agent has started with `entry`, and removes the addresses that only the last one had. */
 export async function acceptEntry(entry: EntryConfig | undefined, dataDir: string): Promise<void> {
   const file = `${dataDir}/${ACCEPTED_FILE}`;
   const text = [...entry?.addresses ?? [], entry?.command ?? []].flat().join("\n");
-  if (text === (await readIfExists(file) ?? "")) return;
+  const before = await readIfExists(file) ?? "";
+  if (text === before) return;
+  for (const line of before.split("\n")) {
+    if (isIP(line) !== 0 && !entry?.addresses.includes(line)) await new LanAddress(line).remove();
+  }
   await (text === "" ? removeAll(file) : writeAtomically(file, text));
 }
 

@@ -15,6 +15,7 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import { measureLoss } from "../../cluster/state/machine_probe.ts";
 import type { MachineNetwork } from "../../cluster/state/own_address.ts";
 import type { AgentConfig } from "../../config.ts";
+import type { Proxy } from "../../proxy/types.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { type Ballot, FITNESS, holderAmong, isHandingOver, type Standing } from "./core/election.ts";
 import { HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
@@ -41,7 +42,8 @@ export interface EntryOptions {
   config: Pick<AgentConfig, "entry" | "nodeName" | "dataDir">;
   nodeId: string;
   cluster: Pick<ClusterWing, "core" | "membership" | "members" | "durable" | "events">;
-  /** Reports whether this node can write to its disk, start containers, and reach those of other nodes. */
+  proxy: Pick<Proxy, "unattendedMs">;
+  /** Reports whether this node can write to its disk, start containers and its proxy, and reach the workloads of other nodes. */
   isHealthy: () => boolean;
   /** This node's paths to the workloads of others, by node id; see `NodeTunnel`. Absent for nodes that share one network. */
   tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
@@ -132,7 +134,7 @@ export class Entry implements Feature {
     }
   }
 
-  /** Hands over for good, because the agent or the machine stops. Without a successor, an address stays for a while. Never throws. */
+  /** Hands over, because the agent or the machine stops. An address stays for a while if the proxy does, or if there is no successor. Never throws. */
   async resign(): Promise<void> {
     if (this.#phase !== "serving") return;
     this.#phase = "stopping";
@@ -173,12 +175,15 @@ export class Entry implements Feature {
   }
 
   #ballot(subject: string): Ballot {
+    const { unattendedMs = 0 } = this.#options.proxy;
     return {
       selfId: this.#options.nodeId,
       fitness: this.#fitness,
       hasQuorum: this.#hasQuorum,
       unreached: this.#reach.unreached,
       hasSmallFrames: this.#hasSmallFrames,
+      isRestarting: this.#phase === "stopping" && unattendedMs > 0,
+      servesEndlessly: unattendedMs === Infinity,
       others: candidatesFor(subject, this.#others),
     };
   }

@@ -31,7 +31,7 @@ import type { WorkloadPorts } from "../../workloads/routes.ts";
 import { PortWaits } from "./port_waits.ts";
 import { SourcePorts } from "./source_ports.ts";
 
-/** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
+/** Port that the node's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
 const DNS_PORT = 53;
 /** Minimum time between two checks whether other programs still have their ports, milliseconds. */
 const RECHECK_MS = 500;

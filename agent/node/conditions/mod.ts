@@ -1,5 +1,5 @@
 /**
- * Whether this node can do its work. probes.ts tests its disk, runtime and link, and prober.ts decides when one of them fails. The
+ * Whether this node can do its work. probes.ts tests its disk, runtime, proxy and link, and prober.ts decides when one of them fails. The
  * cluster's core publishes that as a condition, and unserved_workloads.ts gives up what it keeps from serving.
  * See docs/explanations/failover.md.
  */
@@ -18,7 +18,7 @@ import type { Feature } from "../../rpc/mod.ts";
 import type { StorageWing } from "../../storage/mod.ts";
 import type { NodeContext } from "../../wing.ts";
 import { Prober, TICK_MS } from "./prober.ts";
-import { diskProbe, networkProbe, runtimeProbe } from "./probes.ts";
+import { diskProbe, networkProbe, proxyProbe, runtimeProbe } from "./probes.ts";
 import { markUnseenExits } from "./unseen_exits.ts";
 import { UnservedWorkloads, type UnservedWorkloadsOptions } from "./unserved_workloads.ts";
 
@@ -27,6 +27,7 @@ export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
   storage: Pick<StorageWing, "failedVolumes" | "outdatedVolumes">;
   processes: RuntimeProcesses;
   runtimeCheck: { readonly failure: string | undefined };
+  proxy: { readonly failure?: string };
 }
 
 /** Probes this node from its start until disposal, and acts on the results. */
@@ -47,6 +48,7 @@ export class NodeConditions implements Feature {
     this.#probers = new Map([
       ["disk", new Prober(diskProbe(node.config.dataDir))],
       ["runtime", new Prober(runtimeProbe(processes, runtimeCheck))],
+      ["proxy", new Prober(proxyProbe(options.proxy))],
       ["network", new Prober(networkProbe(() => core.watcherAddresses(), this.#closing.signal))],
     ]);
   }

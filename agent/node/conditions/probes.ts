@@ -48,6 +48,13 @@ export function runtimeProbe(
   };
 }
 
+/** Fails while the proxy's process cannot be replaced. */
+export function proxyProbe(proxy: { readonly failure?: string }): Probe {
+  return {
+    run: () => proxy.failure === undefined ? Promise.resolve() : Promise.reject(new Error(proxy.failure)),
+  };
+}
+
 /**
  * Exchanges a full-sized message with the first of a few `peers`, or else with any. Fails only if one of them returns a small message
  * promptly meanwhile, because a peer that is slow or gone says nothing about this node's link.

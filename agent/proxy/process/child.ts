@@ -39,18 +39,21 @@ export class ProxyChild {
   }
 
   /** Makes the folder of a new process. */
-  static create(stateDir: string, kind: string): ProxyChild {
+  static create(stateDir: string): ProxyChild {
     const dir = resolve(stateDir, "proxies");
     // This mode keeps all other users from the socket.
     Deno.mkdirSync(dir, { recursive: true, mode: 0o700 });
     const folder = Deno.makeTempDirSync({ dir });
     Deno.chmodSync(folder, 0o711);
-    Deno.writeTextFileSync(`${folder}/${KIND_FILE}`, kind);
     return new ProxyChild(folder);
   }
 
   get kind(): string {
     return read(`${this.folder}/${KIND_FILE}`);
+  }
+
+  set kind(kind: string) {
+    Deno.writeTextFileSync(`${this.folder}/${KIND_FILE}`, kind);
   }
 
   /** Keeps later agents from adopting the process. */

@@ -10,7 +10,7 @@ import type { HostCalls } from "./host.ts";
 import { type KeeperOptions, ProxyKeeper } from "./keeper.ts";
 import { type ArgumentsOf, LinkClosed } from "./link.ts";
 import type { LastingCall } from "./predecessors.ts";
-import { emptyState, type Setter, type Settings } from "./protocol.ts";
+import { emptyState, MAX_UNATTENDED_MS, type Setter, type Settings } from "./protocol.ts";
 import type { ProxyProcess } from "./proxy_process.ts";
 import { parseActivity, parseFailures, parseRequests, parseStats } from "./reports.ts";
 
@@ -64,6 +64,15 @@ export class ProxyClient implements Proxy {
     return this.#keeper.hasFoundProcess;
   }
 
+  get failure(): string | undefined {
+    return this.#keeper.failure;
+  }
+
+  get unattendedMs(): number {
+    if (this.#isFinal || this.failure !== undefined) return 0;
+    return this.#isAlone ? Infinity : MAX_UNATTENDED_MS;
+  }
+
   /**
    * Adopts the process, or begins to start one; further calls wait for the first. Throws an Error if the certificate is not usable. If no
    * process can be started, `commit` throws at the latest.
@@ -95,7 +104,6 @@ export class ProxyClient implements Proxy {
     this.#ping();
   }
 
-  /** Sends no more changes. An agent that stops loses its view of the cluster, and the process must keep the last complete one. */
   freeze(): void {
     this.#isFrozen = true;
   }

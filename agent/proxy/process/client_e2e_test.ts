@@ -40,7 +40,10 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
       log: silentLog,
       ...options,
     });
-    await client.open();
+    await client.open().catch(async (error) => {
+      await client[Symbol.asyncDispose]();
+      throw error;
+    });
     return client;
   };
   let proxy = await open();
@@ -83,6 +86,24 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
       assert.deepEqual((await pids()).map((each) => each === pid), [false]);
     });
   }
+
+  await t.step("says why it cannot be replaced, and serves on if no successor can start", async () => {
+    const path = stack.adopt(Deno.env.get("PATH")!, (path) => Deno.env.set("PATH", path));
+    await Deno.writeTextFile(`${stateDir}/unshare`, "#!/bin/sh\necho unshare: no >&2\n", { mode: 0o755 });
+    Deno.env.set("PATH", `${stateDir}:${path}`);
+    await proxy[Symbol.asyncDispose]();
+    await assert.rejects(open({ fixed: { ...fixed, workers: 3 } }), /unshare: no; its sandbox needs/);
+    assert.equal(await status("kept"), 200);
+    proxy = await open();
+    await proxy.update(groups("kept"));
+    await commit();
+    Deno.kill((await pids())[0], "SIGKILL");
+    assert.match(await until("it fails", () => proxy.failure), /^Cannot start the proxy/);
+    assert.equal(proxy.unattendedMs, 0);
+    Deno.env.set("PATH", path);
+    await until("it has recovered", () => proxy.failure === undefined);
+    assert.equal(await status("kept"), 200);
+  });
 
   await t.step("serves until one with other options takes over, and then finishes its requests", async () => {
     const [old] = await pids();

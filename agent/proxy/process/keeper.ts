@@ -10,7 +10,7 @@ import { Predecessors } from "./predecessors.ts";
 import type { AgentCalls, FixedOptions } from "./protocol.ts";
 import { CALL_MS, ProxyProcess } from "./proxy_process.ts";
 import { checkedCalls } from "./reports.ts";
-import { type ProxyProgram, proxyProgram } from "./sandbox.ts";
+import { type ProxyProgram, proxyProgram, sandboxAdvice } from "./sandbox.ts";
 
 /** Time after which a process that does not answer a ping counts as hanging, milliseconds. */
 const HANG_MS = 10_000;
@@ -43,8 +43,10 @@ export class ProxyKeeper {
   readonly #hangMs: number;
   readonly #closing = new AbortController();
   #restarts = 0;
-  /** Whether a process of an earlier agent was running at {@linkcode open}. */
+  /** Whether a process of an earlier agent has answered at {@linkcode open}. */
   hasFoundProcess = false;
+  /** Why the last attempt to replace the process has failed; undefined once one has succeeded. */
+  failure?: string;
 
   constructor(private readonly options: KeeperOptions) {
     this.#hangMs = options.hangMs ?? HANG_MS;
@@ -74,7 +76,6 @@ export class ProxyKeeper {
   async #adopt(): Promise<ProxyProcess | undefined> {
     const { stateDir, log } = this.options;
     for (const child of await ProxyChild.all(stateDir)) {
-      this.hasFoundProcess ||= child.pid !== undefined;
       if (child.pid === undefined) {
         log.info("the last proxy has ended", { output: child.lastWords });
         await child.stop();
@@ -89,6 +90,7 @@ export class ProxyKeeper {
           const agent = { ...this.options.agent, ports() {} };
           await this.predecessors.add(await this.#attach(child, how, agent));
         }
+        this.hasFoundProcess = true;
       } catch (error) {
         log.warn("cannot adopt the running proxy, starting another", { reason: reasonOf(error) });
         await child.stop(0);
@@ -99,8 +101,9 @@ export class ProxyKeeper {
 
   async #start(): Promise<ProxyProcess> {
     const { stateDir, restore, detach } = this.options;
-    const child = ProxyChild.create(stateDir, this.#kind);
+    const child = ProxyChild.create(stateDir);
     try {
+      child.kind = this.#kind;
       const process = this.current = await this.#attach(child, {
         program: this.#program,
         timeoutMs: CALL_MS,
@@ -111,7 +114,7 @@ export class ProxyKeeper {
       this.current = undefined;
       const reason = [reasonOf(cause), child.lastWords].filter(Boolean).join(": ");
       await child.stop(0);
-      throw new Error(`Cannot start the proxy: ${reason}`, { cause });
+      throw new Error(`Cannot start the proxy: ${reason}${sandboxAdvice(reason)}`, { cause });
     }
   }
 
@@ -131,6 +134,7 @@ export class ProxyKeeper {
 
   #watch(process: ProxyProcess): ProxyProcess {
     const { child, link } = process, startedMs = performance.now();
+    this.failure = undefined;
     void link.closed.then((reason) => {
       if (this.#closing.signal.aborted) return;
       this.current = undefined;
@@ -150,7 +154,8 @@ export class ProxyKeeper {
     });
     this.ready.catch((error) => {
       if (signal.aborted) return;
-      this.options.log.error("the node has no proxy", { reason: reasonOf(error) });
+      this.failure = reasonOf(error);
+      this.options.log.error("the node has no proxy", { reason: this.failure });
       this.#replace();
     });
   }

@@ -16,7 +16,10 @@ export const DENO_FLAGS = [
   ...["--unstable-net", "--unstable-no-legacy-abort"],
   "--v8-flags=--initial-heap-size=256,--initial-old-space-size=32",
 ];
-const BUNDLE_TIMEOUT_MS = 120_000;
+export const PROXY_VARIABLES = { DENO_DIR: "/dev/null", DENO_NO_UPDATE_CHECK: "1", NO_COLOR: "1" };
+/** Options of unshare(1). */
+const NAMESPACES = ["--mount", "--ipc", "--pid", "--fork"];
+const COMMAND_TIMEOUT_MS = 120_000;
 /** From <fcntl.h>. */
 const F_SETFD = 2, FD_CLOEXEC = 1;
 
@@ -65,19 +68,38 @@ export async function proxyProgram(scratchDir: string): Promise<ProxyProgram> {
   return { dir, digest: hash.digest("hex") };
 }
 
+/** Returns the arguments with which this executable runs the proxy whose scripts are in `dir`. */
+export function proxyArguments(dir: string): string[] {
+  return Deno.build.standalone
+    ? ["proxy-process"]
+    : ["run", ...DENO_FLAGS, "--no-code-cache", `${dir}/proxy.js`];
+}
+
+/** Reports whether this process may make namespaces, and become the proxy's user. */
+export async function maySandbox(): Promise<boolean> {
+  const args = [...NAMESPACES, "setpriv", `--reuid=${PROXY_USER}`, "true"];
+  return Deno.uid() === 0 &&
+    (await runCommand({ program: "unshare", args, timeoutMs: COMMAND_TIMEOUT_MS })).code === 0;
+}
+
+/** Returns a clause with the way out if the reason for a failed start is the sandbox; otherwise an empty text. */
+export function sandboxAdvice(reason: string): string {
+  return /\b(setsid|unshare|u?mount|pivot_root|setpriv)\b/.test(reason)
+    ? "; its sandbox needs Linux 5.8, the packages util-linux and mount, and root outside a container or in a privileged one"
+    : "";
+}
+
 /** Starts the proxy in a session of its own. It inherits no variables and no open files. Returns its parent, which ends with it. */
 export function spawnSandboxed({ dir }: ProxyProgram, folder: string): Deno.ChildProcess {
-  const command = Deno.build.standalone
-    ? ["", "proxy"]
-    : [dir, "run", ...DENO_FLAGS, "--no-code-cache", "/proxy.js"];
-  const unshare = ["setsid", "unshare", "--mount", "--ipc", "--pid", "--fork"];
+  const command = [Deno.build.standalone ? "" : dir, ...proxyArguments("")];
+  const unshare = ["setsid", "unshare", ...NAMESPACES];
   const enter = ["sh", "-c", ENTER, "hypercore-proxy", folder, executable()];
   closeFilesOnExec();
   return new Deno.Command("sh", {
     args: ["-c", 'exec "$@" 2>>"$0"', `${folder}/${ERRORS_FILE}`, ...unshare, ...enter, ...command],
     cwd: "/",
     clearEnv: true,
-    env: { ...helperEnvironment(), DENO_DIR: "/dev/null", DENO_NO_UPDATE_CHECK: "1", NO_COLOR: "1" },
+    env: { ...helperEnvironment(), ...PROXY_VARIABLES },
     stdin: "null",
     stdout: "null",
     stderr: "null",
@@ -105,7 +127,7 @@ async function bundle(source: string, { cwd, to }: { cwd: string; to: string }):
     args: ["bundle", "--quiet", "--platform", "deno", "-o", to, source],
     env: Deno.env.toObject(),
     cwd,
-    timeoutMs: BUNDLE_TIMEOUT_MS,
+    timeoutMs: COMMAND_TIMEOUT_MS,
   });
   if (code !== 0) throw new Error(`Cannot bundle the proxy's "${source}": ${stderr.trim()}`);
 }

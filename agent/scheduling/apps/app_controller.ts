@@ -26,7 +26,7 @@ import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import type { AbsentHolder, AppStep } from "./core/situation.ts";
-import { conditionsOf, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
+import { conditionsOf, missesRecords, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -329,7 +329,7 @@ export class LiveAppsView implements AppsView {
         life === "live" && kind === "hypercore"
       );
       // A controller must store the progress of its rollouts, and call other nodes. If none can, each does what it can.
-      const able = live.filter((node) => conditionsOf(node).every((each) => each === "runtime"));
+      const able = live.filter((node) => !missesRecords(conditionsOf(node)));
       const ids = (able.length > 0 ? able : live).map(({ id }) => id);
       this.#ranking = { nodes: new Rendezvous(ids), atMs: nowMs };
     }

@@ -232,7 +232,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
       const bundle = unpacked(join(dir, "first"));
       for (const file of ["proxy_worker.js", "dashboard.css"]) await Deno.remove(join(bundle, file));
       const { code, out } = await command(Deno.execPath(), denoArgs(["agent", "--self-test"], [], bundle));
-      assert.deepEqual([code, out.match(/^.*?(?=: failed)/gm)], [1, ["dashboard files", "proxy workers"]]);
+      assert.deepEqual([code, out.match(/^.*?(?=: failed)/gm)], [1, ["dashboard files", "proxy"]]);
     });
     await t.step("its Debian package has units, manual pages, completions and licences", async () => {
       const tool = async (...args: string[]) => {

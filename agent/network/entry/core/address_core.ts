@@ -15,6 +15,7 @@ import {
   ANNOUNCE_MS,
   ASSIGN_RETRY_MS,
   CONFIRMING_PROBES,
+  ENDLESS_LIFETIME_S,
   LIFETIME_S,
   LONE_LIFETIME_S,
   PROBE_COPIES,
@@ -23,6 +24,7 @@ import {
   REACH_MISSES,
   REACH_MS,
   RENEW_MS,
+  RESTART_S,
   SMALL_FRAMES_PROBES,
   STEADY_LINK_MS,
   TICK_MS,
@@ -53,6 +55,7 @@ export interface LanView {
 interface Watch {
   /** Id and term of the holder that is watched; empty if there is none. */
   subject: string;
+  sinceMs: number;
   askedMs: number;
   /** Number of probes since the last answer. */
   unanswered: number;
@@ -143,9 +146,15 @@ export class AddressCore {
       fitness,
       term: this.#term,
       mac: "mac" in link ? link.mac : undefined,
+      keptBy: role.kind === "elected" ? this.#answering(ballot) : undefined,
       problem,
     };
     return effects;
+  }
+
+  /** Returns the id of the member whose machine has last answered this node's probes. */
+  #answering({ others }: Ballot): string | undefined {
+    return others.find(({ mac }) => mac !== undefined && mac === this.#watch?.mac)?.id;
   }
 
   #probeRouter(nowMs: number): AddressEffect[] {
@@ -163,7 +172,8 @@ export class AddressCore {
   }
 
   /** A node whose link or reach has just returned lets the others go first, or it would take the address back between all outages. */
-  #fitness(nowMs: number, { fitness }: Ballot): number {
+  #fitness(nowMs: number, { fitness, isRestarting }: Ballot): number {
+    if (isRestarting && this.#term !== undefined) return this.#standing.fitness;
     const yields = nowMs < this.#steadyMs && this.#term === undefined;
     return yields ? Math.min(fitness, FITNESS.lastResort) : fitness;
   }
@@ -189,14 +199,17 @@ export class AddressCore {
     if (role.kind === "elected" && role.isHandOver) return true;
     const subject = role.kind === "successor" ? `${role.holder.id} ${role.holder.term}` : "";
     if (this.#watch?.subject !== subject) {
-      this.#watch = { subject, askedMs: -Infinity, unanswered: 0, ticksAhead: 0 };
+      this.#watch = { subject, sinceMs: nowMs, askedMs: -Infinity, unanswered: 0, ticksAhead: 0 };
     }
     const watch = this.#watch;
     const isAhead = role.kind === "successor" && shortfallOf(this.#reach(ballot)) < shortfallOf(role.holder);
     watch.ticksAhead = isAhead ? watch.ticksAhead + 1 : 0;
     if (watch.ticksAhead >= ADVANTAGE_TICKS) return true;
+    const mayReturn = nowMs - watch.sinceMs < RESTART_S * 1_000 && role.kind === "elected";
     // A member that was declared dead has lost its right, even if its machine, or a switch in its name, still answers.
-    const dead = ballot.hasSmallFrames ? [] : ballot.others.filter(({ isLive }) => !isLive);
+    const dead = ballot.hasSmallFrames
+      ? []
+      : ballot.others.filter(({ isLive, hasLeft }) => !isLive && !(hasLeft && mayReturn));
     const mac = answers.find((answer) => !dead.some(({ mac }) => mac === answer));
     if (mac !== undefined) Object.assign(watch, { mac, unanswered: 0, reachedAt: undefined });
     if (nowMs - watch.askedMs < (watch.unanswered === 0 ? PROBE_MS : TICK_MS)) return false;
@@ -219,12 +232,9 @@ export class AddressCore {
     this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
   }
 
-  #hold(
-    nowMs: number,
-    { hasSuccessor }: { hasSuccessor: boolean },
-    { others, hasSmallFrames }: Ballot,
-  ): AddressEffect[] {
-    const effects: AddressEffect[] = [], lifetimeS = hasSuccessor ? LIFETIME_S : LONE_LIFETIME_S;
+  #hold(nowMs: number, role: { hasSuccessor: boolean }, ballot: Ballot): AddressEffect[] {
+    const { others, hasSmallFrames } = ballot;
+    const effects: AddressEffect[] = [], lifetimeS = lifetimeOf(role, ballot);
     if (nowMs - this.#renewal.atMs >= RENEW_MS || lifetimeS !== this.#renewal.lifetimeS) {
       this.#renewal = { atMs: nowMs, lifetimeS };
       effects.push({ kind: "assign", lifetimeS });
@@ -240,6 +250,12 @@ export class AddressCore {
     this.#announcement = { dueMs: nowMs + intervalMs, intervalMs: Math.min(2 * intervalMs, ANNOUNCE_MS) };
     return [...effects, { kind: "announce" }, { kind: "ask" }];
   }
+}
+
+/** Returns how long the holder's machine keeps the address without its agent, seconds. */
+function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: Ballot): number {
+  if (hasSuccessor) return ballot.isRestarting ? RESTART_S + LIFETIME_S : LIFETIME_S;
+  return ballot.servesEndlessly ? ENDLESS_LIFETIME_S : LONE_LIFETIME_S;
 }
 
 /** Like `elect`. A node with small frames has outdated standings, so it goes by the LAN alone: it has the address if nobody else does. */

@@ -28,6 +28,8 @@ export interface Standing extends Reach {
   isPending?: boolean;
   /** MAC address of its interface for a floating address. */
   mac?: string;
+  /** Id of the node for which it waits, because that one's machine has kept the address while its agent restarts. */
+  keptBy?: string;
   /** Why it cannot do the holder's work. */
   problem?: string;
 }
@@ -36,6 +38,8 @@ export interface Standing extends Reach {
 export interface Candidate extends Standing {
   id: string;
   isLive: boolean;
+  /** Whether its agent was stopped on purpose. */
+  hasLeft?: boolean;
 }
 
 /** What a node knows at one moment, apart from the state of its own core. */
@@ -49,6 +53,10 @@ export interface Ballot {
   unreached?: readonly string[];
   /** Whether this node's link passes only small frames. Standings then no longer travel to it or from it. */
   hasSmallFrames?: boolean;
+  /** Whether this node's agent stops while its proxy goes on. A holder then keeps its address, because a move ends connections. */
+  isRestarting?: boolean;
+  /** Whether this node's proxy would serve without an agent for any length of time. */
+  servesEndlessly?: boolean;
   /** The other nodes with their last known standings. */
   others: readonly Candidate[];
 }

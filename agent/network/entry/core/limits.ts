@@ -11,6 +11,10 @@ export const TICK_MS = 250;
 export const LIFETIME_S = 5;
 /** The same while no other node could take over. That is as long as a proxy serves in a cluster without its agent. */
 export const LONE_LIFETIME_S = 600;
+/** The same on a single node, whose proxy serves without limit. An address without any lifetime would pass for a configured one. */
+export const ENDLESS_LIFETIME_S = 2 ** 31 - 1;
+/** Time for which the others leave an address to a machine whose agent was stopped, as long as that answers for it, seconds. */
+export const RESTART_S = 60;
 /** Interval at which the holder renews an address, and every node looks for its interface, milliseconds. */
 export const RENEW_MS = 1_000;
 /** Time for which a node that has failed to add an address leaves it to others, milliseconds. */

@@ -23,6 +23,7 @@ export interface EntryNode extends PublishedEntry {
   name: string;
   isSelf: boolean;
   isLive: boolean;
+  hasLeft?: boolean;
 }
 
 /** Returns the nodes that take part in any election. Ignores what is malformed in their states. */
@@ -31,7 +32,9 @@ export function entryNodes(
 ): EntryNode[] {
   return nodes.flatMap(({ id, name, isSelf, life, header }) => {
     const published = parseEntry(header?.tags[TAG.entry]);
-    return published === undefined ? [] : { ...published, id, name, isSelf, isLive: life === "live" };
+    return published === undefined
+      ? []
+      : { ...published, id, name, isSelf, isLive: life === "live", hasLeft: life === "left" };
   });
 }
 
@@ -40,8 +43,8 @@ export function candidatesFor(
   subject: string,
   nodes: readonly EntryNode[],
 ): (Candidate & { name: string })[] {
-  return nodes.flatMap(({ id, name, isLive, standings }) =>
-    subject in standings ? { ...standings[subject], id, name, isLive } : []
+  return nodes.flatMap(({ id, name, isLive, hasLeft, standings }) =>
+    subject in standings ? { ...standings[subject], id, name, isLive, hasLeft } : []
   );
 }
 
@@ -97,13 +100,14 @@ export function parseEntry(text: string | undefined): PublishedEntry | undefined
 }
 
 function parseStanding(
-  { fitness, term, isPending, mac, problem, router, unreached }: Record<string, unknown>,
+  { fitness, term, isPending, mac, keptBy, problem, router, unreached }: Record<string, unknown>,
 ): Standing {
   return {
     fitness: typeof fitness === "number" ? fitness : 0,
     term: Number.isSafeInteger(term) ? term as number : undefined,
     isPending: isPending === true,
     mac: typeof mac === "string" ? mac : undefined,
+    keptBy: typeof keptBy === "string" ? keptBy : undefined,
     problem: typeof problem === "string" ? problem.slice(0, MAX_PROBLEM_LENGTH) : undefined,
     router: router === "none" || router === "silent" ? router : undefined,
     unreached: Array.isArray(unreached) ? unreached.slice(0, MAX_UNREACHED).map(String) : undefined,

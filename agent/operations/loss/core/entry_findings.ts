@@ -59,6 +59,10 @@ function electionFinding(
     : ["holds", `--floating-address ${subject}`];
   const line = { topic: "entry", subject }, state = `${holder?.name ?? "no node"} ${does} it`;
   const failing = live.filter(({ problem }) => problem !== undefined);
+  const keeper = all.find(({ id }) => live.some(({ keptBy }) => keptBy === id));
+  if (holder === undefined && keeper !== undefined) {
+    return { ...line, status: "ok", text: `${keeper.name} keeps it while its agent restarts`, remedy: "" };
+  }
   if (failing.length > 0 || holder === undefined) {
     const reasons = Array.from(
       Map.groupBy(failing, ({ problem }) => problem),

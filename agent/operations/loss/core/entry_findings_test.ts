@@ -37,6 +37,9 @@ Deno.test("check names the holder, and warns if no other node can take over", ()
     /^warning .* "hypercore install --floating-address 10.0.0.100" on/,
   );
   assert.match(lines([{ [FLOATING]: { fitness: 0 } }, {}])[0], /^critical 10.0.0.100: no node holds it/);
+  assert.deepEqual(lines([{ [FLOATING]: { fitness: 0 } }, { [FLOATING]: { ...STANDBY, keptBy: "n1" } }]), [
+    "ok 10.0.0.100: n1 keeps it while its agent restarts.",
+  ]);
 });
 
 Deno.test("check says what a node does not reach, but accepts a LAN without a router", () => {

@@ -119,7 +119,7 @@ export type Member = Message<"hypercore.v1.Member"> & {
   entry: EntryRole[];
 
   /**
-   * The parts of it that fail their probes: "disk", "runtime" or "network".
+   * The parts of it that fail their probes: "disk", "runtime", "proxy" or "network".
    *
    * @generated from field: repeated string conditions = 16;
    */

@@ -11,6 +11,10 @@ const CONDITIONS = {
     text: "its container runtime does not work",
     remedy: "restart containerd there, or reinstall it and runc",
   },
+  proxy: {
+    text: "its proxy cannot start",
+    remedy: "remove the cause that its agent logs, or restart that agent",
+  },
   network: {
     text: "its link passes only small packets",
     remedy: "give its interface and the network the same MTU",
@@ -45,6 +49,11 @@ export function conditionsOf({ header, hasBadLink }: ConditionSource): Condition
 /** Reports whether a node with these conditions is unable to start containers. */
 export function startsNothing(conditions: readonly Condition[]): boolean {
   return conditions.some((each) => each !== "network");
+}
+
+/** Reports whether a node with these conditions gets or stores no new records. */
+export function missesRecords(conditions: readonly Condition[]): boolean {
+  return conditions.includes("disk") || conditions.includes("network");
 }
 
 /** Returns a clause about a node, such as "it cannot write to its disk"; undefined without conditions. */
