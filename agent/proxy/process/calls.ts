@@ -62,7 +62,7 @@ export class ProxyCalls {
     const removals = this.#state.groups.keys().map((key) => [key, { routes: [] }] as const);
     await this.update(new Map([...removals, ...groups]), listening);
     for (const name of LATE_SETTERS) await restore(name);
-    for (const address of this.#state.held.difference(held)) await this.release(address);
+    await this.holdOnly(held);
     for (const id of this.#reservations.keys()) await this.unreserve(id);
   }
 
@@ -115,6 +115,11 @@ export class ProxyCalls {
       this.#wanted.add(address);
       onWanted(address);
     });
+  }
+
+  /** Releases all other workloads. The last agent may have ended while it woke one. */
+  async holdOnly(addresses: ReadonlySet<string>): Promise<void> {
+    await Promise.all(Array.from(this.#state.held.difference(addresses), (address) => this.release(address)));
   }
 
   release(address: string, to?: string) {

@@ -92,6 +92,7 @@ export class ProxyClient implements Proxy {
     this.#resync = resync;
     this.#reportPorts();
     if (predecessors.isEmpty && predecessors.ports.length === 0) return;
+    await predecessors.call("holdOnly", this.#state.held);
     await predecessors.retire();
     predecessors.follow(this.#state.groups);
     await this.#ask("ownPorts");

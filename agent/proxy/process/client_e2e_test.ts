@@ -110,6 +110,12 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
     const outage = { id: "late", aliases: [], hostPort, reason: "restarts", isSwitching: true };
     await proxy.update(new Map([["late", { routes: [], outages: [outage] }]]));
     const waiting = status("late");
+    const woken = stack.use(
+      Deno.serve({ hostname: "127.0.0.2", port: 0, onListen() {} }, () => new Response()),
+    );
+    await proxy.apply([{ id: "woken", aliases: [], hostPort, upstream: { ...woken.addr, kind: "tcp" } }]);
+    await proxy.sleeping.hold(woken.addr.hostname, () => {});
+    const held = status("woken");
     using upload = await RawConnection.open(hostPort);
     await upload.send("PUT / HTTP/1.1\r\nHost: kept\r\nContent-Length: 2\r\n\r\n1");
     await proxy[Symbol.asyncDispose]();
@@ -124,6 +130,7 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
     assert.equal(await status("kept"), 200, "the old process wakes a workload");
     await commit();
     assert.deepEqual([await status("kept"), await status("next")], [200, 200]);
+    assert.equal(await held, 200, "it releases a workload whose wake the last agent has not reported");
     await proxy.update(groups("late"));
     assert.equal(await waiting, 200);
     await proxy[Symbol.asyncDispose]();

@@ -12,6 +12,7 @@ export type LastingCall =
   | "ping"
   | "use"
   | "hold"
+  | "holdOnly"
   | "release"
   | "refuse"
   | "drain"
