@@ -102,6 +102,8 @@ export interface VolumeSeed extends VolumePart {
   file?: string;
   /** Whether this deployment lets the node copy it, so that nothing is sent. */
   isCopied?: boolean;
+  /** Whether its existing volume covers the folder after this deployment, so that no later one sends edits. */
+  goesInPlace?: boolean;
   /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
   services: string[];
 }

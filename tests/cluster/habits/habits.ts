@@ -78,6 +78,20 @@ export const HABITS: Record<string, Habit> = {
       await up(site);
     },
   },
+  "a clone with a stale file, which is then deleted": {
+    needs: ({ isInPlace, source }) => isInPlace && source === "./data",
+    async act(site) {
+      const home = site.cwd;
+      site.checkOut();
+      for (const text of ["moving day", "before moving day"]) {
+        site.editOriginal(text);
+        await site.ok("up", "--yes");
+      }
+      rmSync(site.cwd, { recursive: true });
+      site.cwd = home;
+      await site.ok("up", "--yes");
+    },
+  },
   "--no-in-place": {
     needs: isInPlace,
     async act(site) {
@@ -94,6 +108,14 @@ export const HABITS: Record<string, Habit> = {
       return site.ok("up", "--yes", "--in-place");
     },
   },
+  "--in-place with a missing file": {
+    needs: isStaleFolder,
+    act(site) {
+      rmSync(site.original!);
+      site.livePath = site.original;
+      return site.ok("up", "--yes", "--in-place");
+    },
+  },
   "--in-place with an unsent edit": {
     needs: isStaleFolder,
     async act(site) {
@@ -106,6 +128,16 @@ export const HABITS: Record<string, Habit> = {
     act(site) {
       rename(site);
       return up(site);
+    },
+  },
+  "a renamed path that keeps its data, and the next deploy": {
+    needs: ({ isInPlace, source }) => isInPlace && source === "./data",
+    async act(site) {
+      rename(site);
+      await site.ok("up", "--yes", "--mount-data", "db:/data=keep");
+      site.livePath = site.original;
+      await site.serviceWrites();
+      await site.ok("up", "--yes");
     },
   },
   "a renamed path after down": {

@@ -89,11 +89,14 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
     );
   }
   if (plan.retained.size > 0) {
+    const advice = seed.goesInPlace
+      ? "delete them again once that folder has the live files"
+      : `a deploy with --overwrite ${source} deletes them there too, with all that services wrote to them`;
     await io.err(formatLines([
       `note: ${source} lacks files that were sent earlier (at ${
         pathsText([...plan.retained.keys()])
       }), and the volume ${volume} keeps them; ` +
-      `if you have deleted them on purpose, a deploy with --overwrite ${source} deletes them there too, with all that services wrote to them`,
+      `if you have deleted them on purpose, ${advice}`,
     ]));
   }
   if (paths.length === 0) return;

@@ -2,6 +2,8 @@
 
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { overlaps } from "../../../../agent/spec/folders.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { partName } from "../../../../agent/spec/volume_parts.ts";
 import { enteredFolder } from "../../../compose/in_place.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
@@ -9,7 +11,7 @@ import { type Bind, isDeployed, type Wanted } from "../node_folders/binds.ts";
 import type { Conversion } from "../node_folders/conversions.ts";
 import { sendableBinds } from "../node_folders/sent_paths.ts";
 import { survey, type Surveyor } from "../node_folders/survey.ts";
-import { type Candidate, candidatesOf, obstacleOf, serviceObstacle } from "./candidates.ts";
+import { type Candidate, candidatesOf, obstacleOf, presentPart, serviceObstacle } from "./candidates.ts";
 import { sharedCandidates } from "./shared_volumes.ts";
 
 /** Matches the folders whose files the machine's own programs use. An application that only reads one must not come to own it. */
@@ -58,12 +60,24 @@ export async function chooseFolders(planning: Planning): Promise<Choice> {
   if (!options.inPlace && (known.home?.nodeId ?? nodeId) !== nodeId) return choice;
   const apart = [...excluded, ...(known.folders?.volumes ?? []).map(({ path }) => path)];
   for (const each of candidates) {
+    const live = options.inPlace ? undefined : placeInOtherCheckout(each, planning);
+    if (live !== undefined) {
+      choice.declined.push({ path: each.path, obstacle: `they are at ${live}` });
+      continue;
+    }
     const obstacle = obstacleOf(each, { project, apart, node: [node, nodeId] }) ??
       await machineObstacle(each, { ...planning, root });
     if (obstacle === undefined) choice.chosen.push(each);
     else if (takesAll) choice.declined.push({ path: each.path, obstacle });
   }
   return { ...choice, node };
+}
+
+/** Returns the path at which another checkout has a folder's live files. If a clone got them too, deleting it would delete the data. */
+function placeInOtherCheckout(candidate: Candidate, { project, known }: Planning): string | undefined {
+  const part = presentPart(candidate);
+  return part && known.home?.folders.map(({ folder }) => folder!)
+    .find((each) => partName(each) === partName(part) && !isWithin(each.path, project.folder))?.path;
 }
 
 /** Returns the volumes that go in place for other applications. Throws {@linkcode CommandError} if one cannot. */

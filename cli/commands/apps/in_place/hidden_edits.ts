@@ -1,4 +1,5 @@
 import { resolve } from "node:path";
+import type { VolumeSeed } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import { printable } from "../../../output/mod.ts";
@@ -6,11 +7,11 @@ import type { Deployment } from "../deployment.ts";
 
 /** Throws if a folder has edits that this deployment would not send. No later one could, once the volume covers them. */
 export async function requireSendableEdits(
-  path: string,
-  { project, options, api, action, io }: Deployment,
+  seed: VolumeSeed,
+  { options, api, action, io }: Deployment,
 ): Promise<void> {
-  const seed = project.seeds.find(({ folder, file }) => folder === path && file === undefined);
-  if (seed === undefined || options.overwrite?.some((each) => resolve(io.cwd(), each) === path)) return;
+  const path = seed.folder;
+  if (options.overwrite?.some((each) => resolve(io.cwd(), each) === path)) return;
   const { compareFolder, lossText, pathsText } = await import("../folders/send_edits.ts");
   using interrupt = untilInterrupted(io);
   const { conflicts } = (await compareFolder(seed, { api, interrupt, overwritten: [] })).plan;

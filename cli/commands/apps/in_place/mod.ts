@@ -6,13 +6,14 @@
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { lateChangesText } from "../../../../agent/spec/home_text.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { partName, type VolumePart } from "../../../../agent/spec/volume_parts.ts";
 import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { statOf } from "../../../compose/local_files.ts";
-import type { ComposeApplication, FolderInPlace } from "../../../compose/types.ts";
+import type { ComposeApplication, FolderInPlace, VolumeSeed } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
@@ -47,8 +48,25 @@ export async function planInPlace(choice: Choice, { root, ...deployment }: Surve
     if (local.isInPlace) local.location!.node = choice.node;
   }
   const older = await withData(chosen, deployment);
-  for (const { path } of older) await requireSendableEdits(path, deployment);
+  for (const seed of older.flatMap((each) => seedOf(each, project) ?? [])) {
+    await requireSendableEdits(seed, deployment);
+    seed.goesInPlace = true;
+  }
   return [new Placing({ ...choice, chosen, older }, { ...deployment, root })];
+}
+
+/**
+ * Returns the tasks that withdraw an interrupted command's consent for volumes that are now `copied` anew. Otherwise the agent would cover
+ * a folder that this plan leaves alone, and fetch its volume from another node. They must precede those of {@linkcode planInPlace}.
+ */
+export async function planWithdrawal(
+  copied: readonly VolumePart[],
+  { root }: Surveyor,
+): Promise<DeployTask[]> {
+  if (root === undefined) return [];
+  return (await root.places())
+    .filter(({ isPlaced, volume }) => !isPlaced && copied.some((each) => each.volume === volume))
+    .map(({ path }) => ({ accept: () => root.endPlace(path) }));
 }
 
 /** Reads a project. If an interrupted command has left folders for the agent to cover, lets it do that, and reads the project again. */
@@ -82,6 +100,14 @@ export function buildFailure({ project, known }: Deployment): (error: Error) => 
     }
     throw error;
   };
+}
+
+/** Returns the seed that sends a folder's edits. A renamed folder that keeps its data also has one for a volume that nothing mounts. */
+function seedOf(candidate: Candidate, { seeds }: ComposeApplication): VolumeSeed | undefined {
+  const part = partName(presentPart(candidate)!);
+  return seeds.find((each) =>
+    each.folder === candidate.path && each.file === undefined && partName(each) === part
+  );
 }
 
 /** Returns the folders whose volumes an earlier deployment has filled. */

@@ -22,7 +22,7 @@ import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { type Choice, chooseFolders } from "../in_place/choice.ts";
-import { planInPlace } from "../in_place/mod.ts";
+import { planInPlace, planWithdrawal } from "../in_place/mod.ts";
 import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
 import { useSharedVolumes } from "../in_place/shared_volumes.ts";
 import { locationOf } from "../mount_sources.ts";
@@ -110,6 +110,7 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
       inPlace,
     }),
     ...planSharing(sharing),
+    ...await planWithdrawal(conversions, deployment),
     ...await planInPlace(choice, deployment),
     ...await planAllowances(staying.filter((bind) => isDeployed(bind, given)), {
       ...deployment,
