@@ -3,7 +3,11 @@ import { systemGroups, unitGroups } from "./plans.ts";
 import { sourceFiles, tierOf } from "./tiers.ts";
 
 /** Files whose functions declare tests for the test files that call them. */
-const SUITES = ["runtime/network/sleep/test_gates.ts", "runtime/testing/engine_contract.ts"];
+const SUITES = [
+  "runtime/network/sleep/test_gates.ts",
+  "runtime/network/sleep/test_switches.ts",
+  "runtime/testing/engine_contract.ts",
+];
 
 const files = sourceFiles().filter((file) =>
   file.endsWith("_test.ts") || Deno.readTextFileSync(file).includes("Deno.test(")
