@@ -108,6 +108,7 @@ export class ClusterCore {
     this.#names = new NameWatch({ selfId, instances });
     this.#failover = new Failover(context, {
       quorum: options.respawnQuorum,
+      serving: this.#serving,
       hasProxy: (nodeId) => proxies.isUp(nodeId),
       bury: (id, generation) => this.#stopped.stop(id, generation),
     });
@@ -259,7 +260,10 @@ export class ClusterCore {
 
   /** Handles one of the states received from the node `from` by the effect `fetch-all`. */
   learned(nowMs: number, update: StateUpdate, from: string): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#sync.learned(update, from));
+    return this.#input(nowMs, () => {
+      this.#sync.learned(update, from);
+      this.#proxies.learned(update);
+    });
   }
 
   /** Handles the completion of the effect `fetch-all`; `error` is set if it failed. */
@@ -328,6 +332,7 @@ export class ClusterCore {
   serve(nowMs: number, application: string, revision: ServingRevision | undefined): ClusterEffect[] {
     return this.#input(nowMs, () => {
       if (!this.#serving.set(application, revision)) return;
+      for (const id of this.#context.replicas.of(application)) this.#failover.check(id);
       this.#switching.reconsider();
       this.#routes.servingChanged(application);
       this.#networks.servingChanged(application);

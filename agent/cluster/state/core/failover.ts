@@ -19,6 +19,7 @@ import {
   type RescheduleResult,
   type RescheduleView,
 } from "./reschedule.ts";
+import type { Serving } from "./service_plan.ts";
 import { UnattendedWorkloads } from "./unattended.ts";
 import { Witnesses } from "./liveness/witnesses.ts";
 
@@ -36,6 +37,7 @@ export interface FailoverOptions {
   bury(id: string, generation: bigint): void;
   /** Reports whether the proxy of an unreachable node serves. */
   hasProxy(nodeId: string): boolean;
+  serving: Pick<Serving, "hasHaltedLater">;
 }
 
 /**
@@ -45,6 +47,7 @@ export interface FailoverOptions {
 export class Failover implements RescheduleView {
   readonly #context: CoreContext;
   readonly #quorum: FailoverOptions["quorum"];
+  readonly #serving: FailoverOptions["serving"];
   readonly #bury: FailoverOptions["bury"];
   /** Ids of the workloads with a time to live that only unreachable nodes have. */
   readonly #expiring = new Set<string>();
@@ -61,10 +64,11 @@ export class Failover implements RescheduleView {
   /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
   #hasReportedUnseen = false;
 
-  constructor(context: CoreContext, { quorum, bury, hasProxy }: FailoverOptions) {
+  constructor(context: CoreContext, { quorum, bury, hasProxy, serving }: FailoverOptions) {
     this.#context = context;
     this.#quorum = quorum;
     this.#bury = bury;
+    this.#serving = serving;
     this.#evacuations = new Evacuations(context);
     const { selfId, random } = context;
     this.unattended = new UnattendedWorkloads(context, hasProxy);
@@ -241,6 +245,10 @@ export class Failover implements RescheduleView {
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
     if (best === undefined || this.#overdueMs(id) >= 0) return undefined;
+    // A dead node still lists a replica that has failed over.
+    if (this.#context.instances.of(id).every(({ state }) => this.#serving.hasHaltedLater(state))) {
+      return undefined;
+    }
     // The workloads of an absent node are known only from the records. It is awaited if it may just have shut down.
     const absent = this.#context.absent.get(best.nodeId);
     const view = this.#context.table.get(best.nodeId), isGivenUp = this.#isGivenUp(best);

@@ -1,3 +1,4 @@
+import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRecord, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "./revision_key.ts";
 
@@ -148,7 +149,7 @@ export interface ServiceReplica {
 /** The part of a rollout that determines which replicas of the application receive requests. */
 export type ServingRevision =
   & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
-  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith">>
+  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith" | "halted">>
   & Partial<Pick<AppRecord, "isRemoving">>;
 
 /** Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count. */
@@ -163,6 +164,8 @@ interface Selection {
   opensWith: string;
   isRemoving: boolean;
   ids: ReadonlySet<string>;
+  /** Replicas that an update has stopped, and that no rollback wants back. */
+  halted: AppRollout["halted"];
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
   /** Number of the revision to which the replicas belong; 0 if there is none. */
@@ -180,25 +183,32 @@ export class Serving {
   set(application: string, revision: ServingRevision | undefined): boolean {
     const before = this.#selections.get(application);
     if (revision === undefined) return this.#selections.delete(application);
-    const { serving, servingServices } = revision;
+    const { serving, servingIds, servingServices, phase, halted = [] } = revision;
     const after = {
       isWithheld: (revision.isWithheld === true && serving === "") || Boolean(revision.opensWith),
       opensWith: revision.opensWith ?? "",
       isRemoving: revision.isRemoving === true,
       ids: receiverIds(revision),
+      halted: halted.filter(({ id }) => phase === "rolling" || !servingIds.includes(id)),
       services: new Set(servingServices),
       revision: numberOf(serving),
     };
     this.#selections.set(application, after);
     return before === undefined || before.revision !== after.revision ||
       before.isWithheld !== after.isWithheld || before.isRemoving !== after.isRemoving ||
-      before.ids.symmetricDifference(after.ids).size > 0;
+      before.halted.length !== after.halted.length || before.ids.symmetricDifference(after.ids).size > 0;
   }
 
   /** Reports whether the serving revision has replicas of a service, and its application is not being removed. */
   isWanted({ application, service }: { application: string; service: string }): boolean {
     const selection = this.#selections.get(application);
     return selection !== undefined && !selection.isRemoving && selection.services.has(service);
+  }
+
+  /** Reports whether an update has stopped a later instance of a replica than this one. */
+  hasHaltedLater({ id, generation, sourceRequest }: WorkloadState): boolean {
+    const { halted = [] } = this.#selections.get(sourceRequest?.replica?.application ?? "") ?? {};
+    return halted.some((each) => each.id === id && each.generation > generation);
   }
 
   /** Reports whether an application is moving in, and that can still be undone. */

@@ -233,17 +233,17 @@ export class StateTable {
   }
 
   /**
-   * Reports whether a state update with this node's id is authentic: a complete state with a valid signature of this node,
-   * published by an earlier run. Always true if signatures are not verified.
+   * Reports whether an update is a complete state with a valid signature of its node, which need not be in the table.
+   * Always true if signatures are not verified.
    */
-  isOwn(update: StateUpdate): boolean {
+  isAuthentic(update: StateUpdate): boolean {
     if (this.#verifier === undefined) return true;
     const given = update.state;
     if (given === undefined || update.baseVersion !== 0n) return false;
     const next = this.#next(update, undefined);
     if (typeof next === "string") return false;
     const verdict = this.#verifier.verify({
-      nodeId: this.#selfId,
+      nodeId: given.node?.id ?? "",
       bytes: signedBytes(next.root, given.tombstones),
       header: next.state.header,
       signature: given.stateSignature,

@@ -267,7 +267,7 @@ export class StateTracker {
       const isAhead = incarnation > own.at.incarnation ||
         (incarnation === own.at.incarnation && version > own.at.version);
       // A forged state must not increase this node's incarnation.
-      if (isAhead && table.isOwn(update)) own.outbid(incarnation, wallMs);
+      if (isAhead && table.isAuthentic(update)) own.outbid(incarnation, wallMs);
       return { kind: "old" };
     }
     const view = table.get(nodeId);

@@ -5,6 +5,9 @@ import { MAX_SWITCH_MS } from "./limits.ts";
 import type { Serving } from "./service_plan.ts";
 import { STOPPED_ON_REQUEST } from "./workload_change.ts";
 
+/** Time after its start in which an agent learns of the switches that began before it, milliseconds. */
+export const CATCH_UP_MS = 30_000;
+
 /** Clients wait for a service that is `switching`: it has served, and is expected back. One that is `down` refuses them at once. */
 export type Availability = "serving" | "switching" | "down";
 
@@ -44,6 +47,9 @@ export class Switching {
   /** The services that are switching, with the times at which they are given up, earliest first. */
   readonly #deadlines = new Map<Service, number>();
   readonly #touched = new Set<Service>();
+  /** The services that may have served before this agent started. Empty after `#caughtUpMs`. */
+  readonly #unknown = new Set<Service>();
+  #caughtUpMs?: number;
 
   constructor(options: SwitchingOptions) {
     this.#options = options;
@@ -78,17 +84,20 @@ export class Switching {
     this.#touched.add(before);
   }
 
-  /** Marks all services that are switching, after a change of a rollout or of what a failover needs. */
+  /** Marks all services that may be switching, after a change of a rollout or of what a failover needs. */
   reconsider(): void {
-    for (const service of this.#deadlines.keys()) this.#touched.add(service);
+    for (const service of [...this.#deadlines.keys(), ...this.#unknown]) this.#touched.add(service);
   }
 
   /** Re-evaluates the marked and the overdue services. Returns the ids of the workloads whose availability has changed. */
   update(nowMs: number): string[] {
     if (nowMs >= this.nextMs()) this.reconsider();
+    this.#caughtUpMs ??= nowMs + CATCH_UP_MS;
+    if (this.#unknown.size > 0 && nowMs >= this.#caughtUpMs) this.#unknown.clear();
     const changed: string[] = [];
     for (const service of this.#touched) {
       const { availability, ids } = service;
+      if (this.#unknown.has(service)) this.#presumeServed(service);
       this.#decide(service, nowMs);
       this.#forgetVanished(service);
       if (service.availability !== availability) changed.push(...ids);
@@ -104,8 +113,25 @@ export class Switching {
 
   #serviceOf({ id, sourceRequest }: WorkloadState): Service {
     const replica = sourceRequest?.replica, key = replica ? `${replica.application}/${replica.service}` : id;
-    if (!this.#byKey.has(key)) this.#byKey.set(key, { key, availability: "down", ids: [], served: [] });
-    return this.#byKey.get(key)!;
+    let service = this.#byKey.get(key);
+    if (service === undefined) {
+      this.#byKey.set(key, service = { key, availability: "down", ids: [], served: [] });
+      this.#unknown.add(service);
+    }
+    return service;
+  }
+
+  /** Presumes that a service has served if a rollout has succeeded with it, and another workload if it has run before. */
+  #presumeServed(service: Service): void {
+    const { instances, serving } = this.#options;
+    const [first] = service.ids.flatMap((id) => instances.of(id)),
+      replica = first?.state.sourceRequest?.replica;
+    // The rollout may arrive later.
+    if (replica !== undefined && !serving.isWanted(replica)) return;
+    this.#unknown.delete(service);
+    if (first === undefined || service.served.length > 0) return;
+    const { generation, status } = first.state;
+    if (replica !== undefined || generation > 1n || status === "backing-off") service.served = [first];
   }
 
   #decide(service: Service, nowMs: number): void {

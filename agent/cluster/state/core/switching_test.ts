@@ -5,9 +5,11 @@ import {
   ReplicaSchema,
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HaltedReplicaSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "./cluster_core.ts";
 import { MAX_SWITCH_MS } from "./limits.ts";
 import type { ServingRevision } from "./service_plan.ts";
+import { CATCH_UP_MS } from "./switching.ts";
 import { Bench, local, servingRevision, spawnRequest, workload } from "./testing.ts";
 import { STOPPED_ON_REQUEST } from "./workload_change.ts";
 
@@ -29,10 +31,11 @@ class Shop {
   readonly bench = new Bench();
   readonly #entry: ClusterCore;
 
-  constructor(first = web("old")) {
+  constructor(first = web("old"), { uptimeMs = CATCH_UP_MS } = {}) {
     [this.#entry] = ["a", "b", "c"].map((id) => this.bench.add(id, { respawnQuorum: "majority" }));
     this.runOn("a", workload("client", { sourceRequest: spawnRequest({ ports: {}, networks: ["shop"] }) }));
     this.runOn("c");
+    this.bench.advance(uptimeMs);
     this.serve(servingRevision("old"));
     this.runOn("b", first);
   }
@@ -155,4 +158,32 @@ Deno.test("clients wait during an update that follows a failover", () => {
   shop.kill("b");
   assert.equal(shop.runOn("c", web("old", { generation })), "served");
   assert.equal(shop.runOn("c", web("old", { generation, status: "stopping" })), "wait");
+});
+
+Deno.test("an agent that starts during a switch lets clients wait", () => {
+  const seenFirst = (init: Parameters<typeof web>[1]) => new Shop(web("new", init), { uptimeMs: 0 }).after(0);
+  assert.equal(seenFirst({ health: "starting" }), "wait");
+  assert.equal(seenFirst({ status: "stopped" }), "refused");
+  assert.equal(seenFirst({ sourceRequest: SINGLE, health: "starting", generation: 2n }), "wait");
+  assert.equal(seenFirst({ sourceRequest: SINGLE, health: "starting" }), "refused");
+});
+
+Deno.test("a replica that an update halts after its failover returns only with a rollback", () => {
+  const shop = new Shop(), { bench } = shop, generation = 2n;
+  const halted = [create(HaltedReplicaSchema, { id: "old", generation, nodeId: "c" })];
+  const isRescheduledIn = (phase: string) => {
+    for (const id of ["a", "c"]) {
+      bench.feed(
+        id,
+        bench.cores.get(id)!.serve(bench.nowMs, "shop", { ...servingRevision("old"), phase, halted }),
+      );
+    }
+    bench.log.length = 0;
+    shop.runOn("c");
+    bench.advance(60_000);
+    return bench.log.some(({ effect }) => effect.kind === "reschedule");
+  };
+  shop.runOn("c", web("old", { generation }));
+  shop.kill("b");
+  assert.deepEqual(["rolling", "failed"].map(isRescheduledIn), [false, true]);
 });

@@ -1,3 +1,4 @@
+import type { StateUpdate } from "../../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { requestedVolumes } from "../../../../spec/mounts.ts";
 import type { ClusterCoreOptions, CoreContext } from "../context.ts";
 import type { ProxyProbe } from "../contract.ts";
@@ -29,6 +30,8 @@ export class LoneProxies {
   readonly #context: CoreContext;
   /** By node id. */
   readonly #proxies = new Map<string, LoneProxy>();
+  /** Instances without volumes that only {@linkcode learned} knows, by the ids of node and workload. */
+  readonly #relayed = new Map<string, Map<string, Instance>>();
 
   constructor(context: CoreContext, private readonly lastProxyOf?: ClusterCoreOptions["lastProxyOf"]) {
     this.#context = context;
@@ -37,6 +40,7 @@ export class LoneProxies {
   /** Must be called when a node has become reachable or unreachable, or was forgotten. `isSilent` says that its machine does not answer. */
   changed(view: NodeView, { isSilent = false } = {}): void {
     const { table, nowMs } = this.#context, port = hopPortOf(view.member);
+    if (this.#relayed.has(view.id)) this.#touch(view.id);
     if (view.life === "live" || table.get(view.id) !== view) return void this.#proxies.delete(view.id);
     if (this.#proxies.has(view.id) || port === undefined || !view.state?.workloads.size) return;
     // A probe is small enough for a bad link, but requests are not.
@@ -46,26 +50,48 @@ export class LoneProxies {
     this.#proxies.set(view.id, { nodeId: view.id, address, ...start, replaced: new Set() });
   }
 
+  /** Takes a state that another node has relayed. That of a member whose agent went away before this one started counts only for routes. */
+  learned(update: StateUpdate): void {
+    const { table, selfId } = this.#context, nodeId = update.state?.node?.id ?? "";
+    if (nodeId === selfId || table.get(nodeId) !== undefined || this.#relayed.has(nodeId)) return;
+    const address = this.lastProxyOf?.(nodeId);
+    if (address === undefined || !table.isAuthentic(update)) return;
+    const instances = update.state!.workloads.map((state) => ({ nodeId, state })).filter((each) =>
+      !hasVolumes(each)
+    );
+    this.#relayed.set(nodeId, new Map(instances.map((each) => [each.state.id, each])));
+    this.#presume(nodeId, address);
+    this.#touch(nodeId);
+  }
+
   /** Re-evaluates a workload. One with volumes is replaced as soon as another node starts it, any other once that serves. */
   check(id: string): void {
     const { instances } = this.#context;
     for (const { nodeId } of instances.of(id)) this.#checkAbsent(nodeId);
     if (this.#proxies.size === 0) return;
-    const hasTakenOver = ({ state, state: { sourceRequest } }: Instance) =>
-      isServing(state) || (sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0);
-    if (!instances.live(id).some(hasTakenOver)) return;
+    if (!instances.live(id).some((each) => isServing(each.state) || hasVolumes(each))) return;
+    for (const relayed of this.#relayed.values()) relayed.delete(id);
     for (const { nodeId } of instances.of(id)) this.#proxies.get(nodeId)?.replaced.add(id);
   }
 
   /** Includes a node whose agent was stopped before this one started, of which gossip says nothing. */
   #checkAbsent(nodeId: string): void {
-    const { absent, nowMs } = this.#context, node = absent.get(nodeId);
-    if (node === undefined) return;
+    const node = this.#context.absent.get(nodeId);
+    if (node === undefined || this.#relayed.has(nodeId)) return;
     const address = node.hasLeft || node.isAwaited ? this.lastProxyOf?.(nodeId) : undefined;
     if (address === undefined) this.#proxies.delete(nodeId);
-    else if (!this.#proxies.has(nodeId)) {
-      this.#proxies.set(nodeId, { nodeId, address, misses: 0, dueMs: nowMs, replaced: new Set() });
-    }
+    else this.#presume(nodeId, address);
+  }
+
+  #presume(nodeId: string, address: LoneProxy["address"]): void {
+    if (this.#proxies.has(nodeId)) return;
+    this.#proxies.set(nodeId, {
+      nodeId,
+      address,
+      misses: 0,
+      dueMs: this.#context.nowMs,
+      replaced: new Set(),
+    });
   }
 
   /** Returns the address of an unreachable node's proxy; undefined if it is unknown. */
@@ -75,12 +101,15 @@ export class LoneProxies {
 
   /** Returns the instance of a workload that gets requests although its agent is away, if any. */
   served(id: string): Instance | undefined {
-    if (this.#proxies.size === 0) return undefined;
-    const { instances } = this.#context;
-    const [best] = instances.ranked(instances.of(id).filter(({ nodeId }) => !instances.isLive(nodeId)));
-    if (best === undefined || !this.isUp(best.nodeId) || this.#proxies.get(best.nodeId)!.replaced.has(id)) {
-      return undefined;
-    }
+    const { instances, tombstones } = this.#context;
+    if (this.#proxies.size + this.#relayed.size === 0 || tombstones.has(id)) return undefined;
+    const [best] = instances.ranked([
+      ...instances.of(id).filter(({ nodeId }) => !instances.isLive(nodeId)),
+      ...[...this.#relayed.values()].flatMap((relayed) => relayed.get(id) ?? []),
+    ]);
+    if (best === undefined || this.#proxies.get(best.nodeId)?.replaced.has(id)) return undefined;
+    // A node that returns is live before its state arrives.
+    if (!this.isUp(best.nodeId) && !instances.isLive(best.nodeId)) return undefined;
     return isServing(best.state) && best.state.givenUp === "" ? best : undefined;
   }
 
@@ -106,9 +135,14 @@ export class LoneProxies {
     if (proxy.misses < PROXY_MISSES) proxy.dueMs = nowMs + intervalMs * 2 ** proxy.misses;
   }
 
-  /** Emits the probes that are due. */
+  /** Forgets the relayed states of nodes that have sent their own, and emits the probes that are due. */
   tick(): void {
-    const { nowMs } = this.#context;
+    const { nowMs, table } = this.#context;
+    for (const nodeId of this.#relayed.keys()) {
+      if (table.get(nodeId)?.state === undefined) continue;
+      this.#touch(nodeId);
+      this.#relayed.delete(nodeId);
+    }
     if (nowMs < this.nextMs()) return;
     const all = [...this.#proxies.values()];
     let room = MAX_MACHINE_PROBES - all.filter(({ probe }) => probe !== undefined).length;
@@ -123,7 +157,8 @@ export class LoneProxies {
   }
 
   #touch(nodeId: string): void {
-    const { table, absent } = this.#context, view = table.get(nodeId);
+    const { table, absent, touched } = this.#context, view = table.get(nodeId);
+    for (const id of this.#relayed.get(nodeId)?.keys() ?? []) touched.add(id);
     if (view?.state === undefined) absent.touch();
     else this.#context.touch(view);
   }
@@ -134,4 +169,8 @@ export class LoneProxies {
     proxy.probe = { nodeId, address, atMs: this.#context.nowMs };
     this.#context.emit({ kind: "probe-proxy", ...proxy.probe });
   }
+}
+
+function hasVolumes({ state: { sourceRequest } }: Instance): boolean {
+  return sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;
 }

@@ -7,7 +7,7 @@ import {
 import { AGENT_GRACE_MS } from "../../../../spec/failover.ts";
 import { HEARTBEAT_MS, PROXY_MISSES, PROXY_PROBE_MS } from "../limits.ts";
 import { TAG } from "../tags.ts";
-import { Bench, local, member, workload } from "../testing.ts";
+import { Bench, core, local, member, workload } from "../testing.ts";
 
 const NODES = ["a", "b", "c"];
 
@@ -76,6 +76,27 @@ Deno.test("routes end and return with a lone proxy, which is not probed for ever
   const probes = shop.seen("a", "probe-proxy").length;
   shop.advance(1_200_000);
   assert.equal(shop.seen("a", "probe-proxy").length, probes + PROXY_MISSES);
+});
+
+Deno.test("an agent that starts while another is away learns the routes to that node", () => {
+  const ends = [
+    (shop: Shop) => shop.proxies.clear(),
+    (shop: Shop) => shop.feed("c", shop.cores.get("c")!.tombstone(shop.nowMs, { id: "web", generation: 1n })),
+    (shop: Shop) => {
+      shop.runOn("b");
+      shop.cut.clear();
+      shop.setStatus("b", "alive");
+    },
+  ];
+  for (const end of ends) {
+    const shop = new Shop({ b: replica("web") }).loseAgent("left");
+    const a = core("a", { nowMs: shop.nowMs, lastProxyOf: () => ({ host: "192.0.2.2", port: 7947 }) });
+    shop.cores.set("a", a);
+    shop.feed("a", a.members(shop.nowMs, [member("a"), member("c")]));
+    assert.equal(shop.targetAfter(5_000), "b");
+    end(shop);
+    assert.equal(shop.targetAfter(5_000), undefined, String(end));
+  }
 });
 
 Deno.test("a silent machine loses its routes without a probe of its proxy", () => {
