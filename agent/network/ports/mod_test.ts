@@ -203,7 +203,8 @@ Deno.test("TCP clients wait for a service that is switching, and for its next co
   assert.deepEqual(await waits({}), []);
   ports.setDeadNodes(new Set([FAR.nodeId]));
   assert.deepEqual(await waits({}), [held]);
-  const publishers = [{ ...NEAR, published: [port()] }], start = { kind: "start", address: NEAR.address };
+  const publishers = [{ ...NEAR, published: [port()] }],
+    start = { kind: "start", address: NEAR.address, spared: [NEAR.address] };
   assert.deepEqual(await waits({}, { publishers }), [{ ...held, spared: [NEAR.address] }, start]);
   assert.deepEqual(await waits({ targets: [NEAR] }, { publishers }), [start]);
   assert.deepEqual(await waits({ targets: [], isSwitching: false }), []);

@@ -28,6 +28,9 @@ export class PortWaits {
       containers: [...replicasOf(port), ...port.targets.map(({ address }) => address)],
     }));
     this.#untilMs = this.#successors.update(services, nowMs);
+    const siblingsOf = (address: string) => [
+      ...new Set(services.flatMap(({ containers }) => containers.includes(address) ? containers : [])),
+    ];
     return [
       ...ports.filter(({ isSwitching, targets }) => isSwitching && targets.length === 0).map((port): Wait => (
         {
@@ -39,7 +42,7 @@ export class PortWaits {
         }
       )),
       ...publishers.filter(({ address }) => this.#untilMs.has(address))
-        .map(({ address }): Wait => ({ kind: "start", address })),
+        .map(({ address }): Wait => ({ kind: "start", address, spared: siblingsOf(address) })),
     ];
   }
 

@@ -86,6 +86,13 @@ export class Gate implements SleepGate {
     this.#pass();
   }
 
+  /** Lets the held packets from an IPv4 address pass. Reports whether there were any. */
+  passFrom(address: string): boolean {
+    const before = this.#held.size;
+    this.#decide("accept", ({ client }) => client.startsWith(`${address}:`));
+    return this.#held.size < before;
+  }
+
   refuse(): void {
     if (this.state.kind === "asleep") this.state.isAsked = false;
     this.#decide("accept"); // nothing listens, so the kernel refuses them

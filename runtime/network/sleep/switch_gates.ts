@@ -14,8 +14,14 @@ export type Wait =
   | { kind: "address"; address: string; clients: readonly string[] }
   /** Likewise those to `count` ports of this node, at `hosts` or all addresses, unless they come from the containers `spared`. */
   | { kind: "port"; hostPort: number; count: number; hosts?: readonly string[]; spared: readonly string[] }
-  /** Those to a new container of this node, until it listens on their port: of `clients`, or else those from published ports. */
-  | { kind: "start"; address: string; clients?: readonly string[]; awaitsHealth?: boolean };
+  /** Those to a new container of this node, until it listens on their port: of `clients`, or else those from published ports, except of `spared`. */
+  | {
+    kind: "start";
+    address: string;
+    clients?: readonly string[];
+    spared?: readonly string[];
+    awaitsHealth?: boolean;
+  };
 
 /** A wait that is in force, with the ports that have ended it. */
 export type ActiveWait = Wait & { listening: readonly number[] };
@@ -78,14 +84,11 @@ export class SwitchGates implements Disposable {
   }
 
   /** Returns the gates that a packet has to pass. */
-  gatesOf({ address, port, isIpv6, isTranslated }: QueuedPacket): Gate[] {
-    const atAddress = isIpv6
-      ? []
-      : (["names", "ports"] as const).flatMap((source) =>
-        this.#entries.get(keyOf(source, { kind: isTranslated ? "start" : "address", address, clients: [] }))
-          ?.gate ?? []
-      );
-    if (isTranslated || atAddress.length > 0) return atAddress;
+  gatesOf(packet: QueuedPacket): Gate[] {
+    const { address, port, isIpv6, isTranslated } = packet;
+    if (isTranslated) return isIpv6 ? [] : this.#startGates(packet);
+    const atAddress = isIpv6 ? [] : this.#entriesAt("address", address).map(({ gate }) => gate);
+    if (atAddress.length > 0) return atAddress;
     return this.#entries.values()
       .filter(({ wait }) =>
         wait.kind === "port" && port >= wait.hostPort && port < wait.hostPort + wait.count
@@ -98,6 +101,20 @@ export class SwitchGates implements Disposable {
       clearTimeout(releasing);
       gate[Symbol.dispose]();
     }
+  }
+
+  /** Two new containers that dial each other before they listen would wait in vain, so the packets of both pass. */
+  #startGates({ address, client }: QueuedPacket): Gate[] {
+    const [from] = client.split(":"), entries = this.#entriesAt("start", address);
+    const isSpared = entries.some(({ wait }) => "spared" in wait && wait.spared?.includes(from));
+    const areMutual = this.#entriesAt("start", from).filter(({ gate }) => gate.passFrom(address)).length > 0;
+    return isSpared || areMutual ? [] : entries.map(({ gate }) => gate);
+  }
+
+  #entriesAt(kind: "start" | "address", address: string): Entry[] {
+    return (["names", "ports"] as const).flatMap((source) =>
+      this.#entries.get(keyOf(source, { kind, address, clients: [] })) ?? []
+    );
   }
 
   #newGate(key: string, wait: Wait): Gate {

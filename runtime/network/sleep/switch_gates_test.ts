@@ -64,3 +64,13 @@ Deno.test("a port on which a new container never listens is given up", async () 
   await time.tick(1_000);
   assert.deepEqual([gates.verdicts, gates.active()], [["accept"], []]);
 });
+
+Deno.test("two new containers do not wait for each other", async () => {
+  using time = new FakeTime();
+  using gates = waiting({ kind: "start", address, clients }, 81);
+  gates.add("names", [{ kind: "start", address: clients[0], clients: [address] }]);
+  const back = { protocol: "tcp", address: clients[0], port: 81, isTranslated: true, decide() {} } as const;
+  assert.deepEqual([gates.gatesOf({ ...back, client: "10.0.0.4:1" }).length, gates.verdicts], [1, []]);
+  assert.deepEqual([gates.gatesOf({ ...back, client: `${address}:1` }), gates.verdicts], [[], ["accept"]]);
+  await time.tick(1_000);
+});

@@ -90,8 +90,9 @@ Deno.test("the clients of a published port wait, and keep their addresses", asyn
   await untilHeld(4);
   assert.match(await ask(server, NODE), /refused/);
   using relay = Deno.listen({ hostname: "::", port: PORT });
-  await agent.publish([server.address], { kind: "start", address: server.address });
+  await agent.publish([server.address], { kind: "start", address: server.address, spared: [server.address] });
   for (const _ of relayed) (await relay.accept()).close();
+  assert.match(await ask(server, NODE), /refused/);
   await untilHeld(2);
   await answer(2);
   assert.deepEqual(await Promise.all([...forwarded, ...relayed]), [OUTSIDE, NODE, "", ""]);
