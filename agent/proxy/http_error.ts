@@ -35,7 +35,7 @@ export type OwnStatus = keyof typeof REASON_PHRASES;
  * - `closed`: the workload refuses connections to its port.
  * - `dropped`: the workload got a safe request, and closed the connection without a response.
  * - `asleep`: the workload cannot be woken.
- * - `busy`: the workload is waking or starting, and its node holds no more requests for it.
+ * - `busy`: the workload is waking, starting or stopping, and the request must wait on its client's node.
  * - `protected`: the request was admitted under other protections than the node knows.
  */
 export type HopRefusal = "not-here" | "unreachable" | "closed" | "dropped" | "asleep" | "busy" | "protected";

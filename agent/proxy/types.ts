@@ -260,8 +260,8 @@ export interface SleepingWorkloads {
    * unchanged.
    */
   release(address: string, to?: string): Promise<void>;
-  /** Rejects the held requests with 503. New requests are held again. */
-  refuse(address: string, reason: string): Promise<void>;
+  /** Rejects the held requests with 503, and holds new ones again. Without a reason, all are routed anew until the release. */
+  refuse(address: string, reason?: string): Promise<void>;
 }
 
 /**

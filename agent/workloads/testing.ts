@@ -86,7 +86,7 @@ export class FakeSleepingWorkloads implements SleepingWorkloads {
     return Promise.resolve();
   }
 
-  refuse(_address: string, reason: string): Promise<void> {
+  refuse(_address: string, reason = "routed anew"): Promise<void> {
     this.outcomes.push(reason);
     return Promise.resolve();
   }

@@ -176,7 +176,9 @@ export class Http1Connection implements Connection, Watched {
     this.#client.place?.assign(client, error.retry.workload);
     this.#phase = "exchange";
     this.deadlineMs = Infinity; // the wait has its own timeout
-    this.#wait = new Wait(this.#context.waiting, { client, bytes, source });
+    // A half-close looks like a disconnect, after which the client may send the request again. Only a safe one may outlast that.
+    const isSafe = request.isSafe && !request.hasBody;
+    this.#wait = new Wait(this.#context.waiting, { client, bytes, source: isSafe ? undefined : source });
     return await this.#wait.repeat(
       error,
       () => this.#forwardOne(kept).finally(() => this.deadlineMs = Infinity),

@@ -128,7 +128,7 @@ export class ProxyCalls {
     return this.proxy.sleeping.release(address, to);
   }
 
-  refuse(address: string, reason: string) {
+  refuse(address: string, reason?: string) {
     this.#wanted.delete(address);
     return this.proxy.sleeping.refuse(address, reason);
   }

@@ -133,6 +133,28 @@ Deno.test("requests wait while a service is switching", async (test) => {
     });
   });
 
+  await test.step("a safe request outlasts its client's half-close", async () => {
+    await set(a);
+    using client = await RawConnection.open(port);
+    await client.send(get());
+    await (client.conn as Deno.TcpConn).closeWrite();
+    await waiting(a, 1);
+    await set(a, here);
+    assert.match(await client.rest(), /^HTTP\/1\.1 200 /);
+  });
+
+  await test.step("one for a workload that is replaced while it wakes reaches the successor", async () => {
+    const { sleeping } = b.proxy, asked = Promise.withResolvers<void>();
+    await Promise.all([set(a, there), set(b, refusing), sleeping.hold("127.0.0.1", asked.resolve)]);
+    const answer = exchangeRaw(port, post("once"));
+    await asked.promise;
+    await sleeping.refuse("127.0.0.1");
+    await waiting(a, 1);
+    await set(a, here);
+    assert.match(await answer, /^HTTP\/1\.1 200 [^]*once$/);
+    await sleeping.release("127.0.0.1");
+  });
+
   await test.step("browsers get a page as soon as the service is down", async () => {
     await set(a);
     const ask = () => exchangeRaw(port, get("Accept: text/html\r\n")), early = ask();

@@ -12,6 +12,8 @@ const MAX_RETRY_MS = 250;
 const RETRY_SHARE = 1 / 8;
 /** Time for which a {@linkcode Rush} outlasts the startup period, or a health check that passes later; milliseconds. */
 const RUSH_MS = 10_000;
+/** Time after which a request for a starting workload is returned, so that its client's node limits the whole wait; milliseconds. */
+const RETURN_MS = 1_000;
 /** Value of Retry-After for a workload that cannot be woken, seconds. */
 const RETRY_AFTER_SECONDS = 5;
 
@@ -32,7 +34,7 @@ export class LocalWorkload {
    * Startup period after the workload was started or woken. Until `untilMs`, refused connections are retried, except on `ports`,
    * which have already accepted a connection.
    */
-  starting?: { untilMs: number; ports: Set<number> };
+  starting?: { untilMs: number; ports: Set<number>; isWoken: boolean };
   rush?: Rush;
   /** Start time that was last passed to {@linkcode LocalWorkloads.started}, milliseconds since the epoch. */
   startedAtMs?: number;
@@ -46,6 +48,8 @@ export interface Attempt {
   /** IP address of the client, for whose share a wait counts. */
   client: string;
   signal: AbortSignal;
+  /** Whether it is for a request, which can also wait in routing/waiting.ts. */
+  isRequest?: boolean;
 }
 
 interface DialTarget {
@@ -168,17 +172,18 @@ export class LocalWorkloads {
       this.#workloads.set(to, workload);
       this.#moved.set(address, to);
     }
-    this.#starts(workload, this.options.limits.wakeTimeoutMs);
+    this.#starts(workload, this.options.limits.wakeTimeoutMs, { isWoken: true });
     workload.held?.awake.resolve(to);
     workload.held = undefined;
   }
 
   /**
    * Rejects the held requests with 503. The workload still counts as asleep: the next request is held and triggers another attempt
-   * to wake it.
+   * to wake it. Without a reason the workload is being stopped, and requests wait for its successor instead, if there is one.
    */
-  refuse(address: string, reason: string): void {
+  refuse(address: string, reason?: string): void {
     const workload = this.of(address);
+    if (reason === undefined) return workload.held?.awake.reject(refusal("the workload is stopping", "busy"));
     workload.held?.awake.reject(refusal(reason, "asleep"));
     workload.held = newHeld();
   }
@@ -194,9 +199,12 @@ export class LocalWorkloads {
     this.#starts(workload, this.options.limits.startTimeoutMs - Math.max(0, nowMs - startedAtMs));
   }
 
-  #starts(workload: LocalWorkload, timeoutMs: number): void {
-    const untilMs = Math.max(this.options.now() + timeoutMs, workload.starting?.untilMs ?? 0);
-    workload.starting = { untilMs, ports: new Set() };
+  #starts(workload: LocalWorkload, timeoutMs: number, { isWoken = false } = {}): void {
+    const next = { untilMs: this.options.now() + timeoutMs, isWoken }, { starting = next } = workload;
+    const { untilMs } = workload.starting = {
+      ...starting.untilMs > next.untilMs ? starting : next,
+      ports: new Set<number>(),
+    };
     workload.rush = new Rush(Math.max(untilMs, this.options.now()) + RUSH_MS);
   }
 
@@ -255,22 +263,27 @@ export class LocalWorkloads {
     const isAwake = this.of(address).held === undefined;
     const hostname = isAwake ? this.#currentOf(address) : await this.awake(address, attempt);
     const workload = this.of(hostname);
+    const withinMs = attempt.isRequest && !workload.starting?.isWoken ? RETURN_MS : Infinity;
     return await this.#dial(workload, { hostname, port, signal: attempt.signal }) ??
       await this.#wait(
         { address, attempt, state: "starting" },
-        (signal) => this.#dialAgain(workload, { hostname, port, signal }),
+        (signal) => this.#dialAgain(workload, { hostname, port, signal, withinMs }),
       );
   }
 
-  async #dialAgain(workload: LocalWorkload, target: DialTarget): Promise<Deno.TcpConn> {
+  async #dialAgain(
+    workload: LocalWorkload,
+    target: DialTarget & { withinMs: number },
+  ): Promise<Deno.TcpConn> {
     const { now } = this.options;
     const startedMs = now();
-    for (;;) {
+    while (now() - startedMs < target.withinMs) {
       const waitMs = Math.max(1, Math.min(MAX_RETRY_MS, (now() - startedMs) * RETRY_SHARE));
       await sleep(waitMs); // after an abort, the next attempt throws
       const conn = await this.#dial(workload, target);
       if (conn !== undefined) return conn;
     }
+    throw refusal("the workload is starting", "busy");
   }
 
   /** Tries to connect once. Returns undefined if the connection is refused while the workload may still be starting. */

@@ -150,7 +150,7 @@ Deno.test("rule 8: the number and time of requests that wait for a sleeping work
 Deno.test("requests right after a start wait on all nodes until the workload accepts connections", async () => {
   await using cluster = await nodes({
     route: { startedAtMs: Date.now() },
-    limits: { startTimeoutMs: DEADLINE_MS },
+    limits: { startTimeoutMs: DEADLINE_MS, switchWaitMs: DEADLINE_MS },
   });
   const { one: { proxy }, port, upstream } = cluster;
   const answers = ["127.0.0.1", "127.0.0.2"].map((hostname) => post(port, hostname, "100"));
@@ -166,15 +166,24 @@ Deno.test("rule 8: requests for a workload that never accepts connections wait f
   await using cluster = await nodes({
     // In the future, so that the wait begins when the node receives the route.
     route: { startedAtMs: Date.now() + DEADLINE_MS },
-    limits: { maxHeldRequests: 2, startTimeoutMs: 3_000 },
+    limits: { maxHeldRequests: 2, startTimeoutMs: 3_000, switchWaitMs: 3_000 },
   });
   const send = () => Promise.all(["100", "101", "102"].map((body) => post(cluster.port, "127.0.0.1", body)));
   const statusOf = (answer: string) => /^HTTP\/1\.1 (\d+)/.exec(answer)?.[1];
-  assert.deepEqual((await send()).map(statusOf).sort(), ["502", "502", "503"]);
+  assert.deepEqual((await send()).map(statusOf), ["502", "502", "502"]);
   assert.deepEqual((await send()).map(statusOf), ["502", "502", "502"]);
   for (const hostname of ["127.0.0.1", "127.0.0.2"]) {
     assert.match(await post(cluster.port, hostname, "100"), /the workload does not accept connections/i);
   }
+});
+
+Deno.test("a workload's start does not prolong the wait of a request", async () => {
+  await using cluster = await nodes({
+    route: { startedAtMs: Date.now() },
+    limits: { startTimeoutMs: 10 * DEADLINE_MS, switchWaitMs: 0 },
+  });
+  const answers = ["127.0.0.1", "127.0.0.2"].map((hostname) => post(cluster.port, hostname, "100"));
+  for (const answer of await Promise.all(answers)) assert.match(answer, /^HTTP\/1\.1 503 /);
 });
 
 Deno.test("a stop waits for HTTP/2 requests from all nodes, but not for their idle connections", async () => {

@@ -23,7 +23,7 @@ export class SleepingInWorkers implements SleepingWorkloads {
     await Promise.all(this.workers().map(({ remote }) => remote.release(address, to)));
   }
 
-  async refuse(address: string, reason: string): Promise<void> {
+  async refuse(address: string, reason?: string): Promise<void> {
     await Promise.all(this.workers().map(({ remote }) => remote.refuse(address, reason)));
   }
 

@@ -552,7 +552,9 @@ function refusalOf(hop: HopRefusal): Undelivered {
     return new Undelivered(503, "the nodes disagree about the protections of this route", { hop });
   }
   if (hop === "asleep" || hop === "busy") {
-    const reason = "the workload is not awake, and its node cannot serve it now";
+    const reason = `the workload is not ${
+      hop === "busy" ? "ready" : "awake"
+    }, and its node cannot serve it now`;
     return new Undelivered(503, reason, { hop, retryAfterSeconds: 5 });
   }
   const reason = hop === "closed" ? "does not accept connections" : "cannot be reached on its node";

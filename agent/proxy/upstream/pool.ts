@@ -304,7 +304,7 @@ export class UpstreamPool {
   /** Connects to a workload of this node, or opens a stream to another node, where `agent/proxy/hop/listener.ts` serves it. */
   async #dial(upstream: Upstream, attempt: Attempt): Promise<Conn> {
     if (upstream.kind === "peer") return await this.options.hops.open(upstream, attempt.signal);
-    const conn = await this.options.workloads.connect(upstream, attempt);
+    const conn = await this.options.workloads.connect(upstream, { ...attempt, isRequest: true });
     conn.setNoDelay(true);
     return conn;
   }

@@ -289,7 +289,7 @@ export class ProxyWorker {
     this.#context.workloads.release(address, to);
   }
 
-  refuse(address: string, reason: string): void {
+  refuse(address: string, reason?: string): void {
     this.#context.workloads.refuse(address, reason);
   }
 

@@ -473,7 +473,7 @@ export class Sleeper implements WorkloadSleeper {
     });
   }
 
-  /** Forwards the held requests of a workload if it runs; answers them with status 503 if it does not. */
+  /** Forwards the held requests of a workload if it runs; otherwise they are routed anew. */
   #release(workload: Workload): void {
     const { id, phase, container } = workload;
     const address = this.#held.get(id);
@@ -486,7 +486,7 @@ export class Sleeper implements WorkloadSleeper {
     }
     const { proxy: { sleeping } } = this.#context.options;
     this.#context.background("cannot release the requests of a workload", id, async () => {
-      if (phase !== "running") await sleeping.refuse(address, `the workload is ${phase}`);
+      if (phase !== "running") await sleeping.refuse(address);
       await sleeping.release(address, container?.address);
     });
   }

@@ -345,7 +345,7 @@ Deno.test("a sleeping workload can be adopted, restarted and stopped, and a fail
   await settle();
   assert.equal(workload.phase, "sleeping");
   await drain(clock, next.manager.stop(id));
-  assert.match(next.proxy.sleeping.outcomes.join(), /the workload is stopping/);
+  assert.match(next.proxy.sleeping.outcomes.join(), /routed anew/);
   assert.deepEqual(await engine.list(), []);
   await next.manager[Symbol.asyncDispose]();
 });
