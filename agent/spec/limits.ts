@@ -76,8 +76,11 @@ export const MAX_RESTART_LIMIT = 1_000_000;
 export const MAX_BOOT_MS = 600_000;
 /** Maximum grace period of a stop, milliseconds. */
 export const MAX_GRACE_MS = 600_000;
-/** Timeout for draining in-flight requests before a workload's process receives the stop signal, in milliseconds. */
-export const MAX_DRAIN_MS = 5_000;
+/**
+ * Timeout for draining in-flight requests before a workload's process receives the stop signal, in milliseconds. New requests may be
+ * waiting meanwhile, and need the other half of their time for the stop and the next start.
+ */
+export const MAX_DRAIN_MS = 15_000;
 /** Default grace period of a stop, milliseconds. */
 export const DEFAULT_GRACE_MS = 5_000;
 /** Maximum time for which a backup can pause a workload, milliseconds. A backup that needs longer fails. */

@@ -255,13 +255,13 @@ export class WorkloadContext {
   }
 
   /**
-   * Withdraws the routes of a workload that is about to stop, then drains its in-flight requests for at most `graceMs` or
+   * Withdraws the routes of a workload that is about to stop, then drains its in-flight requests for at most `withinMs` or
    * {@linkcode MAX_DRAIN_MS}, whichever is shorter. `address` is the workload's IP address; undefined if the workload receives no
    * requests through the proxy. Other nodes are not notified: this node's proxy rejects requests that they still forward.
    */
   async drain(
     { spec }: Pick<Workload, "spec">,
-    { address, graceMs }: { address: string | undefined; graceMs: number },
+    { address, withinMs = Infinity }: { address: string | undefined; withinMs?: number },
   ): Promise<void> {
     await this.syncRoutes();
     if (address === undefined) return;
@@ -269,7 +269,7 @@ export class WorkloadContext {
     // Forwarded connections bypass the proxy, so they cannot be drained and get a fixed delay instead. It lets clients change to
     // another replica, of which a removed application has none.
     if (isForwarded(spec) && !(spec.replica && isRemoving(spec.replica))) await this.pause(drainMs);
-    await untilAborted(proxy.drain(address, Math.min(graceMs, MAX_DRAIN_MS)), this.closing.signal);
+    await untilAborted(proxy.drain(address, Math.min(withinMs, MAX_DRAIN_MS)), this.closing.signal);
   }
 
   /** Resolves after `delayMs`, or as soon as the agent stops. */

@@ -145,7 +145,7 @@ export function interruptWorkload(
 export async function endRun(
   context: WorkloadContext,
   workload: Workload,
-  { reason, graceMs = workload.spec.stopGraceMs }: { reason: string; graceMs?: number },
+  { reason, graceMs }: { reason: string; graceMs?: number },
 ): Promise<void> {
   const { engine } = context.options;
   const address = isExposed(workload.spec) ? workload.routable.address : undefined;
@@ -156,8 +156,11 @@ export async function endRun(
   await engine.setLabels(workload.id, { ...HELD_LABELS, ...movingLabels(isMoving) });
   workload.record = { ...workload.record, isHeld: true, isMoving };
   workload.enter("backing-off", reason);
-  await context.drain(workload, { address, graceMs });
-  await engine.end(workload.id, { graceMs, signal: context.closing.signal });
+  await context.drain(workload, { address, withinMs: graceMs });
+  await engine.end(workload.id, {
+    graceMs: graceMs ?? workload.spec.stopGraceMs,
+    signal: context.closing.signal,
+  });
 }
 
 /**

@@ -277,6 +277,19 @@ Deno.test("rule 7c: a stop withdraws the route before it stops the container", a
   assert.throws(() => manager.stop(id), { code: "not-found" });
 });
 
+Deno.test("only a caller in a hurry shortens the drain, and no short grace period", async () => {
+  const { manager, proxy, clock } = await startManager();
+  await using _manager = manager;
+  const timeouts: number[] = [];
+  proxy.drain = (_address, timeoutMs) => Promise.resolve(void timeouts.push(timeoutMs));
+  for (const graceMs of [undefined, 0]) {
+    const { id } = await manager.spawn(request({ stopGraceMs: 1_000 }));
+    await manager.suspend((await manager.spawn(request({ stopGraceMs: 1_000 }))).id, { graceMs });
+    await drain(clock, manager.stop(id, { graceMs }));
+  }
+  assert.deepEqual(timeouts, [MAX_DRAIN_MS, MAX_DRAIN_MS, 0, 0]);
+});
+
 Deno.test("a stop aborts a start in progress", async () => {
   const { manager, engine, clock } = await startManager({ ids: ["0000000000aa"] });
   await using _manager = manager;

@@ -42,7 +42,7 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
       const address = isExposed(spec) ? workload.routable.address : undefined;
       workload.setTimer(undefined);
       workload.enter("backing-off", SHUTTING_DOWN);
-      await context.drain(workload, { address, graceMs });
+      await context.drain(workload, { address, withinMs: graceMs });
     }
     await engine.end(id, { graceMs, signal: closing.signal });
   });

@@ -8,7 +8,7 @@ import { discardVolumes, removeVolumesOfRun, withdrawVolumes } from "./workload_
 import type { Workload } from "./workload.ts";
 
 export interface StopOptions {
-  /** Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. */
+  /** Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. It also limits the drain. */
   graceMs?: number;
   /** Message for the operator that another instance replaces this one. If set, the container's writable layer is kept for a day. */
   replaced?: string;
@@ -49,13 +49,13 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
     await context.queue.run(id, async () => {
       if (await ballast?.isFull()) {
         // The process ends first, because it may be the one that takes all space that is released.
-        await context.drain(workload, { address, graceMs });
+        await context.drain(workload, { address, withinMs: options.graceMs });
         await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // the removal reports it
         await ballast?.makeRoom("removal");
       }
       await Promise.all([
         markStopping(context, workload, disk),
-        context.drain(workload, { address, graceMs }),
+        context.drain(workload, { address, withinMs: options.graceMs }),
       ]);
       if (workload.record.givenTo !== undefined) await discardVolumes(context, workload);
       await engine.remove(id, { graceMs, signal: context.closing.signal });

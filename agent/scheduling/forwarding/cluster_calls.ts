@@ -25,7 +25,7 @@ import { OriginalNodes } from "../placement/original_nodes.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
-import { DEFAULT_GRACE_MS } from "../../spec/limits.ts";
+import { DEFAULT_GRACE_MS, MAX_DRAIN_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { logOwner, type WorkloadManager } from "../../workloads/manager.ts";
 import type { LogSearch } from "./log_search.ts";
@@ -127,7 +127,7 @@ export class ClusterCalls {
     // A controller gives up earlier, because it has other replicas to look after.
     const removalMs = options.isController ? PEER_LIMITS.callMs : REMOVAL_MS;
     // To delete volumes with millions of files takes minutes, and suspended machines wait for their turn to resume.
-    const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : removalMs + graceMs + syncMs;
+    const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : removalMs + MAX_DRAIN_MS + graceMs + syncMs;
     try {
       const request = { id, graceMs: options.graceMs, removeVolumes };
       const node = await network.client(ClusterService, nodeId).stop(request, {

@@ -16,7 +16,7 @@ if [ "$REQUEST_METHOD" = POST ]; then
   echo "$QUERY_STRING" >>/data/orders && sync /data/orders || exit
   bytes=$(head -c "$CONTENT_LENGTH" | wc -c)
 fi
-sleep 0.3
+case $QUERY_STRING in report) touch /tmp/report; sleep 10 ;; *) sleep 0.3 ;; esac
 page="$QUERY_STRING $bytes"
 printf 'Connection: close\\r\\nContent-Length: %s\\r\\n\\r\\n%s\\n' "$((\${#page} + 1))" "$page"
 `;
@@ -111,13 +111,13 @@ async function checkOrders(agent: LiveAgent, visits: Visit[]): Promise<void> {
   assert.deepEqual(confirmed.filter(({ id }) => !orders.includes(id)), [], "confirmed, but lost");
 }
 
-Deno.test("visitors wait for a site that is switching, and no POST is executed twice", async (t) => {
-  await using stack = new AsyncDisposableStack();
+/** Starts three nodes with HTTPS and the shop's image. */
+async function startShop(stack: AsyncDisposableStack) {
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const { certFile, keyFile } = await writeCertificate(dir, "shop");
   const flags = ["--profile", "lan", "--cluster-tls-cert", certFile, "--cluster-tls-key", keyFile];
   const cluster = stack.use(await LiveCluster.start(3, { flags, isUrgent: true, spareHosts: 1 }));
-  const { agents, agents: [n1], lan } = cluster;
+  const { agents, agents: [n1] } = cluster;
   const image = busyboxImage({
     layers: [{ "www/cgi-bin": { dir: true }, "www/cgi-bin/order": { content: ORDER, mode: 0o755 } }],
   });
@@ -127,6 +127,12 @@ Deno.test("visitors wait for a site that is switching, and no POST is executed t
     const { code, err } = await n1.cli(["deploy", "--yes", "-f", `${dir}/compose.yaml`]);
     assert.equal(code !== 0, fails, err);
   };
+  return { cluster, deploy };
+}
+
+Deno.test("visitors wait for a site that is switching, and no POST is executed twice", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const { cluster, deploy } = await startShop(stack), { agents, agents: [n1], lan } = cluster;
   const findRoles = async () => {
     const [holder, mirror] = await untilInSync(cluster, { name: "shop_data", count: 2 });
     return { holder, mirror, voter: agents.find((agent) => agent !== holder && agent !== mirror)! };
@@ -153,6 +159,24 @@ Deno.test("visitors wait for a site that is switching, and no POST is executed t
   await unnoticed("an update that is rolled back", () => deploy({ command: ["false"] }, { fails: true }));
   await unnoticed("an update without a health check", () => deploy({ healthcheck: undefined }));
   await unnoticed("a restart", () => n1.ok("restart", "shop"));
+  await unnoticed("a restart during a long report", async () => {
+    const args = [
+      "-fsSk",
+      "--resolve",
+      `shop:443:${TestLan.address(0)}`,
+      "https://shop/cgi-bin/order?report",
+    ];
+    const report = lan.hosts.at(-1)!.runCommand({ program: "curl", args, timeoutMs: 60_000 });
+    await n1.ok("exec", "shop/web", "sh", "-c", "until [ -e /tmp/report ]; do sleep 0.1; done");
+    await n1.ok("restart", "shop");
+    assert.equal((await report).stdout, "report 0\n");
+  });
+  await step(t, "a restore fails no request", async () => {
+    const { holder, voter } = await findRoles();
+    await n1.ok("backup", "shop");
+    const act = () => n1.ok("restore", "shop");
+    assert.deepEqual(failed(await visit(cluster, { via: [holder, voter], act })), []);
+  });
   await unnoticed("a move", ({ mirror }) => n1.ok("move", "shop/web", "--to", mirror.name));
   await unnoticed("a restart of the agent", ({ holder }) => replaceAgent(holder, "SIGTERM"));
   await unnoticed("a restart of two agents", async ({ holder, voter }) => {
@@ -173,6 +197,36 @@ Deno.test("visitors wait for a site that is switching, and no POST is executed t
       sentMs <= noticedMs && (method === "POST" || status === 200);
     assert.deepEqual(failed(visits).filter((each) => !isExcused(each)), []);
     await checkOrders(voter, visits);
+  });
+});
+
+Deno.test("visitors reach a replica without volumes while it sleeps, or two agents restart", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const { cluster, deploy } = await startShop(stack), [n1, n2, n3] = cluster.agents;
+  const onN2 = {
+    volumes: [],
+    tmpfs: ["/data"],
+    deploy: { placement: { constraints: ["node.hostname == n2"] }, update_config: { order: "stop-first" } },
+  };
+  await deploy(onN2);
+  await step(t, "an agent starts while that of the replica is away", async () => {
+    const act = async () => {
+      for (const agent of [n2, n3]) await agent.end("SIGTERM");
+      await n3.run();
+      await visit(cluster, { via: [n3], act: () => n2.run() });
+      await cluster.isWhole();
+    };
+    assert.deepEqual(failed(await visit(cluster, { via: [n3], act })), []);
+  });
+  await step(t, "it is updated in its sleep", async () => {
+    const sleepy = { ...onN2, "x-hypercore": { sleep_after: "1s" } };
+    await deploy(sleepy);
+    await cluster.until(
+      "it sleeps",
+      async () => (await n1.list()).every(({ status }) => status === "sleeping"),
+    );
+    const updated = deploy({ ...sleepy, environment: { VERSION: "2" } });
+    assert.deepEqual(failed(await visit(cluster, { via: [n2, n3], act: () => updated })), []);
   });
 });
 
