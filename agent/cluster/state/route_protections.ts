@@ -14,7 +14,7 @@ const POLL_MS = 200;
 const MAX_NAMED = 20;
 
 export interface RouteProtectionsOptions {
-  store: StoredRules;
+  store: StoredRules & { rollout(application: string): { value: { serving: string } } | undefined };
   core: Pick<ClusterCore, "nodes">;
   routes: Pick<ClusterRoutes, "group">;
   manager: { syncRoutes(): Promise<void> };
@@ -30,10 +30,12 @@ export class RouteProtections {
     return protectionsVersion(this.options.store.rulesOf(application).revisions[0] ?? []) ?? "";
   }
 
-  /** Returns the version that this node's proxy applies. */
+  /** Returns the version that this node's proxy applies; `unsettled` while a late record or state could bring back an older one. */
   async applied(application: string): Promise<string> {
-    const { routes, manager } = this.options;
+    const { store, routes, manager } = this.options;
     const version = protectionsVersion(routes.group(`${application}/`).services ?? []) ?? "";
+    const isKnown = store.rollout(application)?.value.serving && !store.rulesOf(application).isIncomplete;
+    if (!isKnown || version !== this.wanted(application)) return "unsettled";
     await manager.syncRoutes();
     return version;
   }
