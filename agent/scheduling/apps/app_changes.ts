@@ -136,6 +136,8 @@ export interface Change {
   revision: string;
   /** Whether that revision was the desired one before. */
   isUnchanged?: boolean;
+  /** Version of the routes' protections before a change that can alter them. Its rollout may end before the change returns. */
+  protectionsBefore?: string;
   conversions?: EarlyConversion[];
 }
 

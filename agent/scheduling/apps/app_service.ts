@@ -89,13 +89,14 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         folderVersions: (before?: AppRevision) =>
           options.edits.versions(application.name, { services: application.services, sent, before }),
       };
+      const protectionsBefore = rollouts.protections.wanted(application.name);
       let change = await changes.deploy(application, { ...asked, convertsFirst: !dryRun });
       if (change.conversions !== undefined) {
         await convertEarly(change.conversions, { ...options.copies, signal: context.signal });
         if (!isDryRun) change = await changes.deploy(application, asked);
       }
       if (isDryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
-      else yield* follow(application.name, change, context, services);
+      else yield* follow(application.name, { ...change, protectionsBefore }, context, services);
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
     async getFolders({ application }, context) {
@@ -129,12 +130,13 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     }),
     async *rollback({ application, revision, choices }, context) {
       const scope = scopeOf(context);
+      const protectionsBefore = rollouts.protections.wanted(application);
       const change = await changes.rollback(application, Number(revision), {
         ...optionsOf(context),
         choices,
         check: (restored, present) => scope && limitRollback(restored, { present, scope }),
       });
-      yield* follow(application, change, context);
+      yield* follow(application, { ...change, protectionsBefore }, context);
     },
     async *scale({ application, replicas }, context) {
       yield* follow(application, await changes.scale(application, replicas, optionsOf(context)), context);

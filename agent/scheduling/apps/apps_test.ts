@@ -494,8 +494,7 @@ Deno.test("an application whose revision has not arrived is not taken for one wi
 Deno.test("the end of a rollout is reported once this node routes to its replicas", async () => {
   const seen: unknown[] = [], { signal } = new AbortController();
   const manager = { syncRoutes: async () => seen.push(await setImmediate("routes")) };
-  const protections = { wanted: () => "", confirm: () => [] };
-  const sources = { ...await afterRollout(), watcher: { next() {} }, manager, protections } as never;
+  const sources = { ...await afterRollout(), watcher: { next() {} }, manager } as never;
   const change = { plan: { changes: [] }, revision: "1-a" } as never;
   for await (const { event } of followRollout("shop", change, { sources, signal })) seen.push(event?.case);
   assert.deepEqual(seen, ["plan", "routes", "outcome"]);

@@ -50,14 +50,14 @@ export interface RolloutSources {
  */
 export async function* followRollout(
   name: string,
-  { plan, revision, isUnchanged }: Change,
+  { plan, revision, isUnchanged, protectionsBefore: before }: Change,
   { sources, starts, signal }: {
     sources: RolloutSources;
     starts?: AsyncIterable<RolloutMessage>;
     signal: AbortSignal;
   },
 ): AsyncGenerator<RolloutMessage> {
-  const { store, watcher, protections } = sources, before = protections.wanted(name);
+  const { store, watcher, protections } = sources;
   yield { event: { case: "plan", value: plan } };
   yield* starts ?? [];
   const known = new Map<string, string>();
@@ -73,7 +73,7 @@ export async function* followRollout(
       // The client may connect at once, and the rules of published ports take a moment.
       await sources.manager.syncRoutes();
       const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, fileNotes, ...result });
-      if (outcome.problem === "") {
+      if (outcome.problem === "" && before !== undefined) {
         outcome.warnings.push(...await protections.confirm(name, { before, signal }));
       }
       return yield { event: { case: "outcome", value: outcome } };
