@@ -1,6 +1,11 @@
 import type { OpenCalls } from "./open_calls.ts";
 import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
 
+/**
+ * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables
+ * of the maximum total size. A larger one gets `resource_exhausted`, or 413.
+ */
+export const MAX_MESSAGE_BYTES = 4 << 20;
 /** Number of calls that a token can make at once on a node. Further calls get `resource_exhausted`. */
 export const MAX_CALL_BURST = 2_000;
 /** Sustained rate of a token's calls on a node, per second. Further calls get `resource_exhausted`. */

@@ -19,6 +19,7 @@ import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage, translateErrors } from "../rpc/errors.ts";
 import { CLIENT } from "../rpc/principal.ts";
 import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
+import { MAX_MESSAGE_BYTES } from "./call_limits.ts";
 import { type AccessRefusal, authHeaders, authorize, type GuardPolicy, holdCall } from "./guard.ts";
 import {
   ACCESS_ENDED,
@@ -33,14 +34,10 @@ import {
   warnOfMinority,
 } from "./interceptors.ts";
 import type { OpenCall } from "./open_calls.ts";
+import { answerRollout, isRollout } from "./plain_rollouts.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
 
-/**
- * Maximum size of a request message, bytes. Large enough for an image chunk, and for a spawn request with environment variables
- * of the maximum total size. A larger one gets `resource_exhausted`, or 413.
- */
-export const MAX_MESSAGE_BYTES = 4 << 20;
 /**
  * Maximum size of a single write to a response, in bytes. On HTTP/2, each write waits until the connection has drained
  * (backpressure).
@@ -161,8 +158,9 @@ async function answer(
       message: `Cannot answer ${request.method}: API methods are called by POST`,
     });
   }
+  const isPlainRollout = isRollout(handler.method) && isPlainJson(request);
   const wrong = wrongProtocol(handler.method, {
-    isSupported: handler.supportedContentType(headers["content-type"] ?? null),
+    isSupported: isPlainRollout || handler.supportedContentType(headers["content-type"] ?? null),
     httpVersion: request.httpVersionMajor,
     instead: options.table.get(call!)!.instead,
   });
@@ -177,7 +175,8 @@ async function answer(
   // For clients on this machine, compression always takes longer than the transfer.
   if (isLoopback(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
   const signal = ended === undefined ? universal.signal : AbortSignal.any([universal.signal, ended]);
-  const answered = respelled(await handler({ ...universal, signal }));
+  const asked = { ...universal, signal };
+  const answered = isPlainRollout ? await answerRollout(handler, asked) : respelled(await handler(asked));
   const wait = "stream" in response ? () => options.room.wait(response) : () => {};
   const pieces = answered.body && inPieces(answered.body, wait);
   // Closes the body's source together with the response. Otherwise, the source could stay open because of a pending write that

@@ -11,7 +11,7 @@ import { denied, type Scope } from "../rpc/scope.ts";
 import { coversDomain, parseDomain, publishedDomains, withoutWww } from "../spec/domain.ts";
 import { isWebPort } from "../spec/ports.ts";
 import { jobName, owningApplication } from "../spec/replica_name.ts";
-import { isWorkloadName } from "../spec/mod.ts";
+import { isWorkloadName, parseImage } from "../spec/mod.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 
@@ -89,7 +89,7 @@ class TokenScope implements Scope {
   }
 
   requireImage(text: string): void {
-    const image = parseReference(text);
+    const image = parseReference(parseImage(text));
     if (this.covers(ownerOfImage(image)) || grantsImage(this.#grants, image)) return;
     throw denied("use image", text, only("images", this.#grants.images, "--image"));
   }

@@ -1,5 +1,6 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { callName } from "../rpc/access.ts";
+import { isRollout } from "./plain_rollouts.ts";
 
 /**
  * Returns why a method cannot be called with a request's content type and major version of HTTP, and what to call instead; undefined if it
@@ -19,6 +20,10 @@ export function wrongProtocol(
   if (!isStream) {
     const message =
       "Cannot read the request body: send content-type application/json (or proto, grpc, grpc-web)";
+    return { status: 415, message };
+  }
+  if (isRollout(method)) {
+    const message = "Cannot read the request body: send content-type application/json, without compression";
     return { status: 415, message };
   }
   const client = `a gRPC or Connect client${needsHttp2 ? " over HTTP/2" : ""}`;

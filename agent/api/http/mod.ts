@@ -207,7 +207,10 @@ const ROUTES: Readonly<Record<string, Route>> = {
     methods: ["GET"],
     access: { role: "read", scope: "any" },
     response: "application/json",
-    handle: (c, { version, services }) => c.json(openApiDocument({ version, operations: ROUTES, services })),
+    async handle(c, { version, services }) {
+      const { COMMENTS: comments } = await import("../../../proto/gen/comments.ts");
+      return c.json(openApiDocument({ version, operations: ROUTES, services, comments }));
+    },
   },
 };
 

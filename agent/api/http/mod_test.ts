@@ -201,9 +201,25 @@ Deno.test("responses over HTTP and Connect match the OpenAPI document", async ()
   assert(connect(canonical), JSON.stringify(connect.errors));
 });
 
-Deno.test("the OpenAPI document has the methods of each path, and no streams", async () => {
+Deno.test("the OpenAPI document has the methods of each path, and rollouts", async () => {
   const { paths } = await get("/openapi.json");
   assert.deepEqual(Object.keys(paths["/stop"]), ["post", "get", "delete"]);
   assert.deepEqual([paths["/healthz"].get.security, paths["/list"].get.security], [[], undefined]);
-  assert("/hypercore.v1.AppService/List" in paths && !("/hypercore.v1.AppService/Deploy" in paths));
+  assert("/hypercore.v1.AppService/List" in paths && !("/hypercore.v1.WorkloadService/Exec" in paths));
+  for (const name of ["Deploy", "Update", "Scale", "Rollback"]) {
+    const { responses } = paths[`/hypercore.v1.AppService/${name}`].post;
+    assert.deepEqual(Object.keys(responses), ["200", "422", "default"]);
+  }
+});
+
+Deno.test("the OpenAPI document has unique operation ids, and the protos' comments", async () => {
+  const { paths, components: { schemas } } = await get("/openapi.json");
+  const ids = Object.values<object>(paths).flatMap(Object.values).map(({ operationId }) => operationId);
+  assert.equal(new Set(ids.filter(Boolean)).size, ids.length);
+  assert.match(paths["/hypercore.v1.AppService/Scale"].post.description, /^Changes the number of replicas/);
+  assert.match(schemas["hypercore.v1.Plan"].description, /^Differences between/);
+  assert.equal(
+    schemas["hypercore.v1.DeployRequest"].properties.dryRun.description,
+    "Only reports the changes.",
+  );
 });

@@ -1,5 +1,13 @@
-import { type DescField, type DescMessage, type DescService, ScalarType } from "@bufbuild/protobuf";
-import type { AccessRule } from "../../rpc/access.ts";
+import {
+  type DescField,
+  type DescMessage,
+  type DescMethod,
+  type DescService,
+  ScalarType,
+} from "@bufbuild/protobuf";
+import { RolloutResultSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type AccessRule, callName } from "../../rpc/access.ts";
+import { isRollout, ROLLOUT_FAILED } from "../plain_rollouts.ts";
 
 /** Names of the 64-bit fields that are strings in protobuf's JSON, but numbers in the HTTP API of the Go original. */
 export const NUMBER_FIELDS: readonly string[] = ["generation", "created_at_ms", "started_at_ms"];
@@ -28,37 +36,51 @@ export interface QueryParameter {
   schema: Schema;
 }
 
+/** Comments of the .proto files, by the full name of what they explain. */
+type Comments = Readonly<Record<string, string>>;
+
 /** A JSON Schema. */
 type Schema = Record<string, unknown>;
 
 /**
- * Returns the OpenAPI 3.1 document of an agent: the `operations` of the HTTP API by their path, and the unary methods of `services`
- * as Connect calls, which are served on another port. Descriptors contain no comments, so only the .proto files explain the fields.
+ * Returns the OpenAPI 3.1 document of an agent: the `operations` of the HTTP API by their path, and the methods of `services`
+ * that take plain JSON.
  */
 export function openApiDocument(
-  { version, operations, services }: {
+  { version, operations, services, comments }: {
     version: string;
     operations: Readonly<Record<string, Operation>>;
     services: readonly DescService[];
+    comments: Comments;
   },
 ) {
-  const plain = new Schemas({ isConnect: false }), connect = new Schemas({ isConnect: true });
+  const plain = new Schemas({ isConnect: false, comments });
+  const connect = new Schemas({ isConnect: true, comments });
   const paths = Object.fromEntries([
-    ...Object.entries(operations).map(([path, operation]) => [path, httpPath(operation, plain)]),
-    ...services.flatMap(({ methods }) => methods).filter(({ methodKind }) => methodKind === "unary")
-      .map((method) => [`/${method.parent.typeName}/${method.name}`, connectPath(method, connect)]),
+    ...Object.entries(operations).map((
+      [path, operation],
+    ) => [path, httpPath(operation, { path, schemas: plain })]),
+    ...services.flatMap(({ methods }) => methods).filter((method) =>
+      method.methodKind === "unary" || isRollout(method)
+    )
+      .map((
+        method,
+      ) => [
+        `/${method.parent.typeName}/${method.name}`,
+        connectPath(method, { schemas: connect, comments }),
+      ]),
   ]);
   return {
     openapi: "3.1.0",
     info: {
       title: "Hypercore agent",
       version,
-      description:
-        "The .proto files of Hypercore explain the fields. Requests accept their names also in camelCase.",
+      description: "Requests accept the names of fields in snake_case and in camelCase.",
       license: { name: "Apache-2.0", identifier: "Apache-2.0" },
     },
     servers: [{ url: "http://127.0.0.1:8001", description: "HTTP API of the agent on this machine" }],
     security: [{ token: [] }],
+    tags: services.map(({ name, typeName }) => ({ name, description: comments[typeName] })),
     paths,
     components: {
       securitySchemes: { token: { type: "http", scheme: "bearer", description: "An API token" } },
@@ -67,7 +89,10 @@ export function openApiDocument(
   };
 }
 
-function httpPath({ summary, methods, access, query = [], request, response }: Operation, schemas: Schemas) {
+function httpPath(
+  { summary, methods, access, query = [], request, response }: Operation,
+  { path, schemas }: { path: string; schemas: Schemas },
+) {
   const content = response === "file"
     ? { "application/octet-stream": {} }
     : response === "text/plain" || response === "application/json"
@@ -80,22 +105,35 @@ function httpPath({ summary, methods, access, query = [], request, response }: O
     requestBody: request && { required: true, content: json(schemas.of(request)) },
     responses: responses(content, object({ error: STRING })),
   };
+  const named = (method: string) => ({ operationId: method + path.replace(/\W/g, "_"), ...operation });
   if (response !== "file") {
-    return Object.fromEntries(methods.map((method) => [method.toLowerCase(), operation]));
+    return Object.fromEntries(methods.map((each) => each.toLowerCase()).map((each) => [each, named(each)]));
   }
   const stored = { "204": { description: "Stored" }, default: operation.responses.default };
   return {
-    get: operation,
-    put: { ...operation, requestBody: { required: true, content }, responses: stored },
+    get: named("get"),
+    put: { ...named("put"), requestBody: { required: true, content }, responses: stored },
   };
 }
 
-function connectPath({ input, output }: { input: DescMessage; output: DescMessage }, schemas: Schemas) {
+function connectPath(method: DescMethod, { schemas, comments }: { schemas: Schemas; comments: Comments }) {
+  const { parent, name, input, output } = method;
+  const content = json(schemas.of(isRollout(method) ? RolloutResultSchema : output));
+  const failed = {
+    description: "The change has begun, but it has failed or its outcome is unknown",
+    content,
+  };
   return {
-    servers: [{ url: "http://127.0.0.1:8000", description: "API port (Connect; gRPC and gRPC-Web too)" }],
     post: {
+      operationId: `${parent.name}_${name}`,
+      tags: [parent.name],
+      summary: callName(method),
+      description: comments[`${parent.typeName}.${name}`],
       requestBody: { required: true, content: json(schemas.of(input)) },
-      responses: responses(json(schemas.of(output)), object({ code: STRING, message: STRING })),
+      responses: {
+        ...responses(content, object({ code: STRING, message: STRING })),
+        ...isRollout(method) && { [ROLLOUT_FAILED]: failed },
+      },
     },
   };
 }
@@ -115,26 +153,30 @@ class Schemas {
   /** Schemas of the messages that were asked for, and of those in their fields, by their name in the document. */
   readonly named: Record<string, Schema> = {};
 
-  constructor(private readonly dialect: { isConnect: boolean }) {}
+  constructor(private readonly options: { isConnect: boolean; comments: Comments }) {}
 
   /** Returns a reference to the schema of a message. */
   of({ typeName, fields }: DescMessage): Schema {
-    const { isConnect } = this.dialect;
+    const { isConnect, comments } = this.options;
     const name = isConnect ? typeName : `http.${typeName}`;
     if (!(name in this.named)) {
       const properties: Record<string, Schema> = {};
-      this.named[name] = object(properties); // before the fields, because a message can contain itself
-      for (const field of fields) properties[isConnect ? field.jsonName : field.name] = this.#field(field);
+      // Before the fields, because a message can contain itself.
+      this.named[name] = { ...object(properties), description: comments[typeName] };
+      for (const field of fields) {
+        const description = comments[`${typeName}.${field.name}`];
+        properties[isConnect ? field.jsonName : field.name] = { ...this.#field(field), description };
+      }
     }
     return { $ref: `#/components/schemas/${name}` };
   }
 
   #field(field: DescField): Schema {
-    if (!this.dialect.isConnect && NUMBER_FIELDS.includes(field.name)) return { type: "integer" };
+    if (!this.options.isConnect && NUMBER_FIELDS.includes(field.name)) return { type: "integer" };
     const value = field.message !== undefined
       ? this.of(field.message)
       : field.enum !== undefined
-      ? { enum: field.enum.values.map(({ name }) => name) }
+      ? { ...STRING, enum: field.enum.values.map(({ name }) => name) }
       : scalarSchema(field.scalar!);
     if (field.fieldKind === "list") return { type: "array", items: value };
     return field.fieldKind === "map" ? { type: "object", additionalProperties: value } : value;

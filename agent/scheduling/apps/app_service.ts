@@ -3,12 +3,19 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppRevision, AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type {
+  Application,
+  AppRevision,
+  AppService,
+  Plan,
+  Service,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { CLIENT, clientName, scopeOf } from "../../rpc/principal.ts";
 import { denied, limitRequest, Scope } from "../../rpc/scope.ts";
 import { parseImage } from "../../spec/mod.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
@@ -75,6 +82,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
+      if (application.sources === undefined) refuseSharedVolumes(application, homes);
       const isDryRun = dryRun || onlyConverts;
       const asked = {
         ...optionsOf(context),
@@ -129,6 +137,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       problems: await awaitFirstCopies(application, { ...options.copies, signal }),
     }),
     async *rollback({ application, revision, choices }, context) {
+      if (application === "") throw missing("roll back", "application");
       const scope = scopeOf(context);
       const protectionsBefore = rollouts.protections.wanted(application);
       const change = await changes.rollback(application, Number(revision), {
@@ -139,6 +148,8 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       yield* follow(application, { ...change, protectionsBefore }, context);
     },
     async *scale({ application, replicas }, context) {
+      if (application === "") throw missing("scale", "application");
+      if (Object.keys(replicas).length === 0) throw missing("scale", "replicas");
       yield* follow(application, await changes.scale(application, replicas, optionsOf(context)), context);
     },
     restart({ application, service, furtherServices, graceMs }, context) {
@@ -160,6 +171,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return jobs.run(application, { ...optionsOf(context), isTemporary: temporary });
     },
     async *update({ id, imageRef }, context) {
+      if (id === "") throw missing("update", "id");
       const options = optionsOf(context);
       const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
       yield* follow(
@@ -216,6 +228,28 @@ function servicesToStart({ changes }: Plan, named: readonly string[] | undefined
   return changes.filter(({ action }) => named !== undefined || action !== "keep").map(({ service }) =>
     service
   );
+}
+
+/**
+ * Throws `precondition` if a service mounts another application's volume by its name in Docker. Only `hypercore up` replaces that name,
+ * so a request from elsewhere would get an empty volume.
+ */
+function refuseSharedVolumes({ name, services }: Application, homes: AppHomes): void {
+  const mounted = services.flatMap(({ template }) => template ? requestedVolumes(template) : []);
+  const shared = homes.volumesSharedWith(name).find(({ volume, dockerVolume }) =>
+    dockerVolume !== volume && mounted.includes(dockerVolume)
+  );
+  if (shared === undefined) return;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot deploy "${
+      name.slice(0, 64)
+    }": another application shares the volume ${shared.dockerVolume}; use "hypercore up"`,
+  );
+}
+
+function missing(action: string, field: string): RuntimeError {
+  return new RuntimeError("invalid", `Cannot ${action}: the field "${field}" is missing or empty`);
 }
 
 function optionsOf(context: HandlerContext) {

@@ -50,6 +50,14 @@ export class Consent {
     return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
   }
 
+  /** Like {@linkcode Consent.of} where no agent can be asked. An application whose name the files choose counts as existing. */
+  static async withoutCluster(project: Project, io: Io): Promise<Consent> {
+    const given = await readConsent(project, io);
+    const isNew = (reach: Reach) => !given.allowed.has(keyOf(reach));
+    const reaches = [...project.ownIfNew.filter(isNew), ...project.reaches];
+    return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
+  }
+
   get isNeeded(): boolean {
     return this.reaches.some(({ isNew }) => isNew);
   }

@@ -48,16 +48,14 @@ import { showProgress } from "../../client/operations.ts";
  * and creates the volumes that they require, then calls `AppService.Deploy` and follows the rollout.
  */
 export async function deploy(given: readonly string[], options: DeployOptions, io: Io): Promise<number> {
-  const project = await readSettled(() => readProject({ ...options, services: given }, io), { options, io });
+  const read = () => readProject({ ...options, services: given }, io);
+  const project = await (options.printRequest ? read() : readSettled(read, { options, io }));
   checkChoices(project.application.services, options);
   const named = selectServices(project.application, given).map(({ name }) => name);
   const needed = options.deps === false ? named : withDependencies(project.application.services, named);
   const services = given.length === 0 ? [] : needed;
-  return await deployProject(
-    project,
-    { ...options, services, recreated: options.forceRecreate ? named : [] },
-    io,
-  );
+  const run = options.printRequest ? (await import("./print_request.ts")).printRequest : deployProject;
+  return await run(project, { ...options, services, recreated: options.forceRecreate ? named : [] }, io);
 }
 
 /** Deploys a project that was read. `services` and `recreated` are as in `DeployRequest`. */

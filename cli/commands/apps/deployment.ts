@@ -36,6 +36,7 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   excludeFolder?: string[];
   includeFolder?: string[];
   pull?: string;
+  printRequest?: true;
   dryRun?: true;
   yes?: true;
   verbose?: true;

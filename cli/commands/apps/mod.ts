@@ -98,6 +98,18 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(onlyFlag(collected("--include-folder <path>", "undo an earlier --exclude-folder", String)))
     .addOption(mountDataOption())
     .option("--dry-run", "print the changes, and change nothing")
+    .addOption(
+      onlyFlag(new Option("--print-request", "print the JSON that deploys it with curl, and change nothing")
+        .conflicts([
+          "fromDocker",
+          "with",
+          "inPlace",
+          "overwrite",
+          "excludeFolder",
+          "includeFolder",
+          "mountData",
+        ])),
+    )
     .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (services, options) => {

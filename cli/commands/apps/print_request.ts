@@ -1,0 +1,94 @@
+import { Buffer } from "node:buffer";
+import { create, toJsonString } from "@bufbuild/protobuf";
+import { MAX_MESSAGE_BYTES } from "../../../agent/api/call_limits.ts";
+import { type Application, DeployRequestSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
+import { exitCode, UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { printable } from "../../output/mod.ts";
+import { Consent } from "./consent.ts";
+import type { DeployOptions } from "./deployment.ts";
+import { sourceOf } from "./folders/local_folder.ts";
+import { bindsOf } from "./node_folders/binds.ts";
+import { belongsToNode } from "./node_folders/system_paths.ts";
+import { NotePrinter } from "./notes.ts";
+import { ask, type Paragraph } from "./question.ts";
+
+/**
+ * Runs `hypercore deploy --print-request`: prints a project as the JSON of a `DeployRequest`, and calls no agent. Throws
+ * {@linkcode UsageError} if its deployment takes more than that one request, and like {@linkcode ask}.
+ */
+export async function printRequest(
+  project: ComposeApplication,
+  options: DeployOptions & { services: string[]; recreated: string[] },
+  io: Io,
+): Promise<number> {
+  const action = `Cannot print "${project.application.name}" as a request`;
+  const json = requestJson(project.application, options);
+  const obstacles = obstaclesOf(project, options);
+  if (Buffer.byteLength(json) > MAX_MESSAGE_BYTES) {
+    obstacles.push(`it has more than ${MAX_MESSAGE_BYTES} bytes as JSON (put its files into an image)`);
+  }
+  if (obstacles.length > 0) {
+    const reasons = printable(obstacles.join("; "), Infinity);
+    throw new UsageError(`${action}: ${reasons}. "hypercore up" can deploy it as it is`);
+  }
+  const notes = new NotePrinter({ io, isVerbose: options.verbose });
+  await notes.print(project.notes);
+  await notes.summarize();
+  const { paragraph } = await Consent.withoutCluster(project, io);
+  const paragraphs = [{ ...paragraph, isOnce: true }, printedFiles(project.application)];
+  if (!options.yes && paragraphs.some(({ needsConsent }) => needsConsent)) {
+    await ask(paragraphs, { action, io });
+  }
+  await io.out(json);
+  return exitCode.ok;
+}
+
+function requestJson(
+  { name, services, contents }: Application,
+  options: Parameters<typeof printRequest>[1],
+): string {
+  const request = create(DeployRequestSchema, {
+    // Without the files for `checkout`: `.env` can have secrets that no service uses.
+    application: { name, services, contents },
+    services: options.services,
+    recreated: options.recreated,
+    backup: options.backup,
+    copies: options.copies,
+    pullPolicy: options.pull,
+    keepsBuilds: options.build === false,
+    dryRun: options.dryRun,
+  });
+  return `${toJsonString(DeployRequestSchema, request, { prettySpaces: 2 })}\n`;
+}
+
+/** Returns what only the client can do for a project, each with a way out. */
+function obstaclesOf(
+  { application, builds, seeds, keptFiles }: ComposeApplication,
+  { build }: DeployOptions,
+): string[] {
+  const built = application.services.filter(({ template }) =>
+    build !== false && builds.some(({ image }) => image === template!.imageRef)
+  );
+  const paths = new Set([
+    ...seeds.map(sourceOf),
+    ...keptFiles.map(({ path }) => path),
+    ...bindsOf(application.services).map(({ path }) => path).filter((path) => !belongsToNode(path)),
+  ]);
+  return [
+    ...built.map(({ name }) =>
+      `service "${name}" needs a build (push its image, and replace "build" by "image")`
+    ),
+    ...[...paths].map((path) => `it mounts ${path} (use a named volume, or a config)`),
+  ];
+}
+
+/** Asks before files are printed. They can be secrets, which the log of a pipeline does not mask in base64. */
+function printedFiles({ services }: Application): Paragraph {
+  const lines = services.flatMap(({ name, template }) =>
+    template!.files.filter(({ record }) => record.startsWith("content/"))
+      .map(({ target }) => `! prints the content of ${printable(target, Infinity)} (${name})\n`)
+  );
+  return { text: lines.join(""), needsConsent: lines.length > 0, isOnce: true };
+}
