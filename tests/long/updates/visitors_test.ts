@@ -6,20 +6,10 @@ import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
+import { ORDER } from "./order_script.ts";
 import type { Visit } from "./visitor.ts";
 
 const IMAGE = "test/shop:1";
-/** Notes each POST before it reads the body, and takes so long that some requests are always under way. */
-const ORDER = /* sh */ `#!/bin/sh
-bytes=0
-if [ "$REQUEST_METHOD" = POST ]; then
-  echo "$QUERY_STRING" >>/data/orders && sync /data/orders || exit
-  bytes=$(head -c "$CONTENT_LENGTH" | wc -c)
-fi
-case $QUERY_STRING in report) touch /tmp/report; sleep 10 ;; *) sleep 0.3 ;; esac
-page="$QUERY_STRING $bytes"
-printf 'Connection: close\\r\\nContent-Length: %s\\r\\n\\r\\n%s\\n' "$((\${#page} + 1))" "$page"
-`;
 /** Number of requests that must have ended before and after each event. */
 const ENOUGH = 12;
 
