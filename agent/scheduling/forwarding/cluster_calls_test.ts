@@ -48,5 +48,5 @@ Deno.test("a stop waits for a slow node, and for the removal of volumes as long 
   await calls.stop("w", { removeVolumes: true });
   await calls.stop("w", { graceMs: 1_000 });
   await calls.stop("w", { graceMs: 1_000, isController: true });
-  assert.deepEqual(timeouts, [NO_TIMEOUT, 46_000, 16_000]);
+  assert.deepEqual(timeouts, [NO_TIMEOUT, 61_000, 31_000]);
 });
