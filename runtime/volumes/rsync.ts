@@ -382,7 +382,8 @@ async function runOn(
 
 /** Returns the wildcard pattern that matches what is in a folder, but not the folder itself. */
 export function contentsPattern(folder: string): string {
-  return `${folder.replace(/[\\*?[]/g, "\\$&")}/*`;
+  // In brackets, because the du of uutils 0.12 takes a backslash literally.
+  return `${folder.replace(/[\\*?[]/g, "[$&]").replaceAll("\\", "\\\\")}/*`;
 }
 
 /** Returns a path without its last component; empty for the root. */
