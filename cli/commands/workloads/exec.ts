@@ -31,7 +31,8 @@ type ExecMessage = MessageInitShape<typeof ExecRequestSchema>;
  */
 export async function exec(words: readonly string[], options: ExecCommandOptions, io: Io): Promise<number> {
   const id = requireId(options.id ?? await resolveName(words[0], { options, io }));
-  const isService = options.id === undefined && id.includes("/") && !words[0].includes("/");
+  // Only Compose has -T, and its users expect standard input without -i.
+  const isService = id.includes("/") || options.tty === false;
   const command = options.id === undefined ? words.slice(1) : words;
   const args = command[0] === "--" ? command.slice(1) : command; // `--` is optional, as for spawn
   if (args.length === 0) throw new UsageError("which command? hypercore exec ID COMMAND [ARGUMENT…]");

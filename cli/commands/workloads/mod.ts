@@ -163,7 +163,7 @@ function addRun(parent: Command, io: Io, finish: Finish): void {
 function addExec(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "exec").description("run a command inside a service or workload")
     .addOption(parsed("--id <id>", "the workload, instead of the first argument", parseWorkloadId))
-    .option("-i, --interactive", "connect standard input")
+    .option("-i, --interactive", "connect standard input (the default for a service, and with -T)")
     .option("-t, --tty", "allocate a terminal")
     .option(
       "-T, --no-tty",

@@ -262,7 +262,7 @@ export class DetachScanner {
 }
 
 /**
- * Returns whether a session has standard input and a terminal. As in Compose, a service of the project needs no flags for them. Throws
+ * Returns whether a session has standard input and a terminal. As in Compose, a service needs no flags for them. Throws
  * {@linkcode UsageError} if there is no terminal to connect.
  */
 export function streamsOf(

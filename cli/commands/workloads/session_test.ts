@@ -28,6 +28,10 @@ Deno.test("exec passes input, output and exit code", async () => {
     const input = { stdin: new Blob([]).stream() };
     assert.equal((await against({ workloads }, ["exec", "-i", ...words], input)).err, "ls -- -l");
   }
+  for (const target of [["shop/db"], ["-T", "shop/db.1"], ["-T", "w"]]) {
+    const input = { stdin: new Blob(["dump"]).stream() };
+    assert.equal((await against({ workloads }, ["exec", ...target, "cat"], input)).out, "dump");
+  }
 });
 
 Deno.test("exec fails with the reason if standard input cannot be read", async () => {
