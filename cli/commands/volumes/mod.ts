@@ -59,15 +59,19 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeAcknowledge } = await import("./volume.ts");
       finish(await volumeAcknowledge(name, options, io));
     });
-  clientCommand(volume, "remove").description("delete a volume and its data")
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+  clientCommand(volume, "remove").description("delete volumes and their data")
+    .argument(
+      "<name...>",
+      "volume names, or their paths",
+      (text, earlier: string[] = []) => [...earlier, storedVolumeName(text)],
+    )
     .option("--node <node>", "its node, if several have a volume with this name")
     .option("--lost", "forget a volume whose data is missing on its node, to free its name")
     .option("--backups", "delete its backups, and not the volume")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { removeBackups, volumeRemove } = await import("./volume.ts");
-      finish(await (options.backups ? removeBackups : volumeRemove)(name, options, io));
+    .action(async (names, options) => {
+      const { volumeRemove } = await import("./volume.ts");
+      finish(await volumeRemove(names, options, io));
     });
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",

@@ -69,18 +69,23 @@ export async function volumeInspect(given: string, options: ClientOptions, io: I
   return isComplete ? exitCode.ok : exitCode.failed;
 }
 
-/** Runs `hypercore volume remove NAME`. */
+/** Runs `hypercore volume remove NAME…`, which with `--backups` deletes only the backups. Prints a line for each, and ends at the first failure. */
 export async function volumeRemove(
-  given: string,
-  options: ClientOptions & { node?: string; lost?: true; json?: true },
+  given: readonly string[],
+  options: ClientOptions & { node?: string; lost?: true; backups?: true; json?: true },
   io: Io,
 ): Promise<number> {
-  const name = await wholeVolume(given, { verb: "remove", options, io });
+  const { node, lost, backups } = options, verb = backups ? "delete the backups of" : "remove";
+  const names = new Set<string>();
+  for (const each of given) names.add(await wholeVolume(each, { verb, options, io }));
   const api = connectApi(options, io);
-  const request = { name, node: options.node, lost: options.lost };
-  await api.client(VolumeService).remove(request, { timeoutMs: 0 })
-    .catch(api.failure(`Cannot remove volume "${name}"`));
-  await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  for (const name of names) {
+    const removal = backups
+      ? api.client(BackupService).removeAll({ volume: name }, { timeoutMs: 0 })
+      : api.client(VolumeService).remove({ name, node, lost }, { timeoutMs: 0 });
+    await removal.catch(api.failure(`Cannot ${verb} volume "${printable(name)}"`));
+    await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+  }
   return exitCode.ok;
 }
 
@@ -138,20 +143,6 @@ export async function volumeRestore(
   const at = formatTime(restored.atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
   if (!options.json) await io.err(`as of ${at}, on ${node}\n`);
-  return exitCode.ok;
-}
-
-/** Runs `hypercore volume remove NAME --backups`. Deletes the backups, but not the volume. */
-export async function removeBackups(
-  given: string,
-  options: ClientOptions & { json?: true },
-  io: Io,
-): Promise<number> {
-  const volume = await wholeVolume(given, { verb: "delete the backups of", options, io });
-  const api = connectApi(options, io);
-  await api.client(BackupService).removeAll({ volume }, { timeoutMs: 0 })
-    .catch(api.failure(`Cannot delete the backups of volume "${printable(volume)}"`));
-  await io.out(options.json ? `${JSON.stringify({ name: volume })}\n` : `${volume}\n`);
   return exitCode.ok;
 }
 

@@ -74,6 +74,8 @@ Deno.test("volumes are listed, and unreachable ones are reported", async () => {
   assert.match((await runCli(["volume", "inspect", "no", ...at])).err, /Cannot find volume "no"/);
   assert.equal((await runCli(["volume", "remove", "old", "--node", "n2", "--lost", ...at])).out, "old\n");
   assert.deepEqual(removed, ["old n2 true"]);
+  assert.equal((await runCli(["volume", "remove", "one", "two", "one", ...at])).out, "one\ntwo\n");
+  assert.deepEqual(removed.slice(1), ["one  false", "two  false"]);
 });
 
 Deno.test("volumes are backed up and restored, and the new volume is printed", async () => {
