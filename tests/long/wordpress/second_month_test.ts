@@ -202,7 +202,11 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
   await next("Docker gets the images and the network there", () => heir.installDocker().then(prepareDocker));
 
   await next("the data returns to plain folders", async () => {
-    await heir.run(`${EACH_PROJECT} (cd $project; hypercore down --to-docker); done`);
+    assert.match(
+      await heir.run("cd blog; ! hypercore down --to-docker 2>&1"),
+      /^! .*floating address[^]*needs your consent/m,
+    );
+    await heir.run(`${EACH_PROJECT} (cd $project; hypercore down --to-docker --yes); done`);
     assert.doesNotMatch(await heir.run("findmnt --list --output TARGET"), /^\/srv\//m);
   });
 

@@ -13,6 +13,7 @@ import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { isSamePart, partName } from "../../../../agent/spec/volume_parts.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -37,6 +38,7 @@ import { ask } from "../question.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { folderDestinations } from "./folders.ts";
 import type { Leaving } from "./leaving.ts";
+import { strayEntries } from "./stray_entries.ts";
 
 type Writing = Leaving & { journal: CommandJournal; graceMs?: number; signal: AbortSignal };
 
@@ -164,9 +166,10 @@ async function requireOwnVolumes(leaving: Leaving): Promise<void> {
   }
 }
 
-/** Asks before it replaces the project's own folder or a path outside, unless that is in place. */
+/** Asks before it replaces the project's own folder or a path outside, unless that is in place, and before visitors lose their way. */
 async function confirm(folders: readonly Destination[], leaving: Leaving): Promise<void> {
-  const { project: { folder, inPlace }, volumes, node, options, io } = leaving;
+  const { project: { folder, inPlace }, volumes, node, options, api, io } = leaving;
+  const { members } = await api.client(ClusterAdminService).members({});
   const isExpected = (path: string) =>
     inPlace.some((each) => each.path === path) || (isWithin(path, folder) && path !== folder);
   const text = formatLines([
@@ -176,6 +179,7 @@ async function confirm(folders: readonly Destination[], leaving: Leaving): Promi
     ...volumes.filter((each) => each.node !== node).map((each) =>
       `! copies ${each.name} from ${each.node} while the application is down; first moving its service here with "hypercore move" avoids that`
     ),
+    ...strayEntries(members, leaving),
   ]);
   if (/^!/m.test(text) && !options.yes) await ask([{ text, needsConsent: true, isOnce: true }], leaving);
   else await io.err(text);

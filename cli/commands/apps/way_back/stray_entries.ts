@@ -1,0 +1,14 @@
+import { isIP } from "node:net";
+import type { Member } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+
+/** Returns a line that needs consent for each floating address or entry command that can lead visitors to another node than Docker's. */
+export function strayEntries(
+  members: readonly Member[],
+  { node, nodeId }: { node: string; nodeId: string },
+): string[] {
+  const roles = members.flatMap(({ id, status, entry }) => id === nodeId || status === "left" ? [] : entry);
+  return Array.from(new Set(roles.map(({ subject }) => subject)), (subject) => {
+    const entry = isIP(subject) ? `the floating address ${subject}` : "the entry command";
+    return `! Docker serves only on ${node}, but ${entry} can lead to other nodes; first send your visitors to the address of ${node}`;
+  });
+}
