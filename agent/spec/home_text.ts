@@ -4,11 +4,12 @@ import type { AppHome, HomeFolderState } from "../../proto/gen/hypercore/v1/home
 export function homeFolderText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
   const { path, original, lateChanges } = folder!;
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;
+  const advice = absence === "" ? ", which you can delete once you have checked the data" : "";
   const rest = lateChanges.length > 0 && !isLost
     ? `; ${lateChangesText(folder!)}`
     : original === "" || isLost
     ? ""
-    : `; the original from before the move is ${original}, which you can delete once you have checked the data`;
+    : `; the original from before the move is ${original}${advice}`;
   return `${path} on ${node} ${state}${rest}`;
 }
 

@@ -90,7 +90,7 @@ export class AppHomes {
     if (volumeRecords.homes.isMovedAway(volume, home)) {
       return `${place} after a move, and return with ${this.#wayBack(volume, home)}`;
     }
-    return `${place}, and return ${isDown ? `after ${home.node} is back` : returnText(volume, home)}`;
+    return `${place}, and return ${isDown ? `after ${home.node} is back` : this.#returnText(volume, home)}`;
   }
 
   #wayBack(volume: string, { application, node }: Home): string {
@@ -99,11 +99,17 @@ export class AppHomes {
       ? `"hypercore up --in-place" on ${node}`
       : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
   }
-}
 
-function returnText(volume: string, { groups }: Home): string {
-  const { awaited, returnsAtMs, failure } = groups.find(({ volumes }) => volumes.includes(volume)) ?? {};
-  const minutes = Math.ceil(((returnsAtMs ?? 0) - Date.now()) / 60_000);
-  const time = minutes > 0 ? `in about ${minutes} min` : returnsAtMs ? "now" : "by themselves";
-  return (awaited ? `after ${awaited}` : time) + (failure ? `; the last attempt has failed: ${failure}` : "");
+  #returnText(volume: string, home: Home): string {
+    const { awaited, returnsAtMs, failure } = home.groups.find(({ volumes }) => volumes.includes(volume)) ??
+      {};
+    const minutes = Math.ceil(((returnsAtMs ?? 0) - Date.now()) / 60_000);
+    const time = minutes > 0
+      ? `in about ${minutes} min, or at once with ${this.#wayBack(volume, home)}`
+      : returnsAtMs
+      ? "now"
+      : "by themselves";
+    return (awaited ? `after ${awaited}` : time) +
+      (failure ? `; the last attempt has failed: ${failure}` : "");
+  }
 }

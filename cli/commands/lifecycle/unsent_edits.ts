@@ -17,9 +17,8 @@ import type { Targets } from "./targets.ts";
  */
 export async function warnOfUnsentEdits(targets: Targets): Promise<void> {
   const lines = await unsentEdits(targets).then(
-    (paths) =>
-      paths.map((path) => `warning: your edit of ${path} is not applied; "hypercore deploy" sends it`),
-    (error) => [`note: cannot tell whether the project has edits for "hypercore deploy": ${reasonOf(error)}`],
+    (paths) => paths.map((path) => `warning: your edit of ${path} is not applied; "hypercore up" sends it`),
+    (error) => [`note: cannot tell whether the project has edits for "hypercore up": ${reasonOf(error)}`],
   );
   await targets.io.err(formatLines(lines));
 }

@@ -57,7 +57,7 @@ export function versionObstacle(output: string): Obstacle | undefined {
   }
   return {
     reason:
-      `its node has QEMU ${version}, and parallel writes need a fix that came with 10.0.9, 10.1.5, 10.2.2 and 11`,
+      `its node has QEMU ${version}, which is safe but slower; one trip needs at least 10.0.9, 10.1.5, 10.2.2 or 11`,
   };
 }
 

@@ -262,12 +262,12 @@ function paragraphOf({ chosen, declined, older }: Plan, { project, io }: Deploym
     ...unsent.map(({ path }) =>
       `    what was changed in ${path} since it was copied stays in the original only`
     ),
-    `    ${project.application.name} and its tokens can write there, and "rm -r" there deletes live data`,
+    `    ${project.application.name} and its API tokens can write there, and "rm -r" there deletes live data`,
     `    it is a mount, which "rsync -x" and "--one-file-system" skip; while another node has the data, every access fails`,
     ...older.length > 0 ? ["    its services restart once"] : [],
     ...DockerEngine.find(io) === undefined ? [] : [
       `    placeholders in Docker make "docker compose up" fail if it would write there, lest a second database start`,
-      `    where the kernel allows, Docker cannot mount it at all; "hypercore node allow docker-mounts" lifts that`,
+      `    on some kernels, Docker cannot mount it at all; "hypercore node allow docker-mounts" lifts that`,
     ],
   ];
   return {
