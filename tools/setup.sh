@@ -21,7 +21,7 @@ entry_packages="$run_packages bind9 bind9-dnsutils openssl socat"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
 rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"
 updates_packages="$run_packages sudo"
-arm64_packages="qemu-user libc6-arm64-cross libgcc-s1-arm64-cross"
+arm64_packages="qemu-system-arm qemu-user-static"
 
 guestbook_packages="busybox-static postgresql python3-minimal python3-psycopg2"
 queue_packages="busybox-static redis-server python3-minimal python3-redis python3-async-timeout python3-deprecated python3-packaging python3-wrapt"

@@ -28,6 +28,12 @@ on_each_suite() {
 }
 
 export HYPERCORE_ARCHS=amd64 HYPERCORE_BUILDS=$work NO_COLOR=1
+if [ "${HYPERCORE_STEPS-}" = arm64 ]; then
+  tools/setup.sh arm64
+  HYPERCORE_ARCHS=arm64 tools/release.sh "$work/release"
+  deno test -A --no-check tests/machine/arm64.ts
+  exit
+fi
 tools/release.sh "$work/release"
 status=0
 if [ "${HYPERCORE_STEPS:-release}" = release ]; then

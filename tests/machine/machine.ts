@@ -26,11 +26,19 @@ export class Machine implements AsyncDisposable {
   /** Environment of vm.sh for this machine. */
   readonly env: Record<string, string>;
   readonly address: string;
+  /** Debian's name of the CPU: `amd64` or `arm64`. */
+  readonly arch: string;
 
   /** Machines with the same `lan` share an image and a network. The one with `node` 1 creates them; the others only boot. */
-  constructor(readonly suite: string, { lan = suite, node = 1 } = {}) {
-    this.env = { VM_DIR, VM_SUITE: suite, VM_LAN: lan, VM_NODE: String(node) };
+  constructor(readonly suite: string, { lan = suite, node = 1, arch = "amd64" } = {}) {
+    this.env = { VM_DIR, VM_SUITE: suite, VM_ARCH: arch, VM_LAN: lan, VM_NODE: String(node) };
     this.address = `10.77.0.${node + 1}`;
+    this.arch = arch;
+  }
+
+  /** Directory with the packages that the machine's mirror offers. */
+  get packagesDir(): string {
+    return `${VM_DIR}/${this.env.VM_LAN}/mirror`;
   }
 
   /** Creates and boots the machine. `packages` are those that its mirror offers. */
@@ -38,14 +46,7 @@ export class Machine implements AsyncDisposable {
     await this.control("image", ...packages);
     await this.control("destroy");
     await this.control("boot");
-    this.spawn("busybox", [
-      "httpd",
-      "-f",
-      "-p",
-      `${LAN_ADDRESS}:80`,
-      "-h",
-      `${VM_DIR}/${this.env.VM_LAN}/mirror`,
-    ]);
+    this.spawn("busybox", ["httpd", "-f", "-p", `${LAN_ADDRESS}:80`, "-h", this.packagesDir]);
   }
 
   /** Runs a command of vm.sh, and returns its output. Throws if it fails. */

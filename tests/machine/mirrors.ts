@@ -1,18 +1,15 @@
 import assert from "node:assert/strict";
-import { setTimeout } from "node:timers/promises";
-import { LiveAgent } from "../e2e/support/live_agent.ts";
-import { volumesOn } from "../e2e/support/mirrored_volumes.ts";
 import { DelayRelay } from "../support/delay_relay.ts";
-import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
-import { storageDaemonDir } from "../support/storage_daemon.ts";
 import type { Machine } from "./machine.ts";
 import { assertPath, assertRoundTrips, pathOf } from "./mirror_path.ts";
+import { Notes, SERVICE, VOLUME } from "./notes.ts";
+import { joinMirrorAndVoter } from "./outside_nodes.ts";
 
 /** Packages that {@linkcode MIRROR_STEPS} install. */
 export const MIRROR_PACKAGES = ["qemu-system-common", "qemu-utils"];
 
-const [IMAGE, SERVICE, VOLUME] = ["test/notes:1", "notes/db", "notes_data"];
+const IMAGE = "test/notes:1";
 const COMPOSE = `
 services:
   db: { image: "${IMAGE}", mem_limit: 32m, stop_grace_period: 2s, volumes: ["data:/data"] }
@@ -110,11 +107,12 @@ export const MIRROR_STEPS = {
       /opt/hypercore/hypercore install; systemctl start hypercore
       fallocate --length $(($(stat -f -c '%a * %S' /var) / 3)) ${BALLAST}`);
     await using nodes = new AsyncDisposableStack();
-    const mirror = await join(machine, nodes, { name: "mirror", net: 1, flags: [] });
-    await join(machine, nodes, { name: "voter", net: 2, flags: ["--tag", "copies=no"] });
+    const mirror = await joinMirrorAndVoter(machine, nodes);
     const relay = nodes.use(await DelayRelay.start(mirror.host, { client: machine.address }));
     const notes = new Notes(machine, mirror);
-    await notes.deploy();
+    await mirror.load(busyboxImage(), IMAGE);
+    await Deno.writeTextFile(`${mirror.dir}/compose.yaml`, COMPOSE);
+    await mirror.ok("deploy", "--yes", "-p", "notes", "-f", `${mirror.dir}/compose.yaml`);
     for (const [name, run] of Object.entries(CASES)) {
       const hasPassed = await t.step(name, async () => {
         if (await notes.holder() !== "vm") await mirror.ok("move", SERVICE, "--to", "vm");
@@ -147,112 +145,6 @@ async function growLargeVolume(notes: Notes): Promise<void> {
     assert.ok(mib < before[index] + 100, `a copy has grown from ${before[index]} to ${mib} MiB`);
   }
   assert.match(await mirror.ok("volume", "compare", "large"), /is equal/);
-}
-
-/** A service with a mirrored volume, and the lines and files that it has synced to it. */
-class Notes {
-  readonly #confirmed: string[] = [];
-  #sent = 0;
-  /** Checksums of the files, taken before their data reached the volume. */
-  #checksums: string[] = [];
-
-  constructor(readonly machine: Machine, readonly mirror: LiveAgent) {}
-
-  async deploy(): Promise<void> {
-    const { mirror } = this;
-    await mirror.load(busyboxImage(), IMAGE);
-    await Deno.writeTextFile(`${mirror.dir}/compose.yaml`, COMPOSE);
-    await mirror.ok("deploy", "--yes", "-p", "notes", "-f", `${mirror.dir}/compose.yaml`);
-  }
-
-  sh(script: string): Promise<string> {
-    return this.mirror.ok("exec", SERVICE, "sh", "-c", script);
-  }
-
-  /** Waits until both copies are in sync, and returns the name of the holder. */
-  holder(volume = VOLUME): Promise<string> {
-    return this.machine.until("both copies are in sync", async () => {
-      const { node, problem, copies = [] } = (await volumesOn(this.mirror)).find(({ name }) =>
-        name === volume
-      ) ?? {};
-      return !problem && copies.filter(({ state }) => state === "in sync").length === 2 ? node : undefined;
-    });
-  }
-
-  /** Returns the space that the machine's copy and the other one take. */
-  async copySizesMib(): Promise<number[]> {
-    const outputs = [
-      await this.machine.run("du -sm /var/lib/hypercore/volumes/.mirrors"),
-      await this.machine.onHost("du", ["-sm", `${this.mirror.dataDir}/volumes/.mirrors`]),
-    ];
-    return outputs.map((output) => parseInt(output));
-  }
-
-  /** Writes several files of random data at the same time, and syncs them. */
-  async addFiles(): Promise<void> {
-    const output = await this.sh(`for n in 1 2 3 4; do
-      (head -c 2000000 /dev/urandom | tee /data/file-$n | md5sum; sync /data/file-$n) &
-    done; wait`);
-    this.#checksums = checksumsIn(output);
-    assert.equal(this.#checksums.length, 4);
-  }
-
-  /** Adds lines before and during a fault. */
-  async writeDuring(fault: () => Promise<unknown>): Promise<void> {
-    let isOver = false;
-    const keepWriting = async () => {
-      while (!isOver) if (!await this.#write()) await setTimeout(1_000);
-    };
-    await Promise.all([keepWriting(), this.check().then(fault).finally(() => isOver = true)]);
-  }
-
-  /** Waits until another line is confirmed, and asserts that none is missing and the files are intact. */
-  async check(): Promise<void> {
-    await this.machine.until("a line is confirmed", () => this.#write());
-    const confirmed = [...this.#confirmed], stored = await this.sh("cat /data/lines");
-    assert.deepEqual(confirmed.filter((line) => !stored.includes(`${line}\n`)), []);
-    assert.deepEqual(
-      checksumsIn(await this.sh("find /data -name 'file-*' -exec md5sum {} +")),
-      this.#checksums,
-    );
-  }
-
-  async #write(): Promise<boolean> {
-    const line = `line-${++this.#sent}`, script = `echo ${line} | dd conv=fsync >>/data/lines`;
-    const { code } = await this.mirror.cli(["exec", SERVICE, "sh", "-c", script]);
-    if (code === 0) this.#confirmed.push(line);
-    return code === 0;
-  }
-}
-
-function checksumsIn(output: string): string[] {
-  return output.match(/^\w{32}/gm)?.sort() ?? [];
-}
-
-/** Starts a node with the machine's version of QEMU in the network 10.79.`net`.0/24 behind the machine's router. `nodes` owns it. */
-async function join(
-  machine: Machine,
-  nodes: AsyncDisposableStack,
-  { name, net, flags }: { name: string; net: number; flags: string[] },
-): Promise<LiveAgent> {
-  const host = nodes.use(await TestHost.create({ ownMounts: true }));
-  const [router, address] = [`10.79.${net}.1`, `10.79.${net}.2`];
-  await machine.control(
-    "outside",
-    "sh",
-    "-ec",
-    `sysctl -qw net.ipv4.ip_forward=1
-    ip link add node${net} up type veth peer name eth0 netns ${host.name}; ip address add ${router}/24 dev node${net}`,
-  );
-  await host.run(
-    "sh",
-    "-ec",
-    `ip link set eth0 up; ip address add ${address}/24 dev eth0; ip route add default via ${router}`,
-  );
-  const token = JSON.parse(await machine.run("hypercore join-token create --json"));
-  const joining = ["--cluster-bind-addr", `${address}:7946`, "--join", token.join];
-  const qemuDir = await storageDaemonDir(pathOf(machine));
-  return nodes.use(await LiveAgent.start({ host, name, qemuDir, flags: [...flags, ...joining] }));
 }
 
 /** Shuts the machine down, and asserts that this has not needed a timeout. */

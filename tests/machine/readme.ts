@@ -36,9 +36,9 @@ export async function useRegistry(machine: Machine): Promise<void> {
 /** Gives an empty machine the released executable, and installs it as the README says. */
 export async function installFile(machine: Machine): Promise<void> {
   await useRegistry(machine);
-  await machine.put(["hypercore-linux-amd64"], { from: RELEASE, to: "/root" });
+  await machine.put([`hypercore-linux-${machine.arch}`], { from: RELEASE, to: "/root" });
   const screen = await machine.run(
-    `${readmeCommand("chmod")}; ${
+    `${readmeCommand("chmod").replace("amd64", machine.arch)}; ${
       answeringYes(readmeCommand(/hypercore install$/))
     } || { journalctl -u hypercore; exit 1; }`,
   );

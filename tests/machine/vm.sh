@@ -11,6 +11,7 @@
 #   vm.sh destroy           removes the machine and its network, but not the result of `image`
 #
 # VM_SUITE  bookworm (Debian 12) or trixie (Debian 13)
+# VM_ARCH   amd64 by default, or arm64, which needs the packages of `tools/setup.sh arm64`
 # VM_LAN    name of the image and the network; VM_SUITE by default
 # VM_NODE   2 selects a second machine there, at 10.77.0.3, which is destroyed with the first one at the latest
 # VM_DIR    directory of all files. VM_DIR/VM_LAN/mirror has the mirror, which the machine expects at http://10.77.0.1/.
@@ -22,14 +23,28 @@ source "$(dirname "$0")/../../tools/env.sh"
 source "$root/tools/later_package.sh"
 
 readonly TIMEOUT_SECONDS=900
-readonly BASE_PACKAGES="linux-image-cloud-amd64 systemd-sysv udev dbus apparmor openssh-server sudo iproute2 procps ca-certificates"
+readonly BASE_PACKAGES="systemd-sysv udev dbus apparmor openssh-server sudo iproute2 procps ca-certificates"
 suite=${VM_SUITE:?}
+vm_arch=${VM_ARCH:-amd64}
 lan=${VM_LAN:-$suite}
 node=${VM_NODE:-1}
 dir=${VM_DIR:-$root/.tools/machine}/$lan
 own=$dir
 [ "$node" = 1 ] || own=$dir/node$node
 netns=hcvm-$lan
+case $vm_arch in
+  amd64)
+    # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
+    qemu=(qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu 'max,la57=off,erms=off,fsrm=off')
+    console=ttyS0 in_namespace=(unshare --mount)
+    ;;
+  arm64)
+    # The CPU of a Raspberry Pi 4.
+    qemu=(qemu-system-aarch64 -accel tcg -machine virt -cpu cortex-a72)
+    console=ttyAMA0 in_namespace=("$root/tools/with-arm64.sh")
+    ;;
+  *) die "VM_ARCH is '$vm_arch' (amd64 or arm64)" ;;
+esac
 
 outside() { ip netns exec "$netns" "$@"; }
 
@@ -74,7 +89,8 @@ image() {
   ssh-keygen -q -t ed25519 -N '' -C vm -f "$dir/key"
   configure "$dir/files"
   # shellcheck disable=SC2016
-  PACKAGES="$*" DIR=$dir unshare --mount mmdebstrap --quiet --variant=apt --include="$BASE_PACKAGES ${VM_EXTRA-}" \
+  PACKAGES="$*" DIR=$dir "${in_namespace[@]}" mmdebstrap --quiet --variant=apt --architectures="$vm_arch" --skip=check/qemu \
+    --include="linux-image-cloud-$vm_arch $BASE_PACKAGES ${VM_EXTRA-}" \
     --aptopt='Acquire::Check-Valid-Until "false"' --aptopt='Acquire::Retries "3"' \
     --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --essential-hook='cp -r "$DIR/files/." "$1"' \
@@ -104,11 +120,10 @@ boot() {
       'tuntap add tap'{1,2}' mode tap' 'link set tap'{1,2}' master lan up' |
       ip -n "$netns" -batch -
   fi
-  # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
   # norandmaps loads a program at the same addresses each time. With QEMU 7.2, that halves the CPU time of a repeated command of ours.
-  outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max,la57=off,erms=off,fsrm=off -m 3072 -nodefaults -display none \
-    -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off norandmaps loglevel=4' \
+  outside "${qemu[@]}" -m 3072 -nodefaults -display none \
+    -kernel "$dir/kernel" -initrd "$dir/initrd" -append "root=/dev/vda ro console=$console net.ifnames=0 mitigations=off norandmaps loglevel=4" \
     -drive "file=$own/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
     -netdev "tap,id=lan,ifname=tap$node,script=no,downscript=no" -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0$node" \
     -chardev "file,id=console,path=$own/console,append=on" -serial chardev:console -daemonize -pidfile "$own/pid"
