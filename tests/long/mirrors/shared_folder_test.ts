@@ -30,12 +30,17 @@ Deno.test("other applications see the live files of a folder in place, or wait",
       await until(`${name} sees the file`, async () => (await read()).out === `${text}\n`, 60_000);
     }
   };
-  const allWait = () =>
-    until(
-      "all services wait",
-      async () => (await n1.ok("apps", "tools")).match(/files are away/g)?.length === 3,
+  const allWait = () => {
+    let screen = "";
+    return until(
+      () => `all services wait: ${screen}`,
+      async () =>
+        /^each of \S*around\S* \S*at\S* \S*inside.*files are away/m.test(
+          screen = await n1.ok("apps", "tools"),
+        ),
       30_000,
     );
+  };
   await n1.load(busyboxImage(), BOX.image);
   for (const agent of cluster.agents) {
     await agent.host.run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/srv");
