@@ -20,7 +20,6 @@
 # VM_EXTRA  further packages that `image` installs, which is much faster than in the machine
 set -euo pipefail
 source "$(dirname "$0")/../../tools/env.sh"
-source "$root/tools/later_package.sh"
 
 readonly TIMEOUT_SECONDS=900
 readonly BASE_PACKAGES="systemd-sysv udev dbus apparmor openssh-server sudo iproute2 procps ca-certificates"
@@ -88,6 +87,8 @@ image() {
   mkdir -p "$dir/mirror"
   ssh-keygen -q -t ed25519 -N '' -C vm -f "$dir/key"
   configure "$dir/files"
+  # Only here, because it runs apt-get to find the mirror, which would delay every other command.
+  source "$root/tools/later_package.sh"
   # shellcheck disable=SC2016
   PACKAGES="$*" DIR=$dir "${in_namespace[@]}" mmdebstrap --quiet --variant=apt --architectures="$vm_arch" --skip=check/qemu \
     --include="linux-image-cloud-$vm_arch $BASE_PACKAGES ${VM_EXTRA-}" \
