@@ -4,7 +4,7 @@ import { removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 /** An earlier commit with the current formats. Set it to each release, once that is published. */
-export const EARLIER_BUILD = "cfb4e56a";
+export const EARLIER_BUILD = "b9a45bc1";
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */
