@@ -5,6 +5,8 @@ import { ADDRESS, type Machine } from "./machine.ts";
 const SECOND = { address: "10.78.0.2", router: "10.78.0.1", dir: "/var/lib/second" };
 const ENTER = "nsenter --net=/run/netns/second";
 const ON_SECOND = `${ENTER} env HYPERCORE_DATA_DIR=${SECOND.dir}`;
+const SECOND_AGENT =
+  `hypercore agent --node-name second --state-dir ${SECOND.dir}/state --containerd-ns second`;
 const SPAWN = "spawn busybox:1 --cpu 0.1 --mem 32 --network across";
 /** Sends a line per second to each client of port 9000. */
 const CLOCK = "nc -ll -p 9000 -e sh -c 'while echo tick; do sleep 1; done'";
@@ -30,8 +32,8 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     await machine.run(`ufw route allow in on cable out on eth0
       nft 'table ip second { chain out { type nat hook postrouting priority srcnat; iifname "cable" oifname "eth0" masquerade; }; }'
       systemd-run --unit second -p Type=notify -p TimeoutStartSec=600 -p Delegate=yes -p KillMode=process -p CacheDirectory=hypercore \\
-        ${ON_SECOND} $(systemctl show --value -p Environment hypercore) hypercore agent --node-name second \\
-        --state-dir ${SECOND.dir}/state --containerd-ns second --cluster-bind-addr ${SECOND.address}:7946 --join ${join}`);
+        ${ON_SECOND} $(systemctl show --value -p Environment hypercore) ${SECOND_AGENT} \\
+        --cluster-bind-addr ${SECOND.address}:7946 --join ${join}`);
     await prints(machine, "hypercore members", /^second .* wireguard, MTU 1420$/m);
     for (const enter of ["", ENTER]) {
       assert.match(await machine.run(`${enter} ip link show type wireguard`), /hc-tunnel/);
@@ -133,6 +135,8 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
       "it is gone",
       async () => !/hc-tunnel|unreachable/.test(await machine.run("ip link; ip route")),
     );
+    // The second node's proxy outlives its agent, and would keep the namespace with its tunnel.
+    await machine.run(`${ON_SECOND} ${SECOND_AGENT} --stop-workloads`);
     await machine.run(
       `for name in $(${ENTER} ip netns list-id | grep -o 'hc-[^)]*'); do ip netns delete $name; done
       ip netns delete second; nft delete table ip second; ufw disable
