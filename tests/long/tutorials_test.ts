@@ -33,6 +33,11 @@ interface Tutorial {
 const composeFileOf = (page: string) => codeBlocks(page).find(({ language }) => language === "yaml")!.text;
 const COMPOSE_FILE = composeFileOf("docs/guides/applications.md");
 const IN_GUESTBOOK = "export COMPOSE_FILE=examples/guestbook/compose.yaml";
+const SHOP =
+  '{ services: { web: { image: "nginx:1", volumes: ["uploads:/uploads"] } }, volumes: { uploads: {} } }';
+const BACK_UP_UPLOADS = `echo '${SHOP}' >compose.yaml; hypercore up --backup every=1h
+  hypercore exec shop/web sh -c 'mkdir /uploads/2025; echo logo >/uploads/logo.png'; hypercore backup shop
+  hypercore exec shop/web rmdir /uploads/2025`;
 const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
 const SPAWN_DATABASE = commandsOf("docs/guides/postgresql.md").find((command) => command.includes("spawn"));
 
@@ -44,7 +49,9 @@ const TUTORIALS: Record<string, Tutorial> = {
   },
   "docs/reference/api.md": {
     omitted: /n1:800/,
-    prints: { "/Spawn": /"id"/, "token list": /^ci /m },
+    before: { "call Deploy": `echo 'services: { web: { image: "nginx:1" } }' >compose.yaml` },
+    prints: { "/Spawn": /"id"/, "call Rollback": /"outcome"/, "token list": /^ci /m },
+    after: "hypercore down; rm compose.yaml",
   },
   "docs/reference/workloads.md": {
     before: {
@@ -60,7 +67,7 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/applications.md": {
     before: {
       "hypercore up": `echo '${COMPOSE_FILE}' >compose.yaml`,
-      "hypercore down": "curl -f http://10.77.0.2/",
+      "hypercore down": "curl http://10.77.0.2/",
       "deploy.sh": "rm compose.yaml",
       "hypercore deploy": IN_GUESTBOOK,
     },
@@ -68,9 +75,13 @@ const TUTORIALS: Record<string, Tutorial> = {
     after: "hypercore remove guestbook --volumes",
   },
   "docs/guides/backups.md": {
-    before: { "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}` },
+    before: {
+      "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}`,
+      "backups shop/web": BACK_UP_UPLOADS,
+    },
     prints: { "volume restore": /old-data/ },
-    after: "hypercore remove guestbook --volumes",
+    after:
+      "test -s logo.png; hypercore down --volumes; rm compose.yaml; hypercore remove guestbook --volumes",
   },
   "docs/guides/dashboard.md": { prints: { "dashboard": /#login=/ } },
   "docs/guides/single-container.md": {
@@ -128,13 +139,13 @@ Deno.test("the commands of the README and the tutorials succeed", async (t) => {
       for (const part of Object.keys({ ...before, ...prints })) {
         assert(commands.some((each) => each.includes(part)), part);
       }
-      const assignments: string[] = [];
+      const definitions: string[] = [];
       for (const command of commands) {
         const entry = <T>(table: Record<string, T>) =>
           Object.entries(table).find(([part]) => command.includes(part))?.[1];
-        const script = [...assignments, `{ ${entry(before) ?? ":"}; } >&2`, command].join("\n");
+        const script = [...definitions, `{ ${entry(before) ?? ":"}; } >&2`, command].join("\n");
         assert.match(await shell(script), entry(prints) ?? /^/, command);
-        if (/^(export )?\w+=/.test(command)) assignments.push(command);
+        if (/^(export )?\w+(=|\(\))/.test(command)) definitions.push(command);
       }
       await shell(after);
       for (const { id } of await listOn(n1)) await n1.ok("stop", id);
@@ -153,6 +164,7 @@ async function readerShell(agent: LiveAgent): Promise<(script: string) => Promis
       "10.0.0.1",
       TestLan.address(0),
     )
+      .replace(/--at \d\S+/, `--at ${new Date().toISOString()}`)
       .replaceAll("examples/", `${EXAMPLES}/`);
     const { code, stdout, stderr } = await agent.host.runCommand({
       program: "bash",
@@ -160,7 +172,7 @@ async function readerShell(agent: LiveAgent): Promise<(script: string) => Promis
         "-eo",
         "pipefail",
         "-c",
-        `cd ${dir}; sudo() { "$@"; }; curl() { command curl -fsS "$@"; }\n${here}`,
+        `cd ${dir}; sudo() { "$@"; }; curl() { command curl --fail-with-body -sS "$@"; }\n${here}`,
       ],
       env: agent.cliEnv({ ...env, POSTGRES_PASSWORD: "example" }),
       timeoutMs: 5 * DEADLINE_MS,
