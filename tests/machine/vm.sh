@@ -67,10 +67,11 @@ wait_for_end() {
 
 # Writes the configuration of the machine below the given directory.
 configure() {
-  mkdir -p "$1"/{root/.ssh,etc/{systemd/network,initramfs-tools/conf.d},var/log/journal}
+  mkdir -p "$1"/{root/.ssh,etc/{systemd/network,initramfs-tools/conf.d},usr/share/initramfs-tools/modules.d,var/log/journal}
   cp "$dir/key.pub" "$1/root/.ssh/authorized_keys"
   echo '/dev/vda / ext4 errors=remount-ro 0 1' >"$1/etc/fstab"
   printf 'MODULES=list\nRESUME=none\n' >"$1/etc/initramfs-tools/conf.d/vm"
+  printf 'virtio_pci\nvirtio_blk\next4\n' >"$1/usr/share/initramfs-tools/modules.d/vm"
   for n in 1 2; do
     printf '[Match]\nMACAddress=52:54:00:00:00:0%s\n[Network]\nAddress=10.77.0.%s/24\nGateway=10.77.0.1\n' "$n" $((n + 1)) \
       >"$1/etc/systemd/network/node$n.network"
@@ -95,7 +96,6 @@ image() {
     --aptopt='Acquire::Check-Valid-Until "false"' --aptopt='Acquire::Retries "3"' \
     --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --essential-hook='cp -r "$DIR/files/." "$1"' \
-    --customize-hook='printf "virtio_pci\nvirtio_blk\next4\n" >>"$1/etc/initramfs-tools/modules"; chroot "$1" update-initramfs -u' \
     --customize-hook='chroot "$1" systemctl enable systemd-networkd' \
     --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -y -o Dir::Cache::Archives="$DIR/mirror" install --download-only --reinstall $PACKAGES' \
     "$suite" "$dir/root" "$mirror"
