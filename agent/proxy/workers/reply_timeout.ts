@@ -43,3 +43,13 @@ export function starvedMsOf(thread: string | undefined): number {
     return 0;
   }
 }
+
+/** Returns the sum of {@linkcode starvedMsOf} for all threads of this process; 0 if that is unknown. */
+export function starvedMsOfAll(): number {
+  try {
+    const threads = [...Deno.readDirSync("/proc/self/task")];
+    return threads.reduce((sum, { name }) => sum + starvedMsOf(`/proc/self/task/${name}`), 0);
+  } catch {
+    return 0;
+  }
+}
