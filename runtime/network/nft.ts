@@ -1,7 +1,9 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { CommandResult, RunCommand } from "../lib/command.ts";
+import type { CommandRequest, CommandResult, RunCommand } from "../lib/command.ts";
 
 const NFT_TIMEOUT_MS = 30_000;
+/** Timeout for the first change, milliseconds. After a boot, it waits while the kernel loads a module for each kind of rule, one by one. */
+const FIRST_CHANGE_TIMEOUT_MS = 120_000;
 /** Maximum size of a listing by nft or conntrack, bytes; sufficient for thousands of containers with their own rules. */
 export const MAX_LISTING_BYTES = 64 << 20;
 /** Maximum number of tables that are checked to find the one on which nft crashes. */
@@ -15,6 +17,7 @@ const MAX_SUSPECTS = 32;
  */
 export class Nft {
   readonly family: "inet" | "ip" | "ip6" | "netdev";
+  #hasChanged = false;
 
   constructor(readonly options: { table: string; family?: "ip" | "ip6" | "netdev"; run: RunCommand }) {
     this.family = options.family ?? "inet";
@@ -22,8 +25,10 @@ export class Nft {
 
   /** Runs an nft script as one transaction. Throws `failed`. */
   async change(script: string, signal?: AbortSignal): Promise<void> {
-    const result = await this.#run(["-f", "-"], { stdin: script, signal });
+    const timeoutMs = this.#hasChanged ? NFT_TIMEOUT_MS : FIRST_CHANGE_TIMEOUT_MS;
+    const result = await this.#run(["-f", "-"], { stdin: script, signal, timeoutMs });
     if (result.code !== 0) throw this.#error("change", await this.#reason(result));
+    this.#hasChanged = true;
   }
 
   /** Lists the table or one of its chains; undefined if it does not exist. Throws `failed`. */
@@ -58,7 +63,7 @@ export class Nft {
     return undefined;
   }
 
-  #run(args: string[], options: { stdin?: string; signal?: AbortSignal } = {}): Promise<CommandResult> {
+  #run(args: string[], options: Partial<CommandRequest> = {}): Promise<CommandResult> {
     return this.options.run({
       program: "nft",
       args,
