@@ -12,6 +12,8 @@ export interface Http2LinkOptions {
   pingIntervalMs?: number;
   /** Timeout of a ping, after which the connection is closed; 15 s by default. */
   pingTimeoutMs?: number;
+  /** Calls with this path outlast the timeout of a ping by `ms`, and go on if its answer arrives meanwhile. */
+  grace?: { path: string; ms: number };
   /** Idle timeout, after which a connection without calls is closed; none by default. */
   idleMs?: number;
   settings?: http2.Settings;
@@ -40,11 +42,13 @@ const DEFAULT_PING_TIMEOUT_MS = 15_000;
 export class Http2Link {
   readonly #session: http2.ClientHttp2Session;
   readonly #options: Http2LinkOptions;
-  #streams = 0;
+  /** The calls in flight, with their paths. */
+  readonly #streams = new Map<http2.ClientHttp2Stream, string>();
   #isRetired = false;
   #aliveMs = performance.now();
   #pingTimer: ReturnType<typeof setTimeout> | undefined;
   #idleTimer: ReturnType<typeof setTimeout> | undefined;
+  #graceTimer: ReturnType<typeof setTimeout> | undefined;
   #verifying: Promise<void> | undefined;
 
   private constructor(session: http2.ClientHttp2Session, options: Http2LinkOptions) {
@@ -52,12 +56,11 @@ export class Http2Link {
     this.#options = options;
     session.on("goaway", () => {
       this.#isRetired = true;
-      if (this.#streams === 0) session.destroy();
+      if (this.#streams.size === 0) session.destroy();
     });
     session.once("close", () => {
       this.#isRetired = true;
-      clearTimeout(this.#pingTimer);
-      clearTimeout(this.#idleTimer);
+      for (const timer of [this.#pingTimer, this.#idleTimer, this.#graceTimer]) clearTimeout(timer);
     });
     this.#rest();
   }
@@ -84,7 +87,7 @@ export class Http2Link {
 
   /** Whether calls are in flight. */
   get isBusy(): boolean {
-    return this.#streams > 0 && !this.#session.destroyed;
+    return this.#streams.size > 0 && !this.#session.destroyed;
   }
 
   /**
@@ -100,17 +103,19 @@ export class Http2Link {
       if (performance.now() - this.#aliveMs > pingIntervalMs) await (this.#verifying ??= this.#verify());
       stream = this.#session.request({ ...headers, ":method": method, ":path": path }, options);
     } catch (error) {
-      if (this.#streams === 0 && this.isOpen) this.#rest();
+      if (this.#streams.size === 0 && this.isOpen) this.#rest();
       throw error;
     }
-    if (this.#streams++ === 0) {
+    this.#streams.set(stream, path);
+    if (this.#streams.size === 1) {
       this.#session.ref();
       clearTimeout(this.#idleTimer);
       this.#watch();
     }
     stream.once("response", () => this.#aliveMs = performance.now());
     stream.once("close", () => {
-      if (--this.#streams > 0) return;
+      this.#streams.delete(stream);
+      if (this.#streams.size > 0) return;
       clearTimeout(this.#pingTimer);
       if (this.#isRetired) this.#session.destroy();
       else this.#rest();
@@ -131,7 +136,7 @@ export class Http2Link {
    */
   retire(): void {
     this.#isRetired = true;
-    if (this.#streams === 0) this.#session.destroy();
+    if (this.#streams.size === 0) this.#session.destroy();
   }
 
   /** Closes the connection; calls in flight fail with `error`. */
@@ -159,7 +164,7 @@ export class Http2Link {
       const isDue = performance.now() - this.#aliveMs >= pingIntervalMs;
       if (isDue) await (this.#verifying ??= this.#verify()).catch(() => {});
       // A connection that is closing refuses each ping at once.
-      if (this.#streams > 0 && !this.#session.destroyed) {
+      if (this.#streams.size > 0 && !this.#session.destroyed) {
         this.#watch(isDue ? performance.now() : this.#aliveMs);
       }
     }, Math.max(0, sinceMs + pingIntervalMs - performance.now()));
@@ -174,18 +179,34 @@ export class Http2Link {
     deadline.signal.addEventListener("abort", () => {
       const silent = Object.assign(new Error("it does not answer"), { code: "ETIMEDOUT" });
       answered.reject(silent);
-      this.destroy(silent);
+      this.#failCalls(silent);
     });
     session.once("close", lost);
     try {
       if (session.destroyed) lost();
-      else session.ping((error) => error === null ? answered.resolve() : lost());
+      else {
+        session.ping((error) => {
+          if (error !== null) return lost();
+          clearTimeout(this.#graceTimer);
+          this.#graceTimer = undefined;
+          answered.resolve();
+        });
+      }
       await answered.promise;
       this.#aliveMs = performance.now();
     } finally {
       session.off("close", lost);
       this.#verifying = undefined;
     }
+  }
+
+  /** Closes the connection after the timeout of a ping. If calls have a grace period, drains it, and fails only the others at once. */
+  #failCalls(error: Error): void {
+    const { grace } = this.#options;
+    if (!grace || !this.#streams.values().some((path) => path === grace.path)) return this.destroy(error);
+    this.retire();
+    for (const [stream, path] of this.#streams) if (path !== grace.path) stream.destroy(error);
+    this.#graceTimer ??= setTimeout(() => this.destroy(error), grace.ms);
   }
 }
 

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import net from "node:net";
 import { FakeTime } from "../tests/support/fake_time.ts";
 import http2 from "./deno/http2.ts";
@@ -145,3 +146,40 @@ Deno.test("a closing connection, which refuses pings, gets only one per interval
   link.destroy();
   assert.equal(pings, 3);
 });
+
+for (const isStall of [true, false]) {
+  Deno.test(`a call with a grace period ${isStall ? "outlasts a stall" : "fails after it"}`, async () => {
+    using time = new FakeTime();
+    const accepted = Promise.withResolvers<() => void>();
+    await using there = await server((socket, http) =>
+      accepted.resolve(() => http.emit("connection", socket))
+    );
+    there.http.on("stream", (stream: http2.ServerHttp2Stream, headers) => {
+      stream.on("error", () => {});
+      if (headers[":path"] !== "/echo") return;
+      stream.respond({ ":status": 200 });
+      stream.pipe(stream);
+    });
+    const link = await Http2Link.connect("http://localhost", () => net.connect(there.path), {
+      pingIntervalMs: 1_000,
+      pingTimeoutMs: 100,
+      grace: { path: "/echo", ms: 500 },
+    });
+    const echo = await link.request("POST", "/echo", {}), other = await link.request("POST", "/", {});
+    const assertFailsAfter = async (stream: http2.ClientHttp2Stream, ms: number) => {
+      const [[error]] = await Promise.all([once(stream, "error"), time.tick(ms)]);
+      assert.equal(error.code, "ETIMEDOUT");
+    };
+    await assertFailsAfter(other, 1_100);
+    assert.deepEqual([link.isOpen, link.isBusy], [false, true]);
+    if (!isStall) return await assertFailsAfter(echo, 500);
+    (await accepted.promise)();
+    for (const text of ["at once", "later"]) {
+      echo.write(text);
+      assert.equal(String(await once(echo, "data")), text);
+      await time.tick(500);
+      assert.ok(link.isBusy);
+    }
+    link.destroy();
+  });
+}

@@ -1,4 +1,5 @@
 import type http2 from "node:http2";
+import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Http2Call, Http2Link, requestOver } from "../../../runtime/http2_link.ts";
 import { dialPeer, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
 import type { IdentityProver } from "./handshake/transcript.ts";
@@ -16,6 +17,9 @@ export const AUTHORITY = "http://node.hypercore.internal";
  * call was not processed.
  */
 export const KEY_GONE = 421;
+
+/** An `exec` cannot be repeated, so it outlasts a stall of the other node. All other calls fail early, and their callers try elsewhere. */
+const EXEC_GRACE = { path: `/${WorkloadService.typeName}/${WorkloadService.method.exec.name}`, ms: 25_000 };
 
 export interface PeerSessionOptions {
   /** This node's id. */
@@ -39,8 +43,8 @@ export class PeerSession {
   /** Key with which this node authenticated on the current connection. */
   #key: Uint8Array | undefined;
   /**
-   * Previous connections that are draining, because the primary key has changed or the peer no longer accepts
-   * their key.
+   * Previous connections that are draining, because the primary key has changed, the peer no longer accepts
+   * their key, or it has missed a ping.
    */
   #retiring: Http2Link[] = [];
   #dialling: Promise<Http2Link> | undefined;
@@ -94,11 +98,9 @@ export class PeerSession {
   async #connected(): Promise<Http2Link> {
     this.#closing.signal.throwIfAborted();
     const current = this.#current;
-    if (current !== undefined && current.isOpen) {
-      if (this.#options.keys.isLasting(this.#key)) return current;
-      // The peer closes this connection when the old key is removed, so new calls need another one.
-      this.#retire(current);
-    }
+    // The peer closes a connection when its key is removed, so new calls need another one.
+    if (current?.isOpen && this.#options.keys.isLasting(this.#key)) return current;
+    this.renew();
     this.#dialling ??= this.#dial().finally(() => this.#dialling = undefined);
     return await this.#dialling;
   }
@@ -123,6 +125,7 @@ export class PeerSession {
       const link = await Http2Link.connect(AUTHORITY, () => socket, {
         pingIntervalMs: limits.clientPingMs,
         pingTimeoutMs: limits.pingTimeoutMs,
+        grace: EXEC_GRACE,
         idleMs: limits.clientIdleMs,
         settings: { initialWindowSize: STREAM_WINDOW_BYTES, enablePush: false },
       });
