@@ -149,7 +149,7 @@ async function growLargeVolume(notes: Notes): Promise<void> {
 
 /** Shuts the machine down, and asserts that this has not needed a timeout. */
 async function shutDown(machine: Machine): Promise<void> {
-  const screen = () => Deno.readTextFile(`${machine.env.VM_DIR}/${machine.suite}/console`);
+  const screen = () => Deno.readTextFile(`${machine.env.VM_DIR}/${machine.env.VM_LAN}/console`);
   await machine.run("systemctl log-target kmsg; dmesg --console-level notice");
   const { length } = await screen();
   await machine.control("off");
