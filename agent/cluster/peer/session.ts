@@ -18,7 +18,7 @@ export const AUTHORITY = "http://node.hypercore.internal";
  */
 export const KEY_GONE = 421;
 
-/** An `exec` cannot be repeated, so it outlasts a stall of the other node. All other calls fail early, and their callers try elsewhere. */
+/** An `exec` cannot be repeated, so it outlasts a stall of the other node. All other calls fail with the ping. */
 const EXEC_GRACE = { path: `/${WorkloadService.typeName}/${WorkloadService.method.exec.name}`, ms: 25_000 };
 
 export interface PeerSessionOptions {
