@@ -12,8 +12,8 @@ export interface Http2LinkOptions {
   pingIntervalMs?: number;
   /** Timeout of a ping, after which the connection is closed; 15 s by default. */
   pingTimeoutMs?: number;
-  /** Calls with this path outlast the timeout of a ping by `ms`, and go on if its answer arrives meanwhile. */
-  grace?: { path: string; ms: number };
+  /** Calls with these paths outlast the timeout of a ping by `ms`, and go on if its answer arrives meanwhile. */
+  grace?: { paths: ReadonlySet<string>; ms: number };
   /** Idle timeout, after which a connection without calls is closed; none by default. */
   idleMs?: number;
   settings?: http2.Settings;
@@ -203,9 +203,9 @@ export class Http2Link {
   /** Closes the connection after the timeout of a ping. If calls have a grace period, drains it, and fails only the others at once. */
   #failCalls(error: Error): void {
     const { grace } = this.#options;
-    if (!grace || !this.#streams.values().some((path) => path === grace.path)) return this.destroy(error);
+    if (!grace || !this.#streams.values().some((path) => grace.paths.has(path))) return this.destroy(error);
     this.retire();
-    for (const [stream, path] of this.#streams) if (path !== grace.path) stream.destroy(error);
+    for (const [stream, path] of this.#streams) if (!grace.paths.has(path)) stream.destroy(error);
     this.#graceTimer ??= setTimeout(() => this.destroy(error), grace.ms);
   }
 }

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import net from "node:net";
 import { once } from "node:events";
 import type { ServiceImpl } from "@connectrpc/connect";
+import { createAsyncIterable } from "@connectrpc/connect/protocol";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
@@ -168,6 +169,40 @@ Deno.test("an unresponsive peer is detected by pings on both sides", async () =>
   await assert.rejects(a.peers.client(WorkloadService, "b").inspect({}), is("precondition", /inspect/));
 });
 
+Deno.test("commands and connections of users outlast a missed ping, but not a lasting silence", async () => {
+  using time = new FakeTime();
+  const cluster = new Cluster();
+  let served = 0, failed = 0;
+  const hang = () => new Promise<never>(() => served++);
+  async function* silence() {
+    yield await hang();
+  }
+  await using b = await cluster.start("b", {
+    peer: { cordon: hang },
+    workloads: { execSync: hang, exec: silence, attach: silence, forwardPort: silence },
+  });
+  await using wire = await Wire.open(b.address.port);
+  await using a = await cluster.start("a", {
+    limits: { clientPingMs: 100, pingTimeoutMs: ANSWER_MS, callMs: 60_000 },
+  });
+  cluster.directory.set("b", { ...b.address, port: wire.port });
+  const fails = (call: Promise<unknown>) =>
+    assert.rejects(call.finally(() => failed++), is("unavailable", /^Cannot reach node "b": /));
+  const { execSync, exec, attach, forwardPort } = a.peers.client(WorkloadService, "b");
+  const streams = [exec, attach, forwardPort].map((call) =>
+    Array.fromAsync<unknown>(call(createAsyncIterable([{}])))
+  );
+  const [ordinary, ...patient] = [a.peers.client(PeerService, "b").cordon({}), execSync({}), ...streams].map(
+    fails,
+  );
+  await until("all calls are served", () => served === 5);
+  wire.cut();
+  await Promise.all([ordinary, time.tick(100 + ANSWER_MS)]);
+  await time.tick(20_000);
+  assert.equal(failed, 1);
+  await Promise.all([...patient, time.tick(5_000)]);
+});
+
 Deno.test("open connections are bounded, the least recently used is closed", async () => {
   const cluster = new Cluster();
   await using stack = new AsyncDisposableStack();
@@ -281,6 +316,7 @@ Deno.test("a stopping node drains its calls", async () => {
 
 interface NodeOptions extends Pick<TestPeerOptions, "limits"> {
   peer?: Peer;
+  workloads?: Partial<ServiceImpl<typeof WorkloadService>>;
   logs?: (signal: AbortSignal) => AsyncGenerator<{ data: Uint8Array }>;
 }
 
@@ -299,14 +335,14 @@ async function* dataAndSilence(signal: AbortSignal, ended: () => void) {
 class Cluster {
   readonly directory: NonNullable<TestPeerOptions["directory"]> = new Map();
 
-  start(nodeId: string, { peer = {}, logs, limits }: NodeOptions = {}): Promise<TestPeer> {
+  start(nodeId: string, { peer = {}, workloads = {}, logs, limits }: NodeOptions = {}): Promise<TestPeer> {
     return startPeer({
       nodeId,
       limits,
       directory: this.directory,
       routes(router) {
         router.service(PeerService, peer);
-        router.service(WorkloadService, logs ? { streamLogs: (_, { signal }) => logs(signal) } : {});
+        router.service(WorkloadService, logs ? { streamLogs: (_, { signal }) => logs(signal) } : workloads);
       },
     });
   }

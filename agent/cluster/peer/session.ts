@@ -18,8 +18,15 @@ export const AUTHORITY = "http://node.hypercore.internal";
  */
 export const KEY_GONE = 421;
 
-/** An `exec` cannot be repeated, so it outlasts a stall of the other node. All other calls fail with the ping. */
-const EXEC_GRACE = { path: `/${WorkloadService.typeName}/${WorkloadService.method.exec.name}`, ms: 25_000 };
+const { exec, execSync, attach, forwardPort } = WorkloadService.method;
+
+/** These calls cannot be repeated, so they outlast a stall of the other node. All others fail with the ping. */
+const GRACE = {
+  paths: new Set(
+    [exec, execSync, attach, forwardPort].map(({ parent, name }) => `/${parent.typeName}/${name}`),
+  ),
+  ms: 25_000,
+};
 
 export interface PeerSessionOptions {
   /** This node's id. */
@@ -125,7 +132,7 @@ export class PeerSession {
       const link = await Http2Link.connect(AUTHORITY, () => socket, {
         pingIntervalMs: limits.clientPingMs,
         pingTimeoutMs: limits.pingTimeoutMs,
-        grace: EXEC_GRACE,
+        grace: GRACE,
         idleMs: limits.clientIdleMs,
         settings: { initialWindowSize: STREAM_WINDOW_BYTES, enablePush: false },
       });
