@@ -4,7 +4,7 @@ import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.
 import type { Notice } from "../telemetry/notices.ts";
 import type { ProxyStats, StaleRoute } from "../types.ts";
 import type { ProxyWorker, WorkerCall, WorkerMessage, WorkerSettings } from "./proxy_worker.ts";
-import { setReplyTimeout, starvedMsOf, starvedMsOfAll } from "./reply_timeout.ts";
+import { setReplyTimeout, starvedMsOf, watchStarvation } from "./reply_timeout.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 
 /** Timeout for a worker's reply, in milliseconds. After that, the worker counts as crashed; see `setReplyTimeout`. */
@@ -131,7 +131,7 @@ export class WorkerHandle {
     const cancel = setReplyTimeout(() => this.#die(`no reply to "${type}" in ${timeoutMs} ms`), {
       timeoutMs,
       // A worker reports its thread only after it has loaded its modules, which is most of its start.
-      starvedMs: type === "start" ? starvedMsOfAll : () => starvedMsOf(this.#thread),
+      starvedMs: type === "start" ? watchStarvation() : () => starvedMsOf(this.#thread),
     });
     try {
       this.#worker.postMessage({ type, id, args });

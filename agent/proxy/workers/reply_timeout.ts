@@ -44,12 +44,19 @@ export function starvedMsOf(thread: string | undefined): number {
   }
 }
 
-/** Returns the sum of {@linkcode starvedMsOf} for all threads of this process; 0 if that is unknown. */
-export function starvedMsOfAll(): number {
+/**
+ * Returns a function that reports the longest time for which one thread of a process has waited for a CPU since now, in milliseconds.
+ * The sum of all threads could grow faster than time, and so prevent a timeout.
+ */
+export function watchStarvation(tasksDir = "/proc/self/task"): () => number {
+  const before = new Map(threadsIn(tasksDir).map((thread) => [thread, starvedMsOf(thread)]));
+  return () => Math.max(0, ...threadsIn(tasksDir).map((each) => starvedMsOf(each) - (before.get(each) ?? 0)));
+}
+
+function threadsIn(tasksDir: string): string[] {
   try {
-    const threads = [...Deno.readDirSync("/proc/self/task")];
-    return threads.reduce((sum, { name }) => sum + starvedMsOf(`/proc/self/task/${name}`), 0);
+    return Array.from(Deno.readDirSync(tasksDir), ({ name }) => `${tasksDir}/${name}`);
   } catch {
-    return 0;
+    return [];
   }
 }

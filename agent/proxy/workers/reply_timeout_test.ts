@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { ownThread, setReplyTimeout, starvedMsOf } from "./reply_timeout.ts";
+import { ownThread, setReplyTimeout, starvedMsOf, watchStarvation } from "./reply_timeout.ts";
 
 Deno.test("a worker times out only by the time in which it could have replied", async () => {
   using time = new FakeTime();
@@ -26,4 +26,19 @@ Deno.test("the waiting time of a thread is read from the kernel, and is zero aft
   assert.match(ownThread()!, /^\/proc\/\d+\/task\/\d+$/);
   assert.ok(starvedMsOf(ownThread()) >= 0);
   assert.equal(starvedMsOf("/proc/self/task/0"), 0);
+});
+
+Deno.test("of several threads, only the longest new wait counts", () => {
+  using stack = new DisposableStack();
+  const dir = stack.adopt(Deno.makeTempDirSync(), (path) => Deno.removeSync(path, { recursive: true }));
+  const setWaits = (waitsMs: number[]) => {
+    for (const [thread, ms] of waitsMs.entries()) {
+      Deno.mkdirSync(`${dir}/${thread}`, { recursive: true });
+      Deno.writeTextFileSync(`${dir}/${thread}/schedstat`, `0 ${ms * 1e6} 0\n`);
+    }
+  };
+  setWaits([70_000, 0]);
+  const starvedMs = watchStarvation(dir);
+  setWaits([70_500, 600, 900]);
+  assert.equal(starvedMs(), 900);
 });
