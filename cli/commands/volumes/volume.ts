@@ -69,7 +69,7 @@ export async function volumeInspect(given: string, options: ClientOptions, io: I
   return isComplete ? exitCode.ok : exitCode.failed;
 }
 
-/** Runs `hypercore volume remove NAME…`, which with `--backups` deletes only the backups. Prints a line for each, and ends at the first failure. */
+/** Runs `hypercore volume remove NAME…`, which with `--backups` deletes only the backups. Prints a line for each, and goes on after a failure. */
 export async function volumeRemove(
   given: readonly string[],
   options: ClientOptions & { node?: string; lost?: true; backups?: true; json?: true },
@@ -79,14 +79,21 @@ export async function volumeRemove(
   const names = new Set<string>();
   for (const each of given) names.add(await wholeVolume(each, { verb, options, io }));
   const api = connectApi(options, io);
+  let code: number = exitCode.ok;
   for (const name of names) {
     const removal = backups
       ? api.client(BackupService).removeAll({ volume: name }, { timeoutMs: 0 })
       : api.client(VolumeService).remove({ name, node, lost }, { timeoutMs: 0 });
-    await removal.catch(api.failure(`Cannot ${verb} volume "${printable(name)}"`));
-    await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+    try {
+      await removal.catch(api.failure(`Cannot ${verb} volume "${printable(name)}"`));
+      await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+    } catch (error) {
+      if (!(error instanceof CommandError)) throw error;
+      await io.err(`hypercore: ${error.message}\n`);
+      code = error.code;
+    }
   }
-  return exitCode.ok;
+  return code;
 }
 
 /** Runs `hypercore volume acknowledge NAME`. */

@@ -59,6 +59,7 @@ Deno.test("volumes are listed, and unreachable ones are reported", async () => {
         missing: Object.fromEntries(name === "" ? [["n3", "no answer"]] : []),
       }),
       remove({ name, node, lost }) {
+        if (name === "pg") throw new ConnectError("it is in use", Code.FailedPrecondition);
         removed.push(`${name} ${node} ${lost}`);
         return {};
       },
@@ -76,6 +77,9 @@ Deno.test("volumes are listed, and unreachable ones are reported", async () => {
   assert.deepEqual(removed, ["old n2 true"]);
   assert.equal((await runCli(["volume", "remove", "one", "two", "one", ...at])).out, "one\ntwo\n");
   assert.deepEqual(removed.slice(1), ["one  false", "two  false"]);
+  const { code, out, err } = await runCli(["volume", "remove", "pg", "three", ...at]);
+  assert.deepEqual([code, out], [1, "three\n"]);
+  assert.match(err, /^hypercore: Cannot remove volume "pg".*it is in use\n$/);
 });
 
 Deno.test("volumes are backed up and restored, and the new volume is printed", async () => {
