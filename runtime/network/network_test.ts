@@ -1,7 +1,12 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
 import { CniDriver, vethLink } from "./cni.ts";
-import { type CommandRequest, MAX_COMMAND_OUTPUT_BYTES, runCommand } from "../lib/command.ts";
+import {
+  type CommandRequest,
+  MAX_COMMAND_OUTPUT_BYTES,
+  type RunCommand,
+  runCommand,
+} from "../lib/command.ts";
 import { Nft } from "./nft.ts";
 import { parseListing, ruleset } from "./ruleset.ts";
 import { parseSubnet } from "./subnet.ts";
@@ -133,4 +138,16 @@ Deno.test("a crash of nft names the table of another program that caused it", as
     /Cannot change nft table "own": nft crashed \(SIGSEGV\) on table "ip foreign", which another version of nft wrote: update/,
   );
   assert.equal(await nft.list(), "");
+});
+
+Deno.test("nft gets more time until its first change has succeeded", async () => {
+  const timeoutsMs: (number | undefined)[] = [];
+  const run: RunCommand = ({ stdin, timeoutMs }) => {
+    timeoutsMs.push(timeoutMs);
+    return Promise.resolve({ code: stdin === "wrong" ? 1 : 0, stdout: "", stderr: "" });
+  };
+  const nft = new Nft({ table: "own", run });
+  await assert.rejects(nft.change("wrong"));
+  for (const script of ["first", "second"]) await nft.change(script);
+  assert.deepEqual(timeoutsMs, [120_000, 120_000, 30_000]);
 });
