@@ -68,6 +68,7 @@ export class LaterWings {
   readonly hopPort = () => this.opened.wings?.cluster.hop.port;
   readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
+  readonly areNetworksReady = () => this.opened.discovery?.isReady ?? false;
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
   readonly isRemoving = ({ application }: ReplicaSpec) =>
     this.#apps?.record(application)?.isRemoving === true;

@@ -86,6 +86,8 @@ export interface WorkloadManagerOptions {
   devices: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications. */
   dependenciesOf: DependencyLookup;
+  /** Reports whether a workload that starts now can resolve and reach the members of its private networks. */
+  areNetworksReady: () => boolean;
   /** Returns the group of a replica; undefined until this node has joined its cluster. */
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Reports whether a replica's application is being removed. */

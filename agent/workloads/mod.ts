@@ -58,6 +58,7 @@ export interface WorkloadsOptions extends
     | "conditions"
     | "transfers"
     | "dependenciesOf"
+    | "areNetworksReady"
     | "groupOf"
     | "isRemoving"
     | "routes"
@@ -95,6 +96,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     addressSupply,
     transfers,
     dependenciesOf,
+    areNetworksReady: options.later.areNetworksReady,
     groupOf,
     isRemoving,
     routes,

@@ -135,3 +135,21 @@ Deno.test("after a boot replicas wait until their dependencies are known", async
   await pass(clock);
   assert.equal(web.phase, "running");
 });
+
+Deno.test("after a boot only the workloads in private networks wait until these are ready", async () => {
+  const { engine, clock } = machine();
+  const first = (await startManager({ engine, clock })).manager;
+  const plain = await first.spawn(request({ ports: {} }));
+  const member = await first.spawn(request({ ports: {}, networks: ["shop"] }));
+  const sidecar = await first.spawn(request({ ports: {}, networkMode: `container:${member.id}` }));
+  await first[Symbol.asyncDispose]();
+  for (const { id } of [plain, member, sidecar]) engine.loseTask(id);
+  let isReady = false;
+  await using manager = (await startManager({ engine, clock, areNetworksReady: () => isReady })).manager;
+  const all = [plain, member, sidecar].map(({ id }) => manager.get(id));
+  await pass(clock);
+  assert.deepEqual(all.map(({ phase }) => phase), ["running", "backing-off", "backing-off"]);
+  isReady = true;
+  await pass(clock);
+  for (const { phase, record } of all) assert.deepEqual([phase, record.restarts], ["running", 0]);
+});

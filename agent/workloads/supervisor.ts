@@ -8,6 +8,7 @@ import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { parseStored } from "../spec/mod.ts";
+import { joinedWorkload } from "../spec/namespaces.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { checkSharing, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
@@ -148,18 +149,25 @@ export class Supervisor {
     workload.setTimer(this.#context.options.setTimer(() => this.#startInOrder(workload), 0));
   }
 
-  /** Starts a workload after a boot, as soon as it no longer has to wait for its dependencies. */
+  /** Starts a workload after a boot, as soon as it no longer has to wait for its network and its dependencies. */
   #startInOrder(workload: Workload): void {
     const { workloads, options: { setTimer, dependenciesOf } } = this.#context;
     const { replica } = workload.spec;
     const dependencies = replica ? dependenciesOf(replica) : [];
-    if (dependencies !== undefined) {
+    if (dependencies !== undefined && !this.#awaitsNetwork(workload)) {
       const pending = pendingDependency(workload, { dependencies, workloads: [...workloads.values()] });
       if (pending === undefined) return this.#queueRestart(workload);
       const reason = `it waits until "${pending.service}" is ${pending.condition}`;
       if (workload.reason !== reason) workload.enter("backing-off", reason);
     }
     workload.setTimer(setTimer(() => this.#startInOrder(workload), DEPENDENCY_POLL_MS));
+  }
+
+  /** Reports whether a workload's private networks are not yet ready, or the workload whose network it joins has yet to start. */
+  #awaitsNetwork({ spec, record }: Workload): boolean {
+    const { workloads, options: { areNetworksReady } } = this.#context;
+    if (workloads.get(joinedWorkload(record.request) ?? "")?.isBooting) return true;
+    return spec.networks.length > 0 && !areNetworksReady();
   }
 
   /** Marks a workload as permanently ended and releases its resources. */

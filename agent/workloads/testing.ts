@@ -269,6 +269,7 @@ export async function startManager(
     conditions?: WorkloadManagerOptions["conditions"];
     observe?: WorkloadManagerOptions["observe"];
     dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
+    areNetworksReady?: WorkloadManagerOptions["areNetworksReady"];
   } = {},
 ) {
   const clock = given.clock ?? new FakeClock();
@@ -307,6 +308,7 @@ export async function startManager(
     allowlist: { refused: (wanted) => given.refusesPrivileges ? [...wanted] : [], paths: () => [] },
     devices: given.devices ?? { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
+    areNetworksReady: given.areNetworksReady ?? (() => true),
     groupOf: () => undefined,
     isRemoving: () => false,
     observe: given.observe ?? (() => {}),

@@ -52,6 +52,7 @@ export class PrivateNetworks implements AsyncDisposable {
   #remembered: readonly NetworkMember[];
   #rememberedPoll?: ReturnType<typeof setInterval>;
   #hasJoined = false;
+  #isReady = false;
   #isStale = false;
   #updating?: Promise<void>;
 
@@ -88,6 +89,11 @@ export class PrivateNetworks implements AsyncDisposable {
       if (this.#forgetKnown(cluster)) this.changed();
     }, REMEMBERED_POLL_MS);
     this.changed();
+  }
+
+  /** Whether the first update after {@linkcode follow} is over. Until then, a container that starts gets neither names nor rules. */
+  get isReady(): boolean {
+    return this.#isReady;
   }
 
   /** Updates rules and names after a change of the members. Calls during an update are coalesced. */
@@ -182,6 +188,7 @@ export class PrivateNetworks implements AsyncDisposable {
       log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
     );
     this.#directory = directory;
+    this.#isReady = true;
     // Not awaited, so that a proxy that hangs delays no rules. Queries wait for it.
     void this.#setNames({
       directory: directory.state,

@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { stopProxies } from "../../../agent/proxy/process/child.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestHost } from "../../support/host.ts";
+import { TestLan } from "../../support/lan.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { ownEtcFiles, startDnsmasq } from "../../support/machine_names.ts";
 import { until } from "../../support/until.ts";
 
@@ -33,6 +35,31 @@ Deno.test("workloads use their own name servers or the agent's, also after a pow
   await agent.killMachine();
   await agent.run();
   await check();
+});
+
+Deno.test("after a power cut, a service reaches its database at once, although another node stays off", async () => {
+  await using cluster = await LiveCluster.start(2, { spareHosts: 1, flags: ["--dns", TestLan.address(2)] });
+  // Without a name server that denies the name, a client asks again until the node knows it.
+  startDnsmasq(cluster.lan.hosts[2], { domain: "lan.test", address: "192.0.2.5" });
+  const [agent] = cluster.agents, file = `${agent.dir}/compose.yaml`;
+  await agent.load(busyboxImage(), IMAGE);
+  const db = { image: IMAGE, deploy: { placement: { constraints: ["node.hostname == n1"] } } };
+  const web = {
+    ...db,
+    command: ["sh", "-c", "wget -qO /dev/null http://db:8080; echo result $$?; exec sleep 1d"],
+    depends_on: ["db"],
+  };
+  await Deno.writeTextFile(file, JSON.stringify({ name: "shop", services: { db, web } }));
+  await agent.ok("deploy", "--yes", "-f", file);
+  const results = async () => (await agent.cli(["logs", "shop/web"])).out.match(/result \d+/g) ?? [];
+  await until("it has connected", async () => (await results()).length === 1);
+  await Promise.all(cluster.agents.map((each) => each.killMachine()));
+  await agent.loseState();
+  await agent.host.run("nft", "flush", "ruleset");
+  await agent.run();
+  await until("it has connected again", async () => (await results()).length === 2);
+  const { out, err } = await agent.cli(["logs", "shop/web"]);
+  assert.deepEqual(await results(), ["result 0", "result 0"], out + err);
 });
 
 Deno.test("every workload resolves what its machine resolves", async (t) => {
