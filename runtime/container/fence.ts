@@ -12,13 +12,16 @@ import { readIfThere } from "./lost_processes.ts";
 
 /**
  * Script of the watchdog. Its arguments are the file of deadlines (see {@linkcode linesOf}), the parent of the containers' cgroups, the
- * state directory, and the path of a heartbeat's record in a copy's directory. Times are seconds in /proc/uptime.
+ * state directory, and the path of a heartbeat's record in a copy's directory. Times are seconds in /proc/uptime, rounded down. It
+ * wakes when a second begins; at any other moment, a container could outlive its lease by up to a second.
  *
  * It also ends the mirrored volumes that keep waiting after their lease, because their processes would not die.
  */
 const WATCHDOG = /* sh */ `${IS_RENEWED}${END_WAITING_VOLUMES}${END_PLACE}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
+  # Hundredths until the next whole second. The 1 keeps the shell from reading 08 as octal.
+  pause=$((200 - 1\${now#*.}))
   now=\${now%.*} expired=
   while read -r deadline id copy seconds; do
     [ "$now" -ge "$deadline" ] || continue
@@ -33,7 +36,7 @@ while [ -e "$1" ]; do
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"
   [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
-  sleep 1
+  sleep "$((pause / 100)).$((pause / 10 % 10))$((pause % 10))"
 done`;
 
 /** The end of the lease on one of a container's volumes. */
@@ -68,7 +71,7 @@ export interface WatchdogOptions {
 
 /**
  * A fence whose watchdog is a shell process that outlives the agent. It runs only while there are deadlines, and kills the processes
- * of a container within about a second of its deadline. That includes a VMM whose guest is still writing its caches.
+ * of a container in the last second before its deadline. That includes a VMM whose guest is still writing its caches.
  */
 export class WatchdogFence implements Fence {
   readonly #options: WatchdogOptions;

@@ -210,7 +210,7 @@ export class Machine extends Host {
     for (const dir of [DATA_DIR, STATE_DIR]) this.disk.mkdir(dir, { recursive: true });
     this.dataPath = new DataPath(this, { network: this.#options.dataPaths, images: this.images });
     this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.kill(id));
-    kernel.run(() => setInterval(() => this.#watchdog.enforce(), 1_000));
+    kernel.run(() => this.#watchdog.start());
     kernel.run(() => setInterval(() => this.#writeHistoryBack(), WRITEBACK_MS));
   }
 

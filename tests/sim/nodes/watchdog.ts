@@ -3,7 +3,7 @@ import { WAIT_SECONDS } from "../../../runtime/mirror/watchdog.ts";
 import type { DataPath } from "./data_path.ts";
 import { scheduler } from "./os/scheduler.ts";
 
-/** Stands in for the shell script of `WatchdogFence`. Call {@linkcode enforce} once a second. */
+/** Stands in for the shell script of `WatchdogFence`. */
 export class Watchdog implements Fence {
   readonly #dataPath: DataPath;
   readonly #kill: (containerId: string) => void;
@@ -34,12 +34,21 @@ export class Watchdog implements Fence {
     return Promise.resolve();
   }
 
+  /** Enforces the deadlines whenever a second begins, until the calling process ends. */
+  start(): void {
+    setTimeout(() => {
+      this.#enforce();
+      this.start();
+    }, Math.ceil(1_000 - this.nowMs() % 1_000));
+  }
+
   /** Kills the containers whose leases have ended, and ends their mounts if those keep waiting. */
-  enforce(): void {
+  #enforce(): void {
     for (const [id, deadlines] of this.#deadlines) {
       for (const { atMs, heartbeat: { copyId = "", leaseMs = 0 } = {} } of deadlines) {
         const flow = this.#dataPath.flowOf(copyId);
-        const overdueMs = this.nowMs() - Math.max(atMs, (flow?.heartbeatMs ?? -Infinity) + leaseMs);
+        const endMs = Math.max(atMs, (flow?.heartbeatMs ?? -Infinity) + leaseMs);
+        const overdueMs = this.nowMs() - 1_000 * Math.floor(endMs / 1_000);
         if (overdueMs >= 0) this.#kill(id);
         if (flow !== undefined && overdueMs >= 1_000 * WAIT_SECONDS) void this.#dataPath.abort(copyId);
       }
