@@ -20,8 +20,6 @@ import { readIfThere } from "./lost_processes.ts";
 const WATCHDOG = /* sh */ `${IS_RENEWED}${END_WAITING_VOLUMES}${END_PLACE}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
-  # Hundredths until the next whole second. The 1 keeps the shell from reading 08 as octal.
-  pause=$((200 - 1\${now#*.}))
   now=\${now%.*} expired=
   while read -r deadline id copy seconds; do
     [ "$now" -ge "$deadline" ] || continue
@@ -36,6 +34,10 @@ while [ -e "$1" ]; do
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"
   [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
+  read -r later rest </proc/uptime
+  [ "\${later%.*}" = "$now" ] || continue
+  # Hundredths until the next whole second. The 1 keeps the shell from reading 08 as octal.
+  pause=$((200 - 1\${later#*.}))
   sleep "$((pause / 100)).$((pause / 10 % 10))$((pause % 10))"
 done`;
 
@@ -71,7 +73,7 @@ export interface WatchdogOptions {
 
 /**
  * A fence whose watchdog is a shell process that outlives the agent. It runs only while there are deadlines, and kills the processes
- * of a container in the last second before its deadline. That includes a VMM whose guest is still writing its caches.
+ * of a container in the last second before its deadline, unless it waits for a CPU. That includes a VMM whose guest is still writing its caches.
  */
 export class WatchdogFence implements Fence {
   readonly #options: WatchdogOptions;
