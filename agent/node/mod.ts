@@ -155,7 +155,7 @@ export async function startNode(
   networks.claimSubnet = later.claimSubnet;
   const makeRoom = () => ballast.makeRoom("routine");
 
-  // 1. This machine. Its workloads run before the cluster is there.
+  // 1. This machine. Its workloads run before the cluster is there, but those in private networks start only in step 5.
   const localTrust = await openLocalTrust(node, { ...machine, later });
   const disk = await openLocalStorage(node, { ...machine, later });
   const ports = openHostPorts(node, { proxy, networks, later });

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import type { DependencyLookup } from "./boot_order.ts";
+import { encodeState } from "./labels.ts";
 import { drain, FakeClock, request, settle, startManager } from "./testing.ts";
 
 const dependenciesOf: DependencyLookup = ({ service }) =>
@@ -142,14 +143,17 @@ Deno.test("after a boot only the workloads in private networks wait until these 
   const plain = await first.spawn(request({ ports: {} }));
   const member = await first.spawn(request({ ports: {}, networks: ["shop"] }));
   const sidecar = await first.spawn(request({ ports: {}, networkMode: `container:${member.id}` }));
+  const held = await first.spawn(request({ ports: {}, networks: ["shop"] }));
   await first[Symbol.asyncDispose]();
-  for (const { id } of [plain, member, sidecar]) engine.loseTask(id);
+  await engine.setLabels(held.id, encodeState({ ...held.record, isHeld: true }));
+  const ids = [plain, member, sidecar, held].map(({ id }) => id);
+  for (const id of ids) engine.loseTask(id);
   let isReady = false;
   await using manager = (await startManager({ engine, clock, areNetworksReady: () => isReady })).manager;
-  const all = [plain, member, sidecar].map(({ id }) => manager.get(id));
+  const all = ids.map((id) => manager.get(id));
   await pass(clock);
-  assert.deepEqual(all.map(({ phase }) => phase), ["running", "backing-off", "backing-off"]);
+  assert.deepEqual(all.map(({ phase }) => phase), ["running", "backing-off", "backing-off", "backing-off"]);
   isReady = true;
   await pass(clock);
-  for (const { phase, record } of all) assert.deepEqual([phase, record.restarts], ["running", 0]);
+  for (const { phase, record } of all) assert.deepEqual([phase, record.failures], ["running", 0]);
 });

@@ -25,7 +25,7 @@ const EXIT_KILLED = 137;
 const OUT_OF_MEMORY = "out of memory";
 const INTERRUPTED = "interrupted, for example by a reboot";
 
-/** Interval at which a workload checks its dependencies after a boot, milliseconds. */
+/** Interval at which a workload checks its dependencies and networks after a boot, milliseconds. */
 const DEPENDENCY_POLL_MS = 100;
 
 /** End of a workload's process: the exit code, if known, and the time. */
@@ -149,25 +149,18 @@ export class Supervisor {
     workload.setTimer(this.#context.options.setTimer(() => this.#startInOrder(workload), 0));
   }
 
-  /** Starts a workload after a boot, as soon as it no longer has to wait for its network and its dependencies. */
+  /** Starts a workload after a boot, as soon as it no longer has to wait for its dependencies. */
   #startInOrder(workload: Workload): void {
     const { workloads, options: { setTimer, dependenciesOf } } = this.#context;
     const { replica } = workload.spec;
     const dependencies = replica ? dependenciesOf(replica) : [];
-    if (dependencies !== undefined && !this.#awaitsNetwork(workload)) {
+    if (dependencies !== undefined) {
       const pending = pendingDependency(workload, { dependencies, workloads: [...workloads.values()] });
       if (pending === undefined) return this.#queueRestart(workload);
       const reason = `it waits until "${pending.service}" is ${pending.condition}`;
       if (workload.reason !== reason) workload.enter("backing-off", reason);
     }
     workload.setTimer(setTimer(() => this.#startInOrder(workload), DEPENDENCY_POLL_MS));
-  }
-
-  /** Reports whether a workload's private networks are not yet ready, or the workload whose network it joins has yet to start. */
-  #awaitsNetwork({ spec, record }: Workload): boolean {
-    const { workloads, options: { areNetworksReady } } = this.#context;
-    if (workloads.get(joinedWorkload(record.request) ?? "")?.isBooting) return true;
-    return spec.networks.length > 0 && !areNetworksReady();
   }
 
   /** Marks a workload as permanently ended and releases its resources. */
@@ -284,6 +277,7 @@ export class Supervisor {
   async #restart(workload: Workload): Promise<void> {
     const { closing, options: { engine, nowMs, observe } } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
+    if (!this.#hasNetworks(workload)) return;
     if (workload.spec.mounts.some(({ type }) => type !== "tmpfs") && !await this.#hasVolumes(workload)) {
       return;
     }
@@ -333,6 +327,15 @@ export class Supervisor {
     const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
     this.#context.emit("started", workload.id, `${occasion}${notice}`);
     await this.#context.syncRoutes();
+  }
+
+  /** Reports whether the private networks of a workload, or of the one whose network it joins, are ready. If not, it asks again later. */
+  #hasNetworks(workload: Workload): boolean {
+    const { workloads, options: { areNetworksReady, setTimer } } = this.#context;
+    const { spec } = workloads.get(joinedWorkload(workload.record.request) ?? "") ?? workload;
+    if (spec.networks.length === 0 || areNetworksReady()) return true;
+    workload.setTimer(setTimer(() => this.#queueRestart(workload), DEPENDENCY_POLL_MS));
+    return false;
   }
 
   /** Reports whether a workload may start with its volumes now. If not, it asks again later, which counts as no failure. */
