@@ -24,7 +24,7 @@ export const RESTORE_KEY = 0;
 export interface Observations {
   longestWaitMs: number;
   starts: number;
-  /** The machines that lacked a write when it was confirmed. */
+  /** The machines that lacked a write when it was confirmed, or did not count as in sync then. */
   skipped: Set<Machine>;
 }
 
@@ -142,15 +142,19 @@ export class Database {
     if (names(copies) !== names(this.copies)) record("client", `its writes are stored on ${names(copies)}`);
     if (this.waitMs > NO_WAIT_MS || names(copies) !== names(this.copies)) this.#changedMs = scheduler.nowMs;
     assert(copies.length >= this.#minCopies, "a write is confirmed on fewer copies than min_copies");
-    for (
-      const { nodeName } of primary.registers.filter(({ name }) => name === VOLUME).flatMap(mirrorsInSync)
-    ) {
+    // Empty while the agent is away.
+    const registers = primary.registers.filter(({ name }) => name === VOLUME);
+    const inSync = registers.flatMap(mirrorsInSync).map(({ nodeName }) => nodeName);
+    for (const nodeName of inSync) {
       assert(
         copies.some(({ name }) => name === nodeName),
         `${nodeName} may take over, but lacks a confirmed write`,
       );
     }
-    for (const each of this.#machines) if (!copies.includes(each)) this.#seen.skipped.add(each);
+    for (const each of this.#machines) {
+      const isVotedOut = each !== primary && registers.length > 0 && !inSync.includes(each.name);
+      if (isVotedOut || !copies.includes(each)) this.#seen.skipped.add(each);
+    }
     this.#seen.longestWaitMs = Math.max(this.#seen.longestWaitMs, this.waitMs);
     [this.primary, this.copies, this.#confirmedMs] = [primary, copies, scheduler.nowMs];
   }
