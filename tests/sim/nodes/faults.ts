@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { MACHINE_PROBE_MS, PROXY_PROBE_MS } from "../../../agent/cluster/state/core/limits.ts";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { STALLED_MS } from "../../../agent/storage/mirrors/stall_watch.ts";
+import { mirrorsInSync } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
@@ -521,17 +522,25 @@ function addMuchData({ machines }: World): void {
 /** Lets a mirror fall behind and return. Its catch-up waits at a random step until the disposal, while the database writes. */
 async function holdCatchUp(
   world: World,
-  { holder: { dataPath }, mirror }: Omit<Roles, "third">,
+  { holder, mirror }: Omit<Roles, "third">,
 ): Promise<Disposable> {
   mirror.powerOff();
   await world.pass(BRIEF_MS);
-  const { beforeStep } = dataPath;
+  const { dataPath } = holder, { beforeStep } = dataPath;
   let [stepsLeft] = shuffled([1, 2, 3, 4]);
   dataPath.beforeStep = async () => {
     for (stepsLeft--; stepsLeft <= 0 && dataPath.beforeStep !== beforeStep;) await beforeStep();
   };
   mirror.start();
-  await world.until("the mirror catches up", () => stepsLeft <= 0);
+  const isInSync = () =>
+    holder.registers.filter(({ name }) => name === VOLUME).flatMap(mirrorsInSync)
+      .some(({ nodeName }) => nodeName === mirror.name);
+  await world.until("the mirror catches up", () => stepsLeft <= 0 || isInSync());
+  if (stepsLeft > 0) {
+    // This catch-up had fewer steps.
+    dataPath.beforeStep = beforeStep;
+    return await holdCatchUp(world, { holder, mirror });
+  }
   await world.pass(0, 5_000);
   return { [Symbol.dispose]: () => void (dataPath.beforeStep = beforeStep) };
 }
