@@ -85,13 +85,14 @@ export async function volumeRemove(
       ? api.client(BackupService).removeAll({ volume: name }, { timeoutMs: 0 })
       : api.client(VolumeService).remove({ name, node, lost }, { timeoutMs: 0 });
     try {
-      await removal.catch(api.failure(`Cannot ${verb} volume "${printable(name)}"`));
-      await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
+      await removal;
     } catch (error) {
-      if (!(error instanceof CommandError)) throw error;
-      await io.err(`hypercore: ${error.message}\n`);
-      code = error.code;
+      const { message } = apiError(`Cannot ${verb} volume "${printable(name)}"`, api, error);
+      await io.err(`hypercore: ${message}\n`);
+      code = exitCode.failed;
+      continue;
     }
+    await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   }
   return code;
 }
