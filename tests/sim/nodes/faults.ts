@@ -523,11 +523,12 @@ function addMuchData({ machines }: World): void {
 async function holdCatchUp(
   world: World,
   { holder, mirror }: Omit<Roles, "third">,
+  steps = [1, 2, 3, 4],
 ): Promise<Disposable> {
   mirror.powerOff();
   await world.pass(BRIEF_MS);
   const { dataPath } = holder, { beforeStep } = dataPath;
-  let [stepsLeft] = shuffled([1, 2, 3, 4]);
+  let [stepsLeft] = shuffled(steps);
   dataPath.beforeStep = async () => {
     for (stepsLeft--; stepsLeft <= 0 && dataPath.beforeStep !== beforeStep;) await beforeStep();
   };
@@ -538,8 +539,9 @@ async function holdCatchUp(
   await world.until("the mirror catches up", () => stepsLeft <= 0 || isInSync());
   if (stepsLeft > 0) {
     // This catch-up had fewer steps.
+    assert(steps.length > 1, "the mirror counts as in sync without a catch-up");
     dataPath.beforeStep = beforeStep;
-    return await holdCatchUp(world, { holder, mirror });
+    return await holdCatchUp(world, { holder, mirror }, steps.slice(0, -1));
   }
   await world.pass(0, 5_000);
   return { [Symbol.dispose]: () => void (dataPath.beforeStep = beforeStep) };
