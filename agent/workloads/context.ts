@@ -86,7 +86,7 @@ export interface WorkloadManagerOptions {
   devices: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications. */
   dependenciesOf: DependencyLookup;
-  /** Reports whether a workload that starts now can resolve and reach the members of its private networks. */
+  /** Reports whether this agent has begun to keep the names and rules of private networks up to date. */
   areNetworksReady: () => boolean;
   /** Returns the group of a replica; undefined until this node has joined its cluster. */
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
