@@ -27,7 +27,7 @@ export interface ProxyClientOptions
 
 /**
  * The agent's side of a proxy that runs in a process of its own. It keeps the desired state, and gives it to each new process. Disposal
- * leaves the process running if that has anything to serve.
+ * leaves the process running unless that says it has nothing to serve.
  */
 export class ProxyClient implements Proxy {
   readonly #keeper: ProxyKeeper;
@@ -199,7 +199,7 @@ export class ProxyClient implements Proxy {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#opening?.catch(() => {}); // the caller of `open` gets the error
     const process = await this.#keeper.close();
-    const isNeeded = !this.#isFinal && await process?.call("hasWork").catch(() => false) === true;
+    const isNeeded = !this.#isFinal && process !== undefined && await this.#mayHaveWork(process);
     this.#timers.dispose();
     await Promise.all([
       isNeeded || process?.child.stop(),
@@ -212,6 +212,18 @@ export class ProxyClient implements Proxy {
     this.#timers.use(await followCertificateFiles(this, this.options));
     await this.#keeper.open();
     this.#timers.use(everyTick(PING_MS, () => this.#ping()));
+  }
+
+  /** A process that does not answer may still serve. It ends by itself if it has no work, and the next agent replaces it if it hangs. */
+  async #mayHaveWork(process: ProxyProcess): Promise<boolean> {
+    try {
+      return await process.call("hasWork") !== false;
+    } catch (error) {
+      this.options.log.warn("the proxy does not answer, leaving it to the next agent", {
+        reason: reasonOf(error),
+      });
+      return true;
+    }
   }
 
   #ping(): void {

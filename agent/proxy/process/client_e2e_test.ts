@@ -77,6 +77,18 @@ Deno.test({ name: "the proxy's process", sanitizeOps: false, sanitizeResources: 
     await until("the access log has the request", () => accessLog.includes("/meanwhile"));
   });
 
+  await t.step("outlives its agent also if it stalls while that one stops", async () => {
+    Deno.kill(first[0], "SIGSTOP");
+    await proxy[Symbol.asyncDispose]();
+    assert.deepEqual(await pids(), first);
+    Deno.kill(first[0], "SIGCONT");
+    assert.equal(await status("kept"), 200);
+    proxy = await open();
+    await proxy.update(groups("kept"));
+    await commit();
+    assert.deepEqual(await pids(), first);
+  });
+
   for (const [signal, fault] of [["SIGKILL", "crashes"], ["SIGSTOP", "hangs"]] as const) {
     await t.step(`is replaced if it ${fault}, and no change is lost`, async () => {
       const [pid] = await pids();
