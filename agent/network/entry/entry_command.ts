@@ -4,15 +4,37 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { COMMAND_TIMEOUT_MS, MAX_PROBLEM_LENGTH } from "./core/limits.ts";
 
-/** Time after the timeout at which the agent ends `timeout` itself, milliseconds. */
+/** Time after the timeout at which the agent ends the supervisor itself, milliseconds. */
 const GRACE_MS = 1_000;
 /** Bits of a file's mode that let anyone run it. */
 const EXECUTABLE = 0o111;
 
 /**
+ * Perl script with the arguments SECONDS PROGRAM ARGUMENT…. It kills the program's process group when the program ends or its time is over,
+ * and exits as a shell would. `timeout` leaves the children of a program that has ended, and that of uutils 0.12.0 also those of one that it kills.
+ */
+const SUPERVISOR = String.raw`$seconds = shift;
+setpgrp;
+$timer = fork // die "cannot fork: $!\n";
+if ($timer == 0) {
+  select undef, undef, undef, $seconds;
+  exit 124;
+}
+$program = fork // die "cannot fork: $!\n";
+if ($program == 0) {
+  setpgrp;
+  exec { $ARGV[0] } @ARGV or die "$ARGV[0]: $!\n";
+}
+$other = wait == $timer ? $program : $timer;
+$status = $?;
+kill KILL => $other, -$program;
+wait;
+exit($status & 127 ? 128 + ($status & 127) : $status >> 8);`;
+
+/**
  * Runs the program of `--entry-command`. Returns why it has failed, as a clause about "it"; undefined if it has succeeded. Never throws.
  *
- * `timeout` of coreutils ends the program with its children, also if the agent is frozen or has ended. The next holder relies on that.
+ * No process of its group outlives the call or the timeout, also if the agent is frozen or has ended. The next holder relies on that.
  */
 export async function runEntryCommand(
   program: string,
@@ -29,8 +51,8 @@ export async function runEntryCommand(
   try {
     const { code, stdout, stderr } = await untilAborted(
       runCommand({
-        program: "timeout",
-        args: ["--signal=KILL", String(timeoutMs / 1_000), program, ...args],
+        program: "perl",
+        args: ["-e", SUPERVISOR, "--", String(timeoutMs / 1_000), program, ...args],
         env: outboundEnvironment(),
         timeoutMs: timeoutMs + GRACE_MS,
       }),

@@ -24,6 +24,7 @@ Deno.test("a program that is missing, fails or hangs has a reason", async () => 
     await run("sleep 9999 & wait", { timeoutMs: 100 }),
     'its call "check" has not ended within 0.1 s',
   );
+  assert.equal(await run("sleep 9999 &"), undefined);
 
   await acceptEntry({ addresses: ["10.0.0.100"], command: "/entry" }, dir);
   const wanted = { addresses: ["10.0.0.100", "10.0.0.101"], command: "/entry" };
