@@ -195,8 +195,8 @@ function memberlistConfig(options: SerfOptions): MemberlistConfig {
     vsn: new Uint8Array([1, 5, 2, 2, 5, options.protocol ?? 4]),
     udpBufferBytes: LIMITS.udpBufferBytes,
     eager: options.eager === false ? undefined : options.eager ?? DEFAULT_EAGER,
-    deadNodeReclaimMs: options.acceptMoves === false ? undefined : 0,
-    verifyMoves: options.acceptMoves !== false,
+    deadNodeReclaimMs: 0,
+    verifyMoves: true,
     lastCall: options.lastCall !== false,
   };
 }
@@ -263,11 +263,6 @@ export interface SerfOptions {
   rejoinAfterLeave?: boolean;
   /** Serf protocol version to announce: 4 like Serf's library (the default), or 5 like Serf's agent. */
   protocol?: 4 | 5;
-  /**
-   * Whether to accept a new address of a known member. If the member is alive, the new address is accepted only if the old one no
-   * longer responds. True by default.
-   */
-  acceptMoves?: boolean;
   /** Whether to probe a suspected node once more before declaring it dead; true by default. */
   lastCall?: boolean;
   log?: Log;

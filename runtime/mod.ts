@@ -45,8 +45,6 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   /** Address of containerd's socket. If no containerd responds there, a private one is started. */
   containerdSocket: string;
   containerdNamespace: string;
-  /** containerd's executable; from PATH by default. */
-  containerdBinary?: string;
   /** Whether this process is a systemd service, whose cgroup a private containerd and its shims must leave. False by default. */
   isService?: boolean;
   /** Directories with CNI plugins. */
@@ -125,7 +123,6 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       namespace: containerdNamespace,
       dataDir,
       stateDir,
-      binary: options.containerdBinary,
       cgroup: options.isService ? shimCgroup(containerdNamespace) : undefined,
       path: folders.join(":"),
       log,
