@@ -10,6 +10,7 @@ import {
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type AskedFolder, PlaceConsent } from "../../runtime/places/consent.ts";
+import { leadsTo, mountsOfPlace } from "../../runtime/places/covers.ts";
 import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
 import { PlaceMounts } from "../../runtime/places/mod.ts";
 import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
@@ -85,6 +86,16 @@ export class RootAccess {
   /** Returns the application's folders in place on this node, also those that wait for a deployment. */
   async places(): Promise<Place[]> {
     return (await this.#places.list()).filter(({ application }) => application === this.application);
+  }
+
+  /** Returns the paths of the application's folders in place that no longer lead to their mounts, and where those are. */
+  async strayPaths(): Promise<{ path: string; mountPath: string }[]> {
+    return (await this.places()).flatMap((place) => {
+      const { failing } = mountsOfPlace(place);
+      if (failing === undefined) return [];
+      return [place.path, failing.path].filter((path) => !leadsTo(path, place))
+        .map((path) => ({ path, mountPath: failing.path }));
+    });
   }
 
   /** See {@linkcode PlaceConsent.obstacle}. */

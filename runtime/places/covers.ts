@@ -1,6 +1,6 @@
 /** Finds the mounts of places by the type of their failing mount, `fuse.ID`. Their paths change when a folder around them is renamed. */
 
-import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {
@@ -22,6 +22,19 @@ export function mountsOfPlace(
   const all = table.filter(isFailingMount).filter(({ type }) => type === `fuse.${place.id}`);
   const failing = all.find(({ path }) => path === locationOf(place)) ?? all.at(0);
   return { failing, cover: table.find(({ parentId }) => parentId === failing?.id) };
+}
+
+/** Reports whether a path leads to a mount of a place. It does not after a folder around it was renamed, or mounted over. */
+export function leadsTo(path: string, place: Place): boolean {
+  using trees = new ForeignTrees();
+  try {
+    using opened = trees.openRoot(path);
+    const { failing, cover } = mountsOfPlace(place);
+    return [failing?.id, cover?.id].includes(mountId(opened.fd));
+  } catch (error) {
+    if (error instanceof PathError) return false;
+    throw error;
+  }
 }
 
 /** Returns the covers of a place, or of all. A bind mount of a folder around a place has a copy of its mounts. */

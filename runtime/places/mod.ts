@@ -6,7 +6,7 @@
 
 import { readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { type ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { syncDirectory } from "../lib/files.ts";
@@ -77,11 +77,13 @@ export class PlaceMounts implements Disposable {
     using opened = new DisposableStack();
     const outer = opened.use(this.trees.openRoot(this.volumes.path(volume)));
     let files = opened.use(this.trees.openRoot(this.volumes.dataPath(volume)));
-    if (isImage && mountId(files.fd) === mountId(outer.fd)) throw refusal(place, "its volume is not mounted");
+    if (isImage && mountId(files.fd) === mountId(outer.fd)) {
+      throw new AbsentFiles(place, "its volume is not mounted");
+    }
     for (const name of subpath.split("/").filter((each) => each !== "")) {
       // This also caches the entry, so that the main thread does not wait for the volume.
       if (!(await files.stat(name))?.isDirectory) {
-        throw refusal(place, `volume "${volume}" has no folder "${subpath}"`);
+        throw new AbsentFiles(place, `volume "${volume}" has no folder "${subpath}"`);
       }
       files = opened.use(files.open(name));
     }
@@ -121,8 +123,8 @@ export class PlaceMounts implements Disposable {
       }
       this.uncover(place);
       await stopContainers?.();
-      using files = await this.openFiles(place).catch(() => undefined); // nobody writes to files that are not there
-      const writers = files === undefined ? [] : await remainingWriters(place.id, files);
+      using files = await this.openFiles(place).catch(ignoreAbsentFiles);
+      const writers = await remainingWriters(place.id, files);
       if (writers.length > 0) throw busy(place, writers);
     }, CLOSING);
   }
@@ -221,6 +223,19 @@ function closeToWorkloads({ path }: ForeignFile): boolean {
   if (isPrivateTo(UNMAPPED_ID) && readdirSync(path).length === 0) return true;
   Deno.chownSync(path, 0, 0);
   return false;
+}
+
+/** Error for a place whose files this node certainly does not have at their path in the volume. */
+class AbsentFiles extends RuntimeError {
+  constructor(place: PlacedFolder, reason: string) {
+    super("precondition", refusal(place, reason).message);
+  }
+}
+
+/** Throws every error that leaves open whether the files are there. */
+function ignoreAbsentFiles(error: unknown): undefined {
+  const isAbsent = error instanceof AbsentFiles || (error instanceof PathError && error.code === "not-found");
+  if (!isAbsent) throw error;
 }
 
 function refusal({ path }: PlacedFolder, reason: string): RuntimeError {

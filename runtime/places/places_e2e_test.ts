@@ -15,7 +15,7 @@ import { NodeSources } from "../volumes/node_sources.ts";
 import { placeMounts } from "../volumes/place_mounts.ts";
 import { copyInto, disarm } from "../volumes/setuid_files.ts";
 import { PlaceConsent } from "./consent.ts";
-import { barsContainers, mountsOfPlace } from "./covers.ts";
+import { barsContainers, leadsTo, mountsOfPlace } from "./covers.ts";
 import { PlaceEnding, type Remains } from "./ending.ts";
 import { blockPlaces, ORIGINALS, PlaceMounts } from "./mod.ts";
 import { PlaceStore } from "./place_store.ts";
@@ -113,6 +113,37 @@ Deno.test("a path in place is sealed only once no program can write there", asyn
   assert.match(await service.run(`ls '${path}'`), FAILS);
   await site.cover();
   assert.equal(await service.run(`cat '${path}/photo'`), "live");
+});
+
+Deno.test("a path in place is not sealed while its volume cannot be searched", async () => {
+  await using site = await placedFolder();
+  const { place, mounts, volume } = site;
+  await shell('rm -r "$1"; ln -s "$1" "$1"', volume);
+  await assert.rejects(mounts.seal(place), /loop of symbolic links/);
+  await Deno.remove(volume);
+  await mounts.seal(place);
+});
+
+Deno.test("a program that writes to a renamed folder of the volume prevents the seal", async () => {
+  await using site = await placedFolder();
+  await site.cover();
+  await using service = OpenShell.unshared("private");
+  await service.run(`cd '${site.path}'; exec 3>>log`);
+  await shell('mv "$1/part" "$1/renamed"', site.volume);
+  await assert.rejects(site.mounts.seal(site.place), /still writes there/);
+});
+
+Deno.test("a path does not lead to its place below a renamed or covered parent", async () => {
+  await using site = await placedFolder();
+  const { dir, path, place } = site;
+  assert(leadsTo(path, place));
+  await site.cover();
+  assert(leadsTo(path, place));
+  await shell('cd "$1"; mv "site 1" old; mkdir -p "$2"', dir, path);
+  assert(!leadsTo(path, place));
+  assert(leadsTo(`${dir}/old/data`, place));
+  await shell('mount -t tmpfs tmpfs "$1/old"', dir);
+  assert(!leadsTo(`${dir}/old/data`, place));
 });
 
 Deno.test("a path in place ends with the live files, the original or nothing", async () => {

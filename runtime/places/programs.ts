@@ -22,9 +22,9 @@ export async function programsIn(folder: string, { isWriting = false } = {}): Pr
 
 /**
  * Returns the programs that can still write to `files` after the cover of a place was made read-only and detached. Other mount namespaces
- * have their own copies of it, and the watchdog detaches a cover that is writable.
+ * have their own copies of it, and the watchdog detaches a cover that is writable. Without `files`, only those copies count.
  */
-export async function remainingWriters(placeId: string, files: ForeignFile): Promise<string[]> {
+export async function remainingWriters(placeId: string, files: ForeignFile | undefined): Promise<string[]> {
   const own = await namespaceOf("self"), seen = new Set([own]), pids: string[] = [];
   for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
     const namespace = await namespaceOf(pid);
@@ -33,6 +33,7 @@ export async function remainingWriters(placeId: string, files: ForeignFile): Pro
     const covers = coversIn(parseMountTable(await readOf(pid, "mountinfo")), placeId);
     if (covers.some(({ options }) => options.includes("rw"))) pids.push(pid);
   }
+  if (files === undefined) return await describe(pids);
   for (const handle of await listHandles()) {
     if (await isDetachedIn(handle, files) && (handle.isFile || await namespaceOf(handle.pid) !== own)) {
       pids.push(handle.pid);

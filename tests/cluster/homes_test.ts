@@ -106,6 +106,15 @@ Deno.test("the volumes of a group follow the home of their application", async (
     await cli("start blog");
   });
 
+  await step("another checkout sends nothing to a folder in place", async () => {
+    Deno.mkdirSync(`${dir}/data`);
+    Deno.writeTextFileSync(`${dir}/data/stale`, "");
+    for (const _deploy of [1, 2]) {
+      assert.match(await cli(up), /data is not sent, because its live files are at \/srv\/blog\/data on n\d/);
+    }
+    assert.deepEqual([...Deno.readDirSync(`${nodes.find(holds)!.dataDir}/volumes/${VOLUME}/data`)], []);
+  });
+
   await step("neither the home nor its volume can be removed, also after down", async () => {
     await cli("remove blog");
     assert.match(

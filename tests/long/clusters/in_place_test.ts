@@ -90,16 +90,23 @@ Deno.test("the folders of an application stay where they were", async (t) => {
     assert.match((await n1.cli(["check", "shop"])).out, /\.\/state is stale/);
   });
 
-  await step(t, "the home and a clone deploy the same, and the clone sends its edits", async () => {
+  await step(t, "the home and a clone deploy the same, and the clone sends no edits", async () => {
     assert.match(await run(n1, "hypercore up"), UNCHANGED);
-    assert.match(await run(n2, "echo cloned >conf/site; hypercore up"), UNCHANGED);
-    assert.equal(await run(n1, "cat conf/site conf/extra data/inner/rows"), "cloned\nedited\nedited\n");
+    const out = await run(n2, "echo cloned >conf/site; hypercore up");
+    assert.match(out, UNCHANGED);
+    assert.match(out, /conf is not sent/);
+    assert.equal(await run(n1, "cat conf/site conf/extra data/inner/rows"), "first\nedited\nedited\n");
   });
 
-  await step(t, "a rollback undoes the edits of one folder of a shared volume", async () => {
-    await run(n1, "echo own >data/site; hypercore rollback shop");
-    assert.equal(await run(n1, "cat conf/site conf/extra data/site"), "first\nedited\nown\n");
-    await run(n2, "hypercore up");
+  await step(t, "a deploy is refused while its paths lead to other files", async () => {
+    const up = "mkdir -p conf settings; touch settings/env; cp ../compose.yaml .; ! hypercore up --yes";
+    assert.match(
+      await run(n1, `cp compose.yaml ..; cd ..; mv shop old; mkdir shop; cd shop; ${up}`),
+      /no longer leads to its live files, because they were renamed to .srv.old/,
+    );
+    await run(n1, "cd ..; rm -r shop; mv old shop; mount -t tmpfs tmpfs shop");
+    assert.match(await run(n1, up), /because a file system was mounted over it/);
+    assert.match(await run(n1, "cd ..; umount --lazy shop; cd shop; hypercore up"), UNCHANGED);
   });
 
   await step(t, "a folder that is added to the file follows", async () => {

@@ -7,6 +7,7 @@ import { nodeMountNote } from "../../../compose/service/volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import type { Deployment } from "../deployment.ts";
+import { skipFoldersInPlace } from "../in_place/live_files.ts";
 import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
 import { useSharedVolumes } from "../in_place/shared_volumes.ts";
 import { describeSources } from "../mount_sources.ts";
@@ -33,6 +34,7 @@ export function useKnownFolders(
   useKnownLayout(project, folders);
   useVolumes(project, folders?.volumes ?? []);
   describeSources(project, { folders, options, io });
+  skipFoldersInPlace(project, known);
 }
 
 /** Gives a project's services the volumes and contents that earlier deployments have put in place of their folders. */

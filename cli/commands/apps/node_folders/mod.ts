@@ -22,6 +22,7 @@ import { isIncomplete } from "../copy_record.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { takeFirstBackup } from "../first_backup.ts";
 import { type Choice, chooseFolders } from "../in_place/choice.ts";
+import { requireLivePaths, skipFoldersInPlace } from "../in_place/live_files.ts";
 import { planInPlace, planWithdrawal } from "../in_place/mod.ts";
 import { keepReadOnlyFolders } from "../in_place/read_only_folders.ts";
 import { useSharedVolumes } from "../in_place/shared_volumes.ts";
@@ -51,6 +52,7 @@ import { belongsToNode } from "./system_paths.ts";
 
 /** Replaces the folders in the project's application by their volumes or contents, and returns the tasks that lead there. */
 export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> {
+  await requireLivePaths(given);
   useSharedVolumes(given);
   const { project, project: { application } } = given, mounted = bindsOf(application.services);
   useKnownFolders(project, given);
@@ -179,7 +181,10 @@ async function planVolumes(
   const added = choice.chosen.map(({ path }) => path).filter((path) =>
     !written.some((each) => each.path === path)
   );
-  if (added.length > 0) keepReadOnlyFolders(project, { home: known.home, added });
+  if (added.length > 0) {
+    keepReadOnlyFolders(project, { home: known.home, added });
+    skipFoldersInPlace(project, known);
+  }
   const readTrees = added.map((path) => bindsOf(services).filter((each) => isWithin(each.path, path)));
   const read = await convert(readTrees.filter(({ length }) => length > 0), { ...deployment, isLocal: true });
   return { conversions: await shareVolumes([...written, ...read], deployment), choice };
