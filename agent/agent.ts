@@ -25,7 +25,7 @@ import { followResolvers } from "./network/discovery/node_resolvers.ts";
 import { checkEntry, newEntry } from "./network/entry/first_use.ts";
 import type { Images } from "./storage/images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
-import { checkConverted, markDataFormat, readDataFormat, UNCONVERTED_FORMAT } from "./node/data_format.ts";
+import { markDataFormat } from "./node/data_format.ts";
 import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
@@ -139,7 +139,6 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   await using stack = new AsyncDisposableStack();
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
-  await checkConverted(dataDir);
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
   await enableListenerMigration().catch((error) =>
@@ -280,28 +279,6 @@ export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<
   } finally {
     await endMirrorDaemons(config, log);
   }
-}
-
-/**
- * Hands a data directory of version 0.2.0 over to this build for good, and ends the daemons that its agent has left. Returns false if
- * that was done before. Throws, and changes nothing, if the directory is not that of a node, or if its agent or a workload runs.
- */
-export async function convertData(config: AgentConfig, log: Log): Promise<boolean> {
-  const { dataDir } = config, action = `Cannot convert the data directory "${dataDir}"`;
-  const format = await readDataFormat(dataDir);
-  if (format === undefined) {
-    throw new Error(`${action}: no agent has used it; name the right one with --data-dir`);
-  }
-  using _lock = await lockAgent(config);
-  if (format !== UNCONVERTED_FORMAT) return false;
-  if (await hasContainers(config.containerdNamespace)) {
-    throw new Error(
-      `${action}: workloads still run; run "hypercore agent --stop-workloads", first on the nodes whose workloads have mirrored volumes`,
-    );
-  }
-  await endMirrorDaemons(config, log);
-  await markDataFormat(dataDir);
-  return true;
 }
 
 /** Flushes and unmounts the mirrored volumes that an earlier agent has left, and closes its exports. */

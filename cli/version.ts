@@ -1,5 +1,5 @@
 import { moduleUrl } from "../runtime/deno/modules.ts";
-import { FORMATS } from "../runtime/lib/formats.ts";
+import { FORMATS, type Formats, OLDEST_FORMATS } from "../runtime/lib/formats.ts";
 
 /** Version of this program and its runtime. */
 export interface VersionInfo {
@@ -13,7 +13,9 @@ export interface VersionInfo {
   /** Operating system and architecture, such as `linux/x86_64`. */
   platform: string;
   /** Versions of the formats that it writes. `upgrade` of other builds reads them. */
-  formats: Record<keyof typeof FORMATS, number>;
+  formats: Formats;
+  /** The oldest versions of them that it reads. */
+  oldestFormats: Formats;
 }
 
 /**
@@ -33,7 +35,7 @@ export function versionInfo(): VersionInfo {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
     built = { version: sourceVersion(), commit: "unknown", build: "source" };
   }
-  return { ...built, ...runtime, formats: FORMATS };
+  return { ...built, ...runtime, formats: FORMATS, oldestFormats: OLDEST_FORMATS };
 }
 
 /** Returns the output of `hypercore version`. */

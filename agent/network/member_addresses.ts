@@ -15,9 +15,8 @@ import type { Proxy } from "../proxy/types.ts";
 
 /**
  * Prefix of the records in which nodes list their addresses, with optional prefix lengths and separated by spaces. The node's id follows.
- * Those of version 0.2.0 list only public networks.
  */
-const PREFIX = "public-networks/";
+const PREFIX = "node-addresses/";
 /** Maximum number of addresses of one node that the others know. Public ones come first. */
 export const MAX_MEMBER_ADDRESSES = 256;
 /** Prefix length of an IPv6 link (RFC 4291). DHCPv6 assigns single addresses in it. */

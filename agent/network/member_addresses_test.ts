@@ -58,6 +58,6 @@ Deno.test("the firewall and the proxy follow the addresses of all members", asyn
   await closes();
   const valid = Array.from({ length: MAX_MEMBER_ADDRESSES }, (_, at) => `198.51.${at}.7/24`);
   const words = ["}", "1.2.3.4/33", "::ffff:1.2.3.4", ...valid];
-  await records.put("public-networks/c", new TextEncoder().encode(words.join(" ")));
+  await records.put("node-addresses/c", new TextEncoder().encode(words.join(" ")));
   await closes(...valid.slice(0, -3).map((text) => text.replace("7/", "0/")).sort());
 });

@@ -52,7 +52,7 @@ export type LockedPaths = Pick<
 /**
  * Locks everything that two agents must not share: the data directory, the state directory, and the namespace
  * of a containerd. The kernel releases the locks when the process ends. Throws an Error with the pid of the
- * agent that holds a lock, or, before any change, if a newer build has used the data directory or a directory has files of
+ * agent that holds a lock, or, before any change, if the data directory has another format or a directory has files of
  * others that the agent would delete.
  */
 export async function lockAgent(config: LockedPaths): Promise<Disposable> {

@@ -15,30 +15,10 @@ Deno.test("a new data directory gets a version, which later builds accept", asyn
   await markDataFormat(dir.path);
   assert.equal(await readDataFormat(dir.path), `${FORMATS.data}`);
   await checkDataFormat(dir.path);
-  await checkDataFormat(dir.path, FORMATS.data + 1);
+  await checkDataFormat(dir.path, { oldest: FORMATS.data, newest: FORMATS.data + 1 });
 });
 
-Deno.test("a data directory of 0.2.0 is not changed until the operator converts it", async () => {
-  using dir = temporaryDirectory();
-  const dataDir = dir.path, cli = (line: string) => runCli([...line.split(" "), "--data-dir", dataDir]);
-  const convert =
-    `agent --convert-data --state-dir ${dataDir}/state --containerd-ns ${crypto.randomUUID()} ` +
-    `--containerd-socket ${dataDir}/absent/socket`;
-  assert.match((await cli(convert)).err, /no agent has used it/);
-  await Deno.writeTextFile(`${dataDir}/format`, "1\n");
-  for (const command of ["node allow /srv", "identity rotate --offline"]) {
-    assert.match(
-      (await cli(command)).err,
-      /stops the applications and all agents first, and has no way back/,
-    );
-  }
-  assert.deepEqual([readdirSync(dataDir), await readDataFormat(dataDir)], [["format"], "1"]);
-  assert.match((await cli(convert)).out, /is converted/);
-  assert.match((await cli(convert)).out, /was converted before/);
-  assert.equal(await readDataFormat(dataDir), `${FORMATS.data}`);
-});
-
-Deno.test("a data directory of a newer or damaged version is refused, and not changed", async () => {
+Deno.test("a data directory of an old, newer or damaged version is refused unchanged", async () => {
   using dir = temporaryDirectory();
   const dataDir = dir.path;
   const paths = {
@@ -48,11 +28,13 @@ Deno.test("a data directory of a newer or damaged version is refused, and not ch
     containerdNamespace: "test",
   };
   const newer = /Cannot use the data directory ".*": it has format 99, .*; use a newer build/;
-  for (const [version, message] of [["99", newer], ["", /damaged/], ["1x", /damaged/]] as const) {
+  const old = /reads none before .*with the build that wrote it, .*volume export/;
+  const refusals = { "1": old, "2": old, "99": newer, "": /damaged/, "1x": /damaged/ };
+  for (const [version, message] of Object.entries(refusals)) {
     await Deno.writeTextFile(`${dataDir}/format`, `${version}\n`);
     await assert.rejects(lockAgent(paths), message);
     await assert.rejects(markDataFormat(dataDir), message);
-    for (const command of ["node allow /srv", "identity rotate --offline"]) {
+    for (const command of ["node allow /srv", "identity rotate --offline", "agent --release-folders"]) {
       assert.match((await runCli([...command.split(" "), "--data-dir", dataDir])).err, message);
     }
     assert.deepEqual([readdirSync(dataDir), await readDataFormat(dataDir)], [["format"], version]);

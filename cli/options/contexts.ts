@@ -1,4 +1,4 @@
-import { formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
+import { formatRefusal } from "../../runtime/lib/formats.ts";
 import { CommandError } from "../exit.ts";
 import type { Io } from "../io.ts";
 
@@ -29,7 +29,7 @@ export function readContexts(io: Pick<Io, "env" | "readTextFile">): Contexts {
   const path = contextsPath(io);
   try {
     const { format, current, contexts } = JSON.parse(io.readTextFile(path)) as Contexts & { format?: number };
-    const refusal = formatRefusal(format, FORMATS.contexts);
+    const refusal = formatRefusal("contexts", format);
     if (refusal !== undefined) throw new Error(refusal);
     return { current, contexts: { ...contexts } };
   } catch (error) {

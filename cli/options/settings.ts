@@ -25,9 +25,9 @@ export async function applySettings(
 ): Promise<void> {
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
-  const { config, convertData, stopWorkloads, releaseFolders, guardFolders } = command.opts();
+  const { config, stopWorkloads, releaseFolders, guardFolders } = command.opts();
   // An operator runs these in place of the installed agent, but without the environment of its service.
-  const ofService = convertData || stopWorkloads || releaseFolders ? installedSettings(io) : {};
+  const ofService = stopWorkloads || releaseFolders ? installedSettings(io) : {};
   const env = (name: string) => io.env(name) ?? ofService[name];
   const path = typeof config === "string" ? config : env(envName("config"));
   const file = path === undefined ? {} : await readConfigFile(path, await wholeProgram(), io);

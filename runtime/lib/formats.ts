@@ -1,24 +1,55 @@
 /** Versions of the formats that this build writes. docs/development/formats.md says when and how to raise one. */
 export const FORMATS = {
   /** All that a node stores: its data and state directories, and the labels of its containers. */
-  data: 2,
+  data: 3,
   /** Snapshots in an offsite target. */
-  offsite: 1,
+  offsite: 2,
   /** A user's file of contexts. */
   contexts: 1,
   /** Messages between agents. At most 255, because the handshake has one byte for it. */
-  protocol: 3,
+  protocol: 4,
+} as const;
+
+/** A version of each format. */
+export type Formats = Record<keyof typeof FORMATS, number>;
+
+/** The oldest versions that this build reads. */
+export const OLDEST_FORMATS: Formats = { data: 3, offsite: 2, contexts: 1, protocol: 4 };
+
+/** The versions of a format that a build reads, both included. */
+export interface FormatRange {
+  oldest: number;
+  newest: number;
+}
+
+/** What the owner of something in a format that is too old can do. A shell script has one of them in single quotes. */
+export const OLD_FORMAT_ADVICE = {
+  data: 'with the build that wrote it, save each volume by "hypercore volume export NAME >NAME.tar", ' +
+    'remove all workloads, and run "hypercore uninstall"; then move the data directory aside, ' +
+    'install the new build, and run "hypercore volume import NAME <NAME.tar"',
+  offsite:
+    'to get its data, run "hypercore recover" and "hypercore volume export" with the build that wrote it; ' +
+    "for new backups, choose an empty target",
+  contexts: "move the file aside, and add the contexts again",
 } as const;
 
 /**
- * Returns why a build that writes version `supported` cannot read something that states `version`, with the way out; undefined if it
- * can. What states no version has the first one.
+ * Returns why a build cannot read something that states `version` of a format, with the way out; undefined if it can, or if no
+ * version is stated. The range is by default that of this build.
  */
-export function formatRefusal(version: string | number | undefined, supported: number): string | undefined {
+export function formatRefusal(
+  format: keyof typeof OLD_FORMAT_ADVICE,
+  version: string | number | undefined,
+  { oldest, newest }: FormatRange = { oldest: OLDEST_FORMATS[format], newest: FORMATS[format] },
+): string | undefined {
   if (version === undefined) return undefined;
   if (!/^[1-9]\d{0,8}$/.test(`${version}`)) {
     return "the version of its format is damaged: it must be a number from 1";
   }
-  if (Number(version) <= supported) return undefined;
-  return `it has format ${version}, and this build reads only up to ${supported}; use a newer build of hypercore`;
+  if (Number(version) < oldest) {
+    const reason = `it has format ${version}, and this build reads none before ${oldest}`;
+    return `${reason}, so it is left as it is; ${OLD_FORMAT_ADVICE[format]}`;
+  }
+  if (Number(version) <= newest) return undefined;
+  return `it has format ${version}, and this build reads only up to ${newest}; use a newer build of hypercore`;
 }

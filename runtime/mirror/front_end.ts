@@ -103,11 +103,7 @@ export class FrontEnd {
       log.info("cannot set the number of parallel requests of a volume", { dir, reason: reasonOf(error) });
       return isParallel;
     });
-    await this.#setMode({
-      obstacle: isSafe ? obstacle : NO_FUSE_CONTROL,
-      canTrim: isOneTrip,
-      hasSlots: true,
-    });
+    await this.#setMode({ obstacle: isSafe ? obstacle : NO_FUSE_CONTROL, canTrim: isOneTrip });
     return isSafe;
   }
 

@@ -267,8 +267,8 @@ export class HolderStack implements Holder {
     return await this.#fileSystem.grow(sizeBytes, scope.signal);
   }
 
-  async hasSnapshots(): Promise<boolean> {
-    return this.#fileSystem.isMounted && (await this.#front.mode())?.hasSlots === true;
+  hasSnapshots(): Promise<boolean> {
+    return Promise.resolve(this.#fileSystem.isMounted);
   }
 
   get isSnapshotInUse(): boolean {

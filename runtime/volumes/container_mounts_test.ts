@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { ContainerMounts } from "./container_mounts.ts";
 import { seedFile } from "./fill.ts";
+import { markOf } from "./seed_mark.ts";
 import { VolumeStore } from "./mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { FolderMounts } from "./folder_mounts.ts";
@@ -33,17 +33,16 @@ Deno.test("containers that start together can share a new volume", async () => {
   }
 });
 
-Deno.test("an edit replaces a file that version 0.2.0 has deployed only if it is unwritten", async () => {
+Deno.test("an edit replaces a deployed file only if it is unwritten", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   using folders = foldersOf(dir);
   using volume = folders.openPart(dir, "");
   const access = { uid: Deno.uid()!, gid: Deno.gid()!, mode: 0o644 };
-  const digest = createHash("sha256").update(`old${Object.values(access).join(":")}`).digest("hex");
+  const mark = markOf({ ...access, data: new TextEncoder().encode("old") });
   for (const name of ["old", "written"]) {
     Deno.writeTextFileSync(`${dir}/${name}`, name);
-    Deno.symlinkSync(`${digest}@1000`, `${dir}/.${name}.deployed`);
-    if (name === "old") Deno.utimeSync(`${dir}/${name}`, 1, 1);
+    Deno.symlinkSync(mark, `${dir}/.${name}.deployed`);
     for (const text of ["edited", "old", "edited again"]) {
       const file = { ...access, target: "/file", data: new TextEncoder().encode(text), isDirectory: false };
       await seedFile(volume, { name, file, draft: `${dir}/draft` });

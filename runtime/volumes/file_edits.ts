@@ -15,7 +15,7 @@ const ENTER = /* sh */ `if [ -L "$0" ]; then echo "its folder is a symbolic link
 const find = (actions: string, options = "") =>
   `xargs -0r sh -c 'for p; do if [ -e "$p" ] || [ -L "$p" ]; then printf "%s\\0" "$p"; fi; done' sh |
 xargs -0r sh -c 'find "$@" ${options} -ignore_readdir_race -path ${STAGE} -prune -o ${actions}' sh`;
-const LIST = String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%T@\0%l\0"`;
+const LIST = String.raw`-type f,d,l -printf "%p\0%y\0%m\0%s\0%C@\0%l\0"`;
 const HASH = find("-type f -exec sha256sum --zero {} +");
 
 /** Extracts the standard input without setuid, setgid and sticky bits, since the volume may be in place by its end. */
@@ -61,15 +61,14 @@ export async function listFiles(
     input: pathList(paths),
     signal,
   });
-  return Array.from({ length: fields.length / 7 }, (_, at) => {
-    const [path, type, mode, size, changed, modified, content] = fields.slice(at * 7, at * 7 + 7);
+  return Array.from({ length: fields.length / 6 }, (_, at) => {
+    const [path, type, mode, size, changed, content] = fields.slice(at * 6, at * 6 + 6);
     return {
       path: path.slice(2),
       type,
       mode: type === "f" ? parseInt(mode, 8) & 0o777 : 0,
       stamp: type === "d" ? "" : `${size} ${changed}`,
       sizeBytes: Number(size),
-      modifiedMs: Math.floor(Number(modified) * 1000),
       content,
     };
   }).filter(({ path }) => path !== "");

@@ -150,11 +150,11 @@ export async function seedFile(
 }
 
 /** Returns what {@linkcode isWritten} needs. Opens nothing but a regular file. */
-async function describe({ path }: ForeignFile): Promise<{ content: string; modifiedMs?: number }> {
-  const { isFile, mtime } = await Deno.stat(path);
+async function describe({ path }: ForeignFile): Promise<{ content: string }> {
+  const { isFile } = await Deno.stat(path);
   if (!isFile) return { content: "" };
   const data = await buffer(createReadStream(path, { end: COMPARED_BYTES }));
-  return { content: contentDigest(data), modifiedMs: mtime?.getTime() };
+  return { content: contentDigest(data) };
 }
 
 async function copy(

@@ -4,7 +4,6 @@
  *
  * Its form is `DIGEST UID:GID:MODE`, with the SHA-256 of the content, and then ` written` once a service is known to have written the
  * file. That protects data which a user has copied into the project from the next rollback.
- * Version 0.2.0 wrote `DIGEST@MTIME`, with one digest of all four.
  */
 
 import { createHash } from "node:crypto";
@@ -24,17 +23,12 @@ export function markOf(file: SeededFile, { wasWritten = false } = {}): string {
 
 /** Reports whether a file has other content than the one that was last deployed. */
 export function isEdited(file: SeededFile, mark: string): boolean {
-  const hash = createHash("sha256").update(file.data);
-  if (mark.includes("@")) hash.update(accessText(file));
-  return !mark.startsWith(hash.digest("hex"));
+  return !mark.startsWith(contentDigest(file.data));
 }
 
 /** Reports whether a service may have written the file in the volume. `content` is its {@linkcode contentDigest}, or empty. */
-export function isWritten(
-  { content, modifiedMs }: { content: string; modifiedMs?: number },
-  mark: string,
-): boolean {
-  return mark.endsWith(" written") || !(mark.startsWith(`${content} `) || mark.endsWith(`@${modifiedMs}`));
+export function isWritten({ content }: { content: string }, mark: string): boolean {
+  return mark.endsWith(" written") || !mark.startsWith(`${content} `);
 }
 
 /** Returns the SHA-256 in hexadecimal. */

@@ -110,14 +110,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     );
     await cli("node allow ~/other");
     assert.match(await cli(`up ${shop}`, { world: remote, code: 2 }), /^! mounts .* -> ~\/other /m);
-  });
-
-  await step("what version 0.2.0 has allowed needs no new consent until a link changes", async () => {
-    const file = Object.keys(remote.files!).find((path) => path.includes("/consent/shop."))!;
-    remote.files![file] = JSON.stringify({ allowed: [`folder ${dir}/link:rw`] });
-    await cli(`up ${shop}`, { world: remote });
     link("link", "rows");
-    await cli(`up ${shop}`, { world: remote, code: 2 });
     await cli("down shop");
   });
 

@@ -215,16 +215,6 @@ Deno.test("the agent guards converted mounts and their originals", async ({ step
     assert.match(await cli("up --yes", { ...refused, project: "player" }), /the application "films"/);
   });
 
-  await step("an application without a record, as of 0.2.0, is guarded too", async () => {
-    const films = { project: "films" }, forget = () => node.running.records.remove("app-folders/films");
-    define("films", "./new:/media");
-    await forget();
-    assert.match(await cli("up", { ...films, ...refused }), /has its data in the volume films\.media/);
-    await cli("down", films);
-    await forget();
-    assert.match(await cli("up", { ...films, ...refused }), /has left data in the volume films\.media/);
-  });
-
   await step("a single file is guarded only once a service has written it", async () => {
     const web = { project: "web" };
     /** Does what the start of a real container does, and then what its service writes. */

@@ -61,9 +61,4 @@ Deno.test("a time to live holds on all nodes", async (t) => {
     const { expiresAtMs } = await apps.run({ application: { name: "shop", services: [job] } });
     assert.ok(expiresAtMs > 0n);
   });
-
-  await t.step("a request with the constraint that 0.2.0 has stored is placed", async () => {
-    const request = { imageRef: "web:1", memory: 64, ttlSeconds: 60, constraints: ["hc.ttl"] };
-    await n1.call("cluster.services.api.ClusterService/Spawn", request);
-  });
 });

@@ -3,8 +3,8 @@ import { runCommand } from "../../runtime/lib/command.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
-/** An earlier commit with the current formats. Set it to each release, once that is published. */
-export const EARLIER_BUILD = "b9a45bc1";
+/** The build from which nodes must be able to upgrade. Formats change freely until a release is published; from then on, name the latest. */
+export const EARLIER_BUILD = "HEAD";
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */

@@ -5,16 +5,17 @@ import {
   PACKAGE_LAYOUT,
   SERVICE,
 } from "../../cli/commands/install/layout.ts";
-import { FORMAT_FILE, UNCONVERTED_FORMAT, UPGRADE_NOTICE } from "../../agent/node/data_format.ts";
+import { FORMAT_FILE } from "../../agent/node/data_format.ts";
 import { DEFAULT_DATA_DIR } from "../../cli/options/mod.ts";
 import { SETTINGS_PATH } from "../../cli/options/settings.ts";
+import { OLD_FORMAT_ADVICE, OLDEST_FORMATS } from "../../runtime/lib/formats.ts";
 
 const EXECUTABLE = executablePath(PACKAGE_LAYOUT);
 const LAYOUT_FLAGS = `--prefix ${PACKAGE_LAYOUT.prefix} --unit-dir ${PACKAGE_LAYOUT.unitDir}`;
 
 /**
- * The executable and the unit of `hypercore install` would take precedence over those of the package. A running agent of 0.2.0 would be
- * replaced by one that does not start.
+ * The executable and the unit of `hypercore install` would take precedence over those of the package. Data in a format that is too
+ * old would lose the executable that can read it.
  */
 export const PREINST = /* sh */ `#!/bin/sh
 set -e
@@ -25,9 +26,10 @@ if [ "$1" = install ] && [ -e ${executablePath(DEFAULT_LAYOUT)} ]; then
   exit 1
 fi
 data=$(sed -n 's/^HYPERCORE_DATA_DIR=//p' ${SETTINGS_PATH} 2>/dev/null | tail -n 1 | tr -d "\\"'")
-if [ "$1" = upgrade ] && grep -sqx ${UNCONVERTED_FORMAT} "\${data:-${DEFAULT_DATA_DIR}}/${FORMAT_FILE}" &&
-  systemctl --quiet is-active ${SERVICE} 2>/dev/null; then
-  echo 'hypercore: ${UPGRADE_NOTICE}' >&2
+data=\${data:-${DEFAULT_DATA_DIR}}
+if [ "$1" != abort-upgrade ] && [ -f "$data/${FORMAT_FILE}" ] &&
+  [ "$(cat "$data/${FORMAT_FILE}")" -lt ${OLDEST_FORMATS.data} ]; then
+  echo "hypercore: this package cannot read the old format of $data;" '${OLD_FORMAT_ADVICE.data}' >&2
   exit 1
 fi
 `;

@@ -24,8 +24,6 @@ import { ApiKey } from "../tls/own_certificate.ts";
 import { formatToken, parseToken } from "./token_text.ts";
 
 const PREFIX = "api-token/";
-/** Begins a stored scope that means only what it says. Version 0.2.0, which may recover a backup, then finds no name in the scope. */
-const LITERAL = "=";
 const SECRET_BYTES = 32;
 const NAME = /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/;
 /** Reserved token names. The audit log uses them for clients without a named token. */
@@ -61,7 +59,7 @@ export function openTokens(records: RecordStore): Tokens {
     recordKinds: {
       // Stored as a hash, but the clients of a node send it their tokens.
       "api-token": ({ name, value }) => {
-        const { role, scope, createdBy } = decode(value).token!;
+        const { role, scope, createdBy } = fromBinary(TokenRecordSchema, value).token!;
         const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
         return { detail, remedy: `hypercore token remove ${name}, and token create` };
       },
@@ -139,7 +137,7 @@ export class ApiTokens {
       token: create(ApiTokenSchema, {
         name,
         role,
-        scope: scope && LITERAL + scope,
+        scope,
         ...grants,
         createdBy,
         createdAtMs: BigInt(nowMs),
@@ -167,21 +165,12 @@ export class ApiTokens {
 
   #read(name: string): TokenRecord | undefined {
     const value = this.#records.get(PREFIX + name)?.value;
-    return value === undefined ? undefined : decode(value);
+    return value === undefined ? undefined : fromBinary(TokenRecordSchema, value);
   }
 
   #isExpired({ expiresAtMs }: ApiToken): boolean {
     return expiresAtMs !== 0n && Number(expiresAtMs) <= this.#nowMs();
   }
-}
-
-/** Decodes a record, and spells out its scope. One that version 0.2.0 has stored as "shop" means "shop,shop-*". */
-function decode(value: Uint8Array): TokenRecord {
-  const record = fromBinary(TokenRecordSchema, value), scope = record.token?.scope;
-  if (scope) {
-    record.token!.scope = scope.startsWith(LITERAL) ? scope.slice(LITERAL.length) : `${scope},${scope}-*`;
-  }
-  return record;
 }
 
 const HASH_BYTES = 32;

@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { Buffer } from "node:buffer";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { MAX_GRANTS } from "../scope.ts";
 import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./mod.ts";
@@ -93,16 +92,4 @@ Deno.test("a token that is stored under another name than its own is refused", a
   assert.equal(tokens.principalOf(text)?.name, "ann");
   await records.put("api-token/bob", records.get("api-token/ann")!.value!);
   assert.equal(tokens.principalOf(formatToken({ ...parseToken(text)!, name: "bob" })), undefined);
-});
-
-Deno.test("a token of version 0.2.0 keeps the longer names, and is listed with them", async () => {
-  await using records = await memoryStore();
-  const tokens = new ApiTokens(records), secret = "A".repeat(43);
-  // The token "ci" with the role "operate" and the scope "shop".
-  const stored = "0a130a02636912076f7065726174651a0473686f701220" +
-    "0f007385b6f9d4b7eeb2748605afe1a984a0a3bfa3f014d09e2a784ce9e5cd1a";
-  await records.put("api-token/ci", new Uint8Array(Buffer.from(stored, "hex")));
-  await tokens.create(ANN);
-  assert.equal(tokens.principalOf(formatToken({ name: "ci", secret, pin: PIN }))!.scope, "shop,shop-*");
-  assert.deepEqual(tokens.list().map(({ scope }) => scope), ["shop", "shop,shop-*"]);
 });

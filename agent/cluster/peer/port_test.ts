@@ -11,7 +11,7 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { SEED } from "../../../tests/support/seed.ts";
 import { dialPeer, PROTOCOL } from "./handshake/dial.ts";
-import { encodeMessage } from "./handshake/messages.ts";
+import { encodeMessage, HANDSHAKE_VERSION } from "./handshake/messages.ts";
 import { PeerPort } from "./port.ts";
 import { testIdentity } from "./handshake/test_identity.ts";
 import { counting, keysOf, makePeerCertificate, refused, startPeer, turn } from "./testing.ts";
@@ -305,7 +305,7 @@ Deno.test("closing the port ends all connections", async () => {
   sockets[1].write("\x07");
   const proving = await openTls(b.address.port);
   const introduction = { keyed: true, nonce: new Uint8Array(32), nodeId: "a" };
-  proving.write(encodeMessage({ type: "hello", version: 3, introduction }));
+  proving.write(encodeMessage({ type: "hello", version: HANDSHAKE_VERSION, introduction }));
   await once(proving, "readable"); // the challenge has arrived
   while (streams.length === 0 || b.port.pending < 2) await turn();
   await Promise.all([b[Symbol.asyncDispose](), ended(sockets[0]), ended(sockets[1]), ended(proving)]);

@@ -17,9 +17,6 @@ export interface Constraint {
   holds(node: NodeAttributes): boolean;
 }
 
-/** Constraint that version 0.2.0 has stored with each request that has a time to live. All agents meet it. */
-const STORED_TTL_CONSTRAINT = "hc.ttl";
-
 const SHAPE = /^([A-Za-z0-9][A-Za-z0-9._/-]{0,127})\s*(?:(!=|=~|=)\s*(.*))?$/s;
 
 /**
@@ -119,8 +116,6 @@ function valueOf(key: string, { id, name, tags }: NodeAttributes): string | unde
       return id;
     case "node.name":
       return name;
-    case STORED_TTL_CONSTRAINT:
-      return tags[TAG.protocol];
     case "node.arch":
       return tags[TAG.arch];
     default:

@@ -140,13 +140,13 @@ export class TargetRepository implements AsyncDisposable {
     await this.#run(["init", "--copy-chunker-params"], { env, source: path, timeoutMs: QUERY_TIMEOUT_MS });
   }
 
-  /** Lists the snapshots, as each use of a target does first. Throws `precondition` if one has a newer format. */
+  /** Lists the snapshots, as each use of a target does first. Throws `precondition` if one has a format that this build cannot read. */
   async list(): Promise<Snapshot[]> {
     const snapshots = parseSnapshots(
       await this.#run(["snapshots", "--no-lock", "--json"], { timeoutMs: QUERY_TIMEOUT_MS }),
     );
     for (const snapshot of snapshots) {
-      const reason = formatRefusal(tagOf(snapshot, "format"), FORMATS.offsite);
+      const reason = formatRefusal("offsite", tagOf(snapshot, "format"));
       if (reason !== undefined) throw targetError("precondition", { url: this.target.url, reason });
     }
     return snapshots;

@@ -9,7 +9,6 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { MAX_FOLDERS, nearest, withFolderVolumes } from "../../spec/folder_volumes.ts";
-import { isFolderVolume } from "../../spec/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
@@ -18,7 +17,7 @@ import { guardsWith, withImpliedOrigins } from "./origins/present_data.ts";
 import { partsWith } from "./origins/layout.ts";
 
 export interface AppFoldersOptions {
-  store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision" | "revisions">;
+  store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision">;
   volumeRecords: Pick<VolumeRecords, "holders">;
 }
 
@@ -39,7 +38,7 @@ export class AppFolders {
     const services = store.releases(application).map(({ service }) => withFolderVolumes(service!, volumes))
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));
-    if (used.length + volumes.length + stored.origins.length === 0 && !stored.knowsMounts) return stored;
+    if (used.length + volumes.length + stored.origins.length === 0) return stored;
     // Those of a global service end with the id of their node.
     const existing = new Set(
       volumeRecords.holders().flatMap(({ name }) => [name, name.replace(/\.[0-9a-f]{8}$/, "")]),
@@ -53,12 +52,7 @@ export class AppFolders {
           ? volumes.some((each) => each.volume === volume)
           : existing.has(volume) || used.includes(volume))
       );
-    // Of a move by version 0.2.0, only its revision tells.
-    const moves = kept.some(({ kind }) => kind === "docker")
-      ? []
-      : store.revisions(application).filter(({ value }) => value.isWithheld);
-    const fromDocker = moves.flatMap(({ value }) => volumesOf(value.services));
-    const implied = withImpliedOrigins({ origins: kept, volumes }, { application, services, fromDocker });
+    const implied = withImpliedOrigins({ origins: kept, volumes }, { application, services });
     // The record of a new volume may still be on its way.
     const served = volumesOf(
       store.revision(application, store.rollout(application)?.value.serving ?? "")?.services ?? [],
@@ -67,11 +61,9 @@ export class AppFolders {
       (existing.has(volume) || served.includes(volume)) &&
       implied.some((each) => each.volume === volume && !each.isIncomplete)
     );
-    const knowsMounts = (stored.knowsMounts || services.length > 0) &&
-      [...existing, ...used].some((name) => isFolderVolume(name, application));
     const parts = partsWith(stored, { application, services })
       .filter(({ volume }) => existing.has(volume) || used.includes(volume));
-    return { ...stored, origins: implied, mounts, parts, knowsMounts };
+    return { ...stored, origins: implied, mounts, parts };
   }
 
   /**

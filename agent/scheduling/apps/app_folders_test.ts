@@ -23,7 +23,6 @@ function foldersOf(
       folders: () => stored,
       releases: () => releases,
       revision: () => undefined,
-      revisions: () => [],
       rollout: () => ({ value: { writtenVolumes } }),
     },
     volumeRecords: { holders: () => exists ? [{ name: "shop.a" }] : [] },

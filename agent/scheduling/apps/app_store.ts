@@ -458,7 +458,7 @@ export class AppStore
     const unused = this.#records.list(HOSTNAMES).filter(({ key }) =>
       !this.#names.has(key.slice(HOSTNAMES.length))
     );
-    // The newest go, so that no client can displace the names from before an upgrade.
+    // The newest go, so that no client can displace the names of others.
     for (const { key } of unused.sort((a, b) => a.atMs - b.atMs).slice(MAX_APPLICATIONS)) {
       await this.#records.remove(key);
     }

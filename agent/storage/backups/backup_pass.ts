@@ -8,8 +8,6 @@ export interface VolumeSource {
   volume: string;
   /** Parent of the volume's `data` directory. */
   dir: string;
-  /** Whether its data is in a disk image. */
-  isImage?: boolean;
   repository: string;
   files: RepositoryFiles;
   password: string;

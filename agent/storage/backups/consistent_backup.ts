@@ -81,11 +81,11 @@ export async function backUpConsistently(
   const { volumes, volumes: { operations }, volumeRecords, signal } = options;
   const mounts = requests.map(({ volume }) => mountOf(volume, volumeRecords));
   const images: VolumeSource[] = [], folders: VolumeSource[] = [];
-  for (const [i, { volume: { name, path, isMirrored }, previous, ...repository }] of requests.entries()) {
+  for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
     // A crash can keep a synced write and lose its timestamp, so timestamps show changes only within one mount.
     const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
-    kind.push({ ...repository, volume: name, dir: dirname(path!), isImage: isMirrored, parent, operations });
+    kind.push({ ...repository, volume: name, dir: dirname(path!), parent, operations });
   }
   const { written, ...made } = await new Capture({ images, folders }, options).run();
   // Another node can take hours longer, or fail.

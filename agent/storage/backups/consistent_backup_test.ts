@@ -25,8 +25,6 @@ class Scene implements Disposable {
   /** The number of further snapshots that cannot be flushed, here and on another node. */
   busy = { own: 0, other: 0 };
   warnings: string[] = [];
-  /** Whether `folder` is an image without snapshots. */
-  isOldMount = false;
   nowMs = Date.now();
   readonly broken = new AbortController();
   readonly lineage = { mountId: "first" };
@@ -38,11 +36,7 @@ class Scene implements Disposable {
     await Deno.mkdir(`${this.#dir}/folder/data`, { recursive: true });
     const files = { async *list() {}, async remove() {} };
     const requests = names.map((name) =>
-      fake<BackupRequest>({
-        volume: { id: name, name, path: `${this.#dir}/${name}/data`, isMirrored: this.isOldMount },
-        files,
-        previous,
-      })
+      fake<BackupRequest>({ volume: { id: name, name, path: `${this.#dir}/${name}/data` }, files, previous })
     );
     const { backups, warnings } = await backUpConsistently(requests, this.#options());
     this.warnings = warnings;
@@ -186,8 +180,6 @@ Deno.test("a folder that was too large for a pause gets none until its passes ar
     await assert.rejects(at.backUp(["folder", "image"]), /run "hypercore volume set folder --snapshots"/);
     assert.equal(isPaused(), isFirst);
   }
-  at.isOldMount = true;
-  await assert.rejects(at.backUp(["folder"]), /move its workload or reboot its node/);
   slowStep = /all of folder/;
   await at.backUp(["folder", "image"]);
 });

@@ -37,12 +37,15 @@ export interface FolderBackupOptions {
 
 /** The changes of a plain folder cannot be read within the longest pause. */
 export class PauseTooLong extends RuntimeError {
-  constructor(readonly volume: string, { isImage, ...options }: ErrorOptions & { isImage?: boolean } = {}) {
-    const reason = `whose changes take too long to read in a pause (the limit is ${MAX_PAUSE_MS / 1000} s)`;
-    const text = isImage
-      ? `it is an image that an older version has mounted, ${reason}; it gets snapshots when you move its workload or reboot its node`
-      : `it is a plain folder, ${reason}; ${adviseSnapshots(volume)}`;
-    super("precondition", `Cannot back up volume "${volume}": ${text}`, options);
+  constructor(readonly volume: string, options?: ErrorOptions) {
+    const reason = `it is a plain folder, whose changes take too long to read in a pause (the limit is ${
+      MAX_PAUSE_MS / 1000
+    } s)`;
+    super(
+      "precondition",
+      `Cannot back up volume "${volume}": ${reason}; ${adviseSnapshots(volume)}`,
+      options,
+    );
   }
 }
 
@@ -69,9 +72,7 @@ export async function backUpFolders(
   const drafts = await draftUntilShort(sources, options);
   if (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
     for (const draft of drafts.toSorted((a, b) => b.tookMs - a.tookMs)) {
-      if (await exists(overrunMark(draft, destination))) {
-        throw new PauseTooLong(draft.volume, { isImage: draft.isImage });
-      }
+      if (await exists(overrunMark(draft, destination))) throw new PauseTooLong(draft.volume);
     }
   }
   for (const { repository } of drafts) await restic.forgetSnapshots(repository);
@@ -173,9 +174,7 @@ async function lastPass(drafts: readonly Draft[], options: FolderBackupOptions):
       await Deno.writeTextFile(overrunMark(draft, destination), "").catch(ignoreMissing);
     }
     const isTimeout = cause instanceof RuntimeError && cause.code === "timeout";
-    throw isTimeout && slow.length > 0
-      ? new PauseTooLong(slow[0].volume, { isImage: slow[0].isImage, cause })
-      : cause;
+    throw isTimeout && slow.length > 0 ? new PauseTooLong(slow[0].volume, { cause }) : cause;
   }
 }
 

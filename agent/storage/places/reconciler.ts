@@ -103,7 +103,7 @@ export class Reconciler {
     if (present?.isPlaced) await store.put({ ...present, isDisarmed: true, lateChanges: found });
   }
 
-  /** Returns the time up to which the volume has the original's changes. After a conversion by version 0.2.0 or a move, only its age tells. */
+  /** Returns the time up to which the volume has the original's changes. After a move, only its age tells. */
   async #copiedAtMs({ volume, sentAtMs = 0 }: Place): Promise<number> {
     const { store } = this.#options.volumes;
     return Math.max(sentAtMs, await lastPassMs(store, volume) ?? 0) ||

@@ -58,8 +58,7 @@ export class Replacements {
     for (const name of await directories(this.#options.store.dir)) {
       if (!name.startsWith(PREFIX)) continue;
       const id = name.slice(PREFIX.length), staged = this.#staged(id);
-      // Earlier versions renamed the file once the restore was decided.
-      const text = await readIfExists(this.#path(id)) ?? await readIfExists(`${staged.dir}/.committed.json`);
+      const text = await readIfExists(this.#path(id));
       if (text === undefined || (await staged.list()).length === 0) await this.drop(id);
       else found.push(JSON.parse(text));
     }

@@ -1,4 +1,5 @@
 import type { AgentConfig } from "../../../agent/config.ts";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { openCLibrary } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
 import { applyProxySettings } from "../../../runtime/deno/proxy_variables.ts";
@@ -134,25 +135,12 @@ export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<n
 export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
   const { releasePlaces } = await import("../../../agent/storage/places/whole_node.ts");
   try {
+    await checkDataFormat(dataDir);
     for await (const line of releasePlaces(dataDir)) await io.out(`${line}\n`);
   } catch (cause) {
     throw new CommandError(`Cannot release the folders: ${reasonOf(cause)}`, exitCode.failed, { cause });
   }
   await io.out("no folder is in place on this node\n");
-  return exitCode.ok;
-}
-
-/** Runs `hypercore agent --convert-data`. Throws {@linkcode CommandError}. */
-export async function convert(options: AgentOptions, io: Io): Promise<number> {
-  const config = agentConfig(undefined, options, Deno.hostname(), io.readTextFile);
-  const { convertData } = await import("../../../agent/agent.ts");
-  const isChanged = await convertData(config, stderrLog(config)).catch((cause) => {
-    throw new CommandError(reasonOf(cause), exitCode.failed, { cause });
-  });
-  // The `upgrade` that has installed this executable was that of 0.2.0.
-  await (await import("../install/install.ts")).addFoldersUnit(config, io);
-  const state = isChanged ? "is converted" : "was converted before";
-  await io.out(`${config.dataDir} ${state}; start the agents once that is so on all nodes\n`);
   return exitCode.ok;
 }
 

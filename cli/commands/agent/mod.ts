@@ -18,27 +18,17 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .description("run this node's agent")
     .argument("[address]", "address of a member to join")
     .addOption(onlyFlag(new Option("--stop-workloads", "stop what an earlier agent left running, and exit")))
-    .addOption(
-      onlyFlag(
-        new Option("--convert-data", "take over the data of 0.2.0, with no way back, and exit").conflicts(
-          "stopWorkloads",
-        ),
-      ),
-    )
     .addOption(onlyFlag(new Option("--release-folders", "remove the paths of folders in place, and exit")))
     .addOption(onlyFlag(new Option("--guard-folders", "keep jobs from seeing them empty (for systemd)")))
     .addOption(onlyFlag(new Option("--self-test", "check that this executable works here, and exit")))
     .enablePositionalOptions()
     .passThroughOptions(false)
     .action(async (address, flags) => {
-      const { agent, convert, guardFolders, releaseFolders, selfTest, stopWorkloads } = await import(
-        "./agent.ts"
-      );
+      const { agent, guardFolders, releaseFolders, selfTest, stopWorkloads } = await import("./agent.ts");
       if (flags.selfTest) return finish(await selfTest(io));
       const options = readAgentOptions();
       if (flags.guardFolders) return finish(await guardFolders(options, io));
       if (flags.releaseFolders) return finish(await releaseFolders(options, io));
-      if (flags.convertData) return finish(await convert(options, io));
       finish(await (flags.stopWorkloads ? stopWorkloads(options, io) : agent(address, options, io)));
     });
   return agent;

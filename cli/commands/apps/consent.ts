@@ -20,13 +20,6 @@ export interface PlannedReach extends Reach {
 /** The parts of an application that need consent, and those that identify its project. */
 type Project = Pick<ComposeApplication, "application" | "folder" | "reaches" | "ownIfNew" | "realPaths">;
 
-/** What the user has allowed before. */
-interface StoredConsent {
-  allowed: ReadonlySet<string>;
-  /** Set if version 0.2.0 has stored it, without the targets of links. It counts for those that the next deployment finds. */
-  lacksTargets?: boolean;
-}
-
 /**
  * The user's consent to what a project reaches outside itself or its application. It is stored on this machine, for the project's
  * folder and the application's name: see docs/explanations/compose.md.
@@ -34,7 +27,8 @@ interface StoredConsent {
 export class Consent {
   private constructor(
     private readonly project: Project,
-    private readonly given: StoredConsent,
+    /** Keys of what the user has allowed before. */
+    private readonly given: ReadonlySet<string>,
     /** Everything that the project reaches. */
     readonly reaches: readonly PlannedReach[],
   ) {}
@@ -44,8 +38,7 @@ export class Consent {
     const { api, io } = deployment,
       project = { ...deployment.project, reaches: await withLinkTargets(deployment) };
     const given = await readConsent(project, io);
-    const isNew = (reach: Reach) =>
-      (given.lacksTargets ? [keyOf(reach)] : keysOf(reach)).some((key) => !given.allowed.has(key));
+    const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
     const reaches = [...await existing(project.ownIfNew.filter(isNew), api), ...project.reaches];
     return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
   }
@@ -53,7 +46,7 @@ export class Consent {
   /** Like {@linkcode Consent.of} where no agent can be asked. An application whose name the files choose counts as existing. */
   static async withoutCluster(project: Project, io: Io): Promise<Consent> {
     const given = await readConsent(project, io);
-    const isNew = (reach: Reach) => !given.allowed.has(keyOf(reach));
+    const isNew = (reach: Reach) => !given.has(keyOf(reach));
     const reaches = [...project.ownIfNew.filter(isNew), ...project.reaches];
     return new Consent(project, given, reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })));
   }
@@ -93,14 +86,14 @@ export class Consent {
   /** Stores the consent for later deployments. If that fails, prints a note. */
   async remember(io: Io): Promise<void> {
     const { folder, application, reaches, ownIfNew } = this.project;
-    const allowed = [...new Set([...this.given.allowed, ...[...reaches, ...ownIfNew].flatMap(keysOf)])];
-    if (allowed.length === this.given.allowed.size && !this.given.lacksTargets) return;
+    const allowed = [...new Set([...this.given, ...[...reaches, ...ownIfNew].flatMap(keysOf)])];
+    if (allowed.length === this.given.size) return;
     try {
       const path = statePath(this.project, { kind: "consent", io });
       if (path === undefined) throw new Error("HOME is not set");
       await io.writePrivateFile(
         path,
-        `${JSON.stringify({ folder, application: application.name, allowed, hasTargets: true }, null, 2)}\n`,
+        `${JSON.stringify({ folder, application: application.name, allowed }, null, 2)}\n`,
       );
     } catch (error) {
       await io.err(`note: the next deploy may ask for consent: ${printable((error as Error).message)}\n`);
@@ -139,7 +132,7 @@ export async function isOwnApplication(
   name: string,
   { folder, io }: { folder: string; io: Io },
 ): Promise<boolean> {
-  return (await readConsent({ folder, application: { name } }, io)).allowed.has(
+  return (await readConsent({ folder, application: { name } }, io)).has(
     keyOf({ kind: "application", name }),
   );
 }
@@ -169,19 +162,18 @@ export function stateFolder(io: Io): string | undefined {
   return state?.startsWith("/") ? `${state}/hypercore` : undefined;
 }
 
-async function readConsent(project: ProjectKey, io: Io): Promise<StoredConsent> {
+async function readConsent(project: ProjectKey, io: Io): Promise<Set<string>> {
   const path = statePath(project, { kind: "consent", io });
   try {
-    if (path === undefined) return { allowed: new Set() };
-    const { allowed, hasTargets } = JSON.parse(io.readTextFile(path));
-    return { allowed: new Set(allowed), lacksTargets: !hasTargets };
+    if (path === undefined) return new Set();
+    return new Set(JSON.parse(io.readTextFile(path)).allowed);
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) {
       await io.err(
         `note: Cannot read your earlier consent "${path}": ${printable((error as Error).message)}\n`,
       );
     }
-    return { allowed: new Set() };
+    return new Set();
   }
 }
 

@@ -1,5 +1,5 @@
 import { allow, disallow, parseAllowance, splitEntry } from "../../../agent/node/allowances.ts";
-import { checkConverted } from "../../../agent/node/data_format.ts";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -13,7 +13,7 @@ export async function changeAllowlist(
 ): Promise<number> {
   const allowances = texts.map(parse);
   const change = () => (isAllowed ? allow : disallow)(dataDir, allowances);
-  const { stored, flags, notes } = await checkConverted(dataDir).then(change).catch(
+  const { stored, flags, notes } = await checkDataFormat(dataDir).then(change).catch(
     (error) => {
       const message = error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied
         ? `Cannot open "${dataDir}": run the command as root on the node itself, with the --data-dir of its agent`

@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { checkConverted, checkDataFormat, UNCONVERTED_FORMAT } from "../../../agent/node/data_format.ts";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError } from "../../exit.ts";
@@ -27,18 +27,14 @@ export async function versionOf(path: string, shown = path): Promise<string> {
   return `${version} (${commit})`;
 }
 
-/**
- * Throws {@linkcode CommandError} as {@linkcode versionOf} does, if the executable cannot read a data directory, or if it `startsAgent` on
- * one that an operator has yet to convert.
- */
+/** Throws {@linkcode CommandError} as {@linkcode versionOf} does, or if the executable cannot read a data directory. */
 export async function checkReadsData(
   path: string,
-  { dataDir, startsAgent, shown = path }: { dataDir: string; startsAgent: boolean; shown?: string },
+  { dataDir, shown = path }: { dataDir: string; shown?: string },
 ): Promise<void> {
-  const supported = (await askVersion(path, shown)).formats?.data ?? 0;
+  const { formats, oldestFormats = formats } = await askVersion(path, shown);
   try {
-    await checkDataFormat(dataDir, supported);
-    if (startsAgent && supported > Number(UNCONVERTED_FORMAT)) await checkConverted(dataDir, supported);
+    await checkDataFormat(dataDir, { oldest: oldestFormats?.data ?? 0, newest: formats?.data ?? 0 });
   } catch (cause) {
     throw new CommandError(`Cannot install "${shown}": ${reasonOf(cause)}`, 1, { cause });
   }

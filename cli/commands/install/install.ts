@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { dirname, resolve } from "node:path";
+import { resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { SECRETS_FILE } from "../../../agent/cluster/members/cluster_secrets.ts";
 import { TRIAL_TIMEOUT_MS } from "../../../agent/operations/trial/mod.ts";
@@ -35,7 +35,6 @@ import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
   DEFAULT_LAYOUT,
   executablePath,
-  foldersUnitFiles,
   type GivenSettings,
   installedFiles,
   type Layout,
@@ -101,7 +100,7 @@ export async function install(
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
   if (options.dryRun) await readCandidate(binary);
-  else await checkReadsData(binary, { dataDir: await dataDirOf(machine), startsAgent: true });
+  else await checkReadsData(binary, { dataDir: await dataDirOf(machine) });
   const gotPackages = machine.root === "" && await installPackages({
     ...options,
     io,
@@ -192,25 +191,6 @@ export async function uninstall(
     await io.out(`settings and data remain in ${SETTINGS_PATH} and ${options.dataDir}\n`);
   }
   return exitCode.ok;
-}
-
-/** Adds the unit that an installation of 0.2.0 lacks. Does nothing unless systemd has an agent with this data directory. */
-export async function addFoldersUnit(
-  { dataDir }: { dataDir: string },
-  io: Io,
-  machine = thisMachine(DEFAULT_LAYOUT),
-): Promise<void> {
-  if (await serviceState(machine) === undefined || machine.root + dataDir !== await dataDirOf(machine)) {
-    return;
-  }
-  const shown = await machine.systemctl(["show", "--property", "FragmentPath", SERVICE]);
-  const unit = /^FragmentPath=(.+)$/m.exec(shown)?.[1], read = reader(machine);
-  const prefix = unit && /^ExecStart=(.*)\/bin\/hypercore /m.exec(read(unit) ?? "")?.[1];
-  if (unit === undefined || prefix === undefined) return;
-  const options = { prefix, unitDir: dirname(unit) };
-  const writes = foldersUnitFiles(options).filter(({ path }) => read(path) === undefined)
-    .map((file): Step => ({ kind: "write", ...file, isPrivate: false }));
-  await run([...writes, { kind: "systemctl", args: ["daemon-reload"] }], { options, io, machine });
 }
 
 /** Reports whether the Debian package is installed, and the command is not one of its scripts, which name its directories. */

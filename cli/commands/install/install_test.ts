@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { existsSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import { parseEnv } from "node:util";
 import type { BaseChain } from "../../../runtime/network/firewall/chains.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { CommandError } from "../../exit.ts";
-import { addFoldersUnit, install, type InstallOptions, uninstall } from "./install.ts";
+import { install, type InstallOptions, uninstall } from "./install.ts";
 import { upgrade } from "../upgrade/this_node.ts";
-import { DEFAULT_LAYOUT, foldersUnitFiles, PACKAGE_LAYOUT } from "./layout.ts";
+import { PACKAGE_LAYOUT } from "./layout.ts";
 import { type Machine, missingPackages } from "./machine.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -59,7 +59,7 @@ class FakeMachine implements Machine {
     if (args[0] === "show") {
       const state = this.isActive ? "ActiveState=active\nUnitFileState=enabled" : "ActiveState=inactive";
       return Promise.resolve(
-        `${state}\nStatusText=${this.status}\nFragmentPath=/etc/systemd/system/hypercore.service`,
+        `${state}\nStatusText=${this.status}`,
       );
     }
     this.calls.push(args.join(" "));
@@ -73,9 +73,10 @@ class FakeMachine implements Machine {
   };
 
   /** Creates an executable that prints a version and then runs `more`, and adds it to SHA256SUMS. */
-  build(version: string, { data = 1, more = "" } = {}): string {
+  build(version: string, { data = 1, oldest = 1, more = "" } = {}): string {
     const path = `${this.root}/${version}`;
-    const text = `#!/bin/sh\necho '${JSON.stringify({ version, commit: "c", formats: { data } })}'\n${more}`;
+    const info = { version, commit: "c", formats: { data }, oldestFormats: { data: oldest } };
+    const text = `#!/bin/sh\necho '${JSON.stringify(info)}'\n${more}`;
     Deno.writeTextFileSync(path, text, { mode: 0o755 });
     Deno.writeTextFileSync(`${this.root}/SHA256SUMS`, `${sha256Of(path)}  hypercore\n`, { append: true });
     return path;
@@ -216,18 +217,6 @@ Deno.test("uninstall refuses while a folder is in place, also with --force", asy
   await machine.run(uninstall, { force: true as const });
 });
 
-Deno.test("an installation of 0.2.0 gets the unit for folders in place when its own data is converted", async () => {
-  using machine = new FakeMachine();
-  const given = { binary: machine.build("1.0.0"), prefix: "/opt" };
-  await machine.run(install, given);
-  for (const { path } of foldersUnitFiles(DEFAULT_LAYOUT)) Deno.removeSync(machine.root + path);
-  const add = (dataDir: string) =>
-    machine.run((...args) => addFoldersUnit(...args).then(() => 0), { dataDir });
-  assert.equal(await add("/other"), "");
-  assert.match(await add("/var/lib/hypercore"), /daemon-reload/);
-  assert.match(await machine.run(install, given), /^nothing to change/);
-});
-
 Deno.test("network managers are told to leave our interfaces alone, until uninstall", async () => {
   using machine = new FakeMachine();
   for (const dir of ["NetworkManager", "systemd/network"]) {
@@ -337,18 +326,21 @@ Deno.test("no upgrade, installation or rollback leads to a build that cannot rea
   assert.match(await machine.run(upgrade, { binary: machine.build("2.0.1", { data: 2 }) }), /upgraded/);
 });
 
-Deno.test("a running node of 0.2.0 is not upgraded, and a stopped one keeps its format", async () => {
+Deno.test("a node whose data is too old for a build keeps the one that can read it", async () => {
   using machine = new FakeMachine();
-  await machine.run(install, { binary: machine.build("0.2.0") });
-  Deno.writeTextFileSync(`${machine.root}/var/lib/hypercore/format`, "1\n");
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const dataDir = `${machine.root}/var/lib/hypercore`;
+  Deno.writeTextFileSync(`${dataDir}/format`, "1\n");
+  const files = readdirSync(dataDir);
   machine.calls.length = 0;
-  const next = { binary: machine.build("0.3.0", { data: 2 }) };
-  await assert.rejects(machine.run(upgrade, next), /all agents first, and has no way back/);
-  await assert.rejects(machine.run(install, next), /all agents first, and has no way back/);
-  assert.match(machine.read(EXECUTABLE), /0\.2\.0/);
-  machine.isActive = false;
-  await machine.run(upgrade, next);
-  assert.deepEqual([machine.calls, machine.read("/var/lib/hypercore/format")], [[], "1\n"]);
+  const next = { binary: machine.build("2.0.0", { data: 2, oldest: 2 }) };
+  for (const isActive of [true, false]) {
+    machine.isActive = isActive;
+    await assert.rejects(machine.run(upgrade, next), /reads none before 2, .*volume export/);
+    await assert.rejects(machine.run(install, next), /reads none before 2, .*volume export/);
+  }
+  assert.match(machine.read(EXECUTABLE), /1\.0\.0/);
+  assert.deepEqual([machine.calls, readdirSync(dataDir)], [[], files]);
 });
 
 Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", async () => {

@@ -81,7 +81,7 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
 }
 
 /** Returns the files of {@linkcode FOLDERS_SERVICE}. It needs no enabling: the start of any service starts it, also without the agent. */
-export function foldersUnitFiles(layout: Layout): InstalledFile[] {
+function foldersUnitFiles(layout: Layout): InstalledFile[] {
   return [
     { path: `${layout.unitDir}/${FOLDERS_SERVICE}`, text: foldersUnit(executablePath(layout)) },
     { path: `${layout.unitDir}/sysinit.target.d/hypercore.conf`, text: `[Unit]\nWants=${FOLDERS_SERVICE}\n` },

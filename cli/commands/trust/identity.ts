@@ -1,4 +1,4 @@
-import { checkConverted } from "../../../agent/node/data_format.ts";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { type Identity, IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
@@ -28,7 +28,7 @@ export async function identityRotate(options: IdentityOptions, io: Io): Promise<
   if (!options.offline) return await print(await ask(options, io, "rotate"), options, io);
   const { rotateIdentity } = await import("../../../agent/trust/beacon/identity_file.ts");
   try {
-    if (options.identityKey === undefined) await checkConverted(options.dataDir);
+    if (options.identityKey === undefined) await checkDataFormat(options.dataDir);
     await rotateIdentity(await pathOf(options), { nowMs: Date.now() });
   } catch (error) {
     throw new CommandError((error as Error).message, exitCode.failed, { cause: error });

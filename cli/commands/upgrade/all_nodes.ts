@@ -1,14 +1,14 @@
-import { UPGRADE_NOTICE } from "../../../agent/node/data_format.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { OLD_FORMAT_ADVICE } from "../../../runtime/lib/formats.ts";
 import { type Api, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { type Candidate, readVerified } from "../install/executable.ts";
-import { type ClusterView, liveNodes, nodeObstacles, unconvertedNodes } from "./health.ts";
+import { type ClusterView, liveNodes, nodeObstacles, tooOldNodes } from "./health.ts";
 import {
   connector,
   type MachineOptions,
@@ -83,12 +83,13 @@ async function readCluster(api: Api, signal?: AbortSignal): Promise<ClusterView>
 
 /** Throws {@linkcode CommandError} unless the agents can be restarted one at a time. */
 function checkCluster(view: ClusterView): void {
-  const unconverted = unconvertedNodes(view.members), obstacles = nodeObstacles(view);
-  if (unconverted.length > 0) {
+  const tooOld = printable(tooOldNodes(view.members).join(", "));
+  if (tooOld !== "") {
     throw new CommandError(
-      `${ACTION}: version 0.2.0 runs on ${printable(unconverted.join(", "))}, and ${UPGRADE_NOTICE}`,
+      `${ACTION}: this build cannot read the data of ${tooOld}; ${OLD_FORMAT_ADVICE.data}`,
     );
   }
+  const obstacles = nodeObstacles(view);
   if (obstacles.length === 0) return;
   throw new CommandError(
     `${ACTION}: ${obstaclesText(obstacles)}; nothing was changed. "hypercore check" says what to do, ` +

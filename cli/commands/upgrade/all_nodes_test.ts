@@ -1,8 +1,16 @@
 import assert from "node:assert/strict";
+import { PROTOCOL_VERSION } from "../../../agent/cluster/state/core/tags.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
 
-const N1 = { name: "n1", id: "1", status: "alive", verified: true, isSelf: true, tags: { hc: "3" } };
+const N1 = {
+  name: "n1",
+  id: "1",
+  status: "alive",
+  verified: true,
+  isSelf: true,
+  tags: { hc: PROTOCOL_VERSION },
+};
 
 /** Returns the error for a cluster with a second member. Any attempt to reach a node would end with another one. */
 async function refusal(second: Partial<typeof N1>, down: { name: string }[] = []): Promise<string> {
@@ -16,8 +24,8 @@ async function refusal(second: Partial<typeof N1>, down: { name: string }[] = []
   return err;
 }
 
-Deno.test("upgrade --all refuses a cluster with a node of 0.2.0, and names the steps", async () => {
-  assert.match(await refusal({ tags: { hc: "2" } }), /version 0.2.0 runs on n2, .*--convert-data/);
+Deno.test("upgrade --all refuses a node that is too old, and says how to get its data", async () => {
+  assert.match(await refusal({ tags: { hc: "3" } }), /cannot read the data of n2; .*volume export/);
 });
 
 Deno.test("upgrade --all refuses a dead node, and a stranger in gossip", async () => {

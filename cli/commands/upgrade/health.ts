@@ -2,10 +2,8 @@ import { isForeign, TAG } from "../../../agent/cluster/state/core/tags.ts";
 import type { Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { DownNode } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { OLDEST_FORMATS } from "../../../runtime/lib/formats.ts";
 import { printable } from "../../output/mod.ts";
-
-/** The protocol of version 0.2.0, as its agents announce it. */
-const UNCONVERTED_PROTOCOL = "2";
 
 /** The cluster as one node sees it. */
 export interface ClusterView {
@@ -32,11 +30,10 @@ export function liveNodes(members: readonly Member[]): Member[] {
     .sort((a, b) => a.name < b.name ? -1 : 1);
 }
 
-/** Returns the names of the members that run version 0.2.0. */
-export function unconvertedNodes(members: readonly Member[]): string[] {
-  return liveNodes(members).filter(({ tags }) => tags[TAG.protocol] === UNCONVERTED_PROTOCOL).map((
-    { name },
-  ) => name);
+/** Returns the names of the members whose protocol, and thus whose data, is too old for this build. */
+export function tooOldNodes(members: readonly Member[]): string[] {
+  return liveNodes(members).filter(({ tags }) => Number(tags[TAG.protocol]) < OLDEST_FORMATS.protocol)
+    .map(({ name }) => name);
 }
 
 /** Returns what is wrong with the nodes, one obstacle for each. `expected` are members that must be among the live ones. */

@@ -34,9 +34,6 @@ import { installPackage, repackInstalled, unpackPackage } from "./debian_package
 import { BUSY, type Description, type Preparation, SAVED } from "./node_session.ts";
 import { chooseFiles, openRelease } from "./release_files.ts";
 
-/** File in the data directory that is locked during an upgrade. */
-const LOCK_FILE = "upgrade.lock";
-
 type UpgradeOptions = InstallOptions & { binary: string; sha256?: string };
 
 /** How the agent is installed on a machine. */
@@ -168,25 +165,26 @@ async function readNewFile(
 
 /** Keeps other upgrades off this machine until disposal. Throws {@linkcode CommandError} if one runs. */
 async function lockUpgrades(machine: Machine): Promise<Disposable> {
-  const dataDir = await dataDirOf(machine), path = `${dataDir}/${LOCK_FILE}`;
-  const file = await makeDirectory(dataDir, { mode: 0o700 })
-    .then(() => Deno.open(path, { create: true, write: true, mode: 0o600 })).catch((cause) => {
-      throw new CommandError(`Cannot write "${path}": ${cause.message}`, 1, { cause });
-    });
+  // The directory itself is locked, so that a refused upgrade leaves nothing in it.
+  const dataDir = await dataDirOf(machine);
+  const file = await makeDirectory(dataDir, { mode: 0o700 }).then(() => Deno.open(dataDir)).catch((cause) => {
+    throw new CommandError(`Cannot lock "${dataDir}": ${cause.message}`, 1, { cause });
+  });
   if (file.tryLockSync(true)) return file;
   file.close();
   throw new CommandError(BUSY);
 }
 
 async function stageChecked(file: NewFile, installation: Installation): Promise<Staged> {
-  const { machine, installed, isPackage, isRunning } = installation, { shown } = file;
+  const { machine, installed, isPackage } = installation;
+  const { shown } = file;
   await using undo = new AsyncDisposableStack();
   // Beside the installed file, because the folder for temporary files may forbid running programs.
   const { path } = undo.use(await stage(file, dirname(installed), isPackage ? "hypercore.deb" : undefined));
   const executable = !isPackage ? path : await unpackPackage(path).catch((cause) => {
     throw new CommandError(`Cannot use "${shown}": ${reasonOf(cause)}`, 1, { cause });
   });
-  await checkReadsData(executable, { dataDir: await dataDirOf(machine), startsAgent: isRunning, shown });
+  await checkReadsData(executable, { dataDir: await dataDirOf(machine), shown });
   const [version, isInstalled] = [
     await versionOf(executable, shown),
     await isSameFile(executable, installed),

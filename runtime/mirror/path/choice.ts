@@ -14,8 +14,6 @@ export interface FrontMode {
   obstacle?: Obstacle;
   /** Whether it passes discards on. */
   canTrim: boolean;
-  /** Whether it has slots for snapshots. Absent if an earlier build has started it. */
-  hasSlots?: true;
 }
 
 /** What is known about a mount. */

@@ -91,7 +91,7 @@ function hasRoom({ lab }: Stage): boolean {
   return Number(lab.services.get("three").listedVolumes[0]?.capacityBytes) > 4 * FILE_BYTES;
 }
 
-/** Gives `three` a new volume, because one from before the upgrade has a size. */
+/** Gives `three` a new volume, which has not grown yet. */
 async function recreate(stage: Stage): Promise<ListedVolume> {
   await stage.act({ kind: "remove", service: "three", via: stage.machines.indexes[0], withVolumes: true });
   const volume = await repaired(stage, "three");

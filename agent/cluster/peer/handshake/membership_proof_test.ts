@@ -5,6 +5,7 @@ import {
   bodyLength,
   decodeMessage,
   encodeMessage,
+  HANDSHAKE_VERSION,
   HandshakeError,
   HEADER_BYTES,
   MAX_BODY_BYTES,
@@ -67,7 +68,7 @@ Deno.test("a client with a key refuses a server that requires none", () => {
   client.start();
   const challenge = encodeMessage({
     type: "challenge",
-    version: 3,
+    version: HANDSHAKE_VERSION,
     introduction: { keyed: false, nonce: new Uint8Array(32), nodeId: "b" },
   });
   assert.deepEqual(client.receive(challenge), { kind: "failed", refusal: "no-key", by: "us" });
@@ -185,7 +186,7 @@ Deno.test("an empty proof is refused in a cluster with a key", () => {
 Deno.test("an unknown handshake version is reported as such", () => {
   const hello = encodeMessage({
     type: "hello",
-    version: 4,
+    version: HANDSHAKE_VERSION + 1,
     introduction: { keyed: true, nonce: new Uint8Array(32), nodeId: "a" },
   });
   assert.deepEqual(failure(makeServer({}).receive(hello)), ["version", "us"]);
@@ -254,8 +255,8 @@ Deno.test("each refusal has a unique code and a message", () => {
 
 const KNOWN_KEY = "f0f6866a524b288df5036a581d80577e46da17a9652f1c3fc89c6c5951961775";
 const KNOWN_WIRE = [
-  "0100230301010101010101010101010101010101010101010101010101010101010101010161",
-  "0200230301020202020202020202020202020202020202020202020202020202020202020262",
+  "0100230401010101010101010101010101010101010101010101010101010101010101010161",
+  "0200230401020202020202020202020202020202020202020202020202020202020202020262",
 ];
 
 function makeClient({ expectedId = "b", ...side }: Side): ClientProof {

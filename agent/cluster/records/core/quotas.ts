@@ -27,7 +27,7 @@ interface QuotaDefinition {
  */
 export const QUOTAS = {
   members: {
-    kinds: ["member", "denied", "subnet", "tunnel", "proxy", "public-networks", "join-token"],
+    kinds: ["member", "denied", "subnet", "tunnel", "proxy", "node-addresses", "join-token"],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "members and join tokens",
     remedy: "remove the nodes that are gone and the join tokens that are used up",

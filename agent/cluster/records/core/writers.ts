@@ -39,7 +39,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "offsite/progress",
     "offsite/recovery",
     "proxy",
-    "public-networks",
+    "node-addresses",
     "read-folder",
     "sent-folder",
     "subnet",

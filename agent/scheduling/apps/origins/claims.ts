@@ -27,13 +27,9 @@ export function claimsOf(application: string, { origins, volumes, outdated }: Ap
     return { application, ...part, path, node, excluded: excludedFrom(path, part) };
   });
   const real = origins.filter(({ isIncomplete }) => !isIncomplete).flatMap((origin) => {
-    const { volume, subpath, kind, locations } = origin;
+    const { volume, subpath, locations } = origin;
     const excluded = mounted.find((each) => isSamePart(each, origin))?.excluded ?? [];
-    // Version 0.2.0 has stored no locations, but has named most volumes after their paths.
-    const places = kind === "project" && locations.length === 0
-      ? [{ path: "", projectPath: (subpath || volume.slice(application.length + 1)).replaceAll(".", "/") }]
-      : locations;
-    return places.map((place) => ({ ...place, application, volume, subpath, excluded }));
+    return locations.map((place) => ({ ...place, application, volume, subpath, excluded }));
   });
   return [...mounted, ...real].filter(({ volume }) => !Object.hasOwn(outdated, volume));
 }

@@ -15,7 +15,7 @@ const claims = claimsOf(
         kind: "project",
         locations: [{ path: "/git/c", host: "laptop", projectPath: "c" }],
       },
-      { volume: "shop.d.e", kind: "project" },
+      { volume: "shop.d.e", kind: "project", locations: [{ projectPath: "d/e" }] },
     ],
   }),
 );

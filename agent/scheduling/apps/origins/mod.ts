@@ -31,7 +31,6 @@ import {
   placedMounts,
   type Proposal,
   requireCompleteCopies,
-  requireFormerVolumes,
   withChosenSources,
 } from "./mount_rules.ts";
 import { acceptedSources, nextRecord } from "./next_record.ts";
@@ -68,7 +67,8 @@ export class DataGuard {
 
   /** Changes nothing. Throws `precondition` with the flags that choose, if a workload would get other data than the current one. */
   async check(given: Proposal, signal?: AbortSignal): Promise<Guarded> {
-    const { store, volumeRecords, paths, nodeName } = this.#options, { application, action } = given;
+    const { store, paths, nodeName } = this.#options;
+    const { application, action } = given;
     const outdated = outdatedProblem(given.folders);
     if (outdated !== undefined) throw refusal(action, "precondition", outdated);
     const sources = acceptedSources(given.sources, { ...given, nodeName });
@@ -78,9 +78,6 @@ export class DataGuard {
     const services = withChosenSources(asked), proposal = { ...asked, services };
     requireCompleteCopies(proposal);
     paths.requireComplete(services.flatMap(({ template }) => requestedVolumes(template!)), application);
-    if (present.length === 0 && !given.folders.knowsMounts) {
-      requireFormerVolumes(proposal, volumeRecords.holders().map(({ name }) => name));
-    }
     const folders = nextRecord(proposal, present);
     if (Math.max(folders.origins.length, folders.mounts.length, folders.parts.length) > MAX_FOLDERS) {
       throw refusal(

@@ -8,7 +8,6 @@ import { denied, type Scope } from "../../../rpc/scope.ts";
 import { withFolderVolumes } from "../../../spec/folder_volumes.ts";
 import {
   entryFor,
-  isFolderVolume,
   mountName,
   type MountPlace,
   mountsOf,
@@ -129,36 +128,6 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
 export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMove }: MountSources): boolean {
   return copies.some((each) => each.volume === volume) ||
     (kind === "docker" && (abandonsMove || copies.some((each) => each.kind === "docker")));
-}
-
-/**
- * Guards an application that version 0.2.0 has removed, of which only the names of its volumes are left. Throws `precondition` if one of
- * the `existing` volumes would stay unused while a service gets a new folder.
- */
-export function requireFormerVolumes(
-  { application, services, folders, sources, action }: Proposal,
-  existing: readonly string[],
-): void {
-  const mounts = placedMounts(services);
-  const unused = existing.filter((name) =>
-    isFolderVolume(name, application) && !/-\d{8}-\d{6}/.test(name) &&
-    !mounts.some(({ mount }) => mount.source === name) &&
-    !folders.origins.some(({ volume, isIncomplete }) => volume === name && isIncomplete)
-  );
-  const fresh = mounts.filter(({ mount: { type, source, readOnly }, ...place }) =>
-    !readOnly && !isSwitched(place, sources) &&
-    (type === "bind" || (isFolderVolume(source, application) && !existing.includes(source)))
-  );
-  if (unused.length === 0 || fresh.length === 0) return;
-  throw refusal(
-    action,
-    "precondition",
-    `it has left data in ${unused.map((name) => `the volume ${name}`).join(" and ")}, and ${
-      fresh.map(mountName).join(" and ")
-    } would get another source; deploy it once with its former paths from its former folder, or add ${
-      flagsFor(fresh, "switch")
-    } to start without that data`,
-  );
 }
 
 /** Returns a location as the user has written it. */

@@ -120,7 +120,6 @@ export function nextRecord(
   ];
   next.parts = partsWith(next, { application, services, sources });
   if (sources.copyId !== "") next.copyId = "";
-  next.knowsMounts ||= mounts.some(({ mount }) => isFolderVolume(mount.source, application));
   return next;
 }
 

@@ -12,28 +12,19 @@ import { isFolderVolume, mountName, mountsOf, sourceKey } from "../../../spec/mo
 import { isInPart, isSamePart, partAround, partName, partOf } from "../../../spec/volume_parts.ts";
 
 /**
- * Returns the origins, and one more for each converted path that services can write and that has none: it has begun empty, or version
- * 0.2.0 has filled it. A copy of a project's folder that no service can write has no data of its own, and gets none.
+ * Returns the origins, and one more for each converted path that services can write and that has none: it has begun empty.
+ * A copy of a project's folder that no service can write has no data of its own, and gets none.
  */
 export function withImpliedOrigins(
   { origins, volumes }: Pick<AppFolders, "origins" | "volumes">,
-  { application, services, fromDocker = [] }: {
-    application: string;
-    services: readonly Service[];
-    /** Names of the volumes with which the application has moved in. */
-    fromDocker?: readonly string[];
-  },
+  { application, services }: { application: string; services: readonly Service[] },
 ): VolumeOrigin[] {
   const written = services.flatMap(mountsOf).filter(({ type, readOnly }) => type === "volume" && !readOnly);
   const ofNodes = volumes.map(partAround);
   const parts = new Map([...ofNodes, ...written.map(partOf)].map((part) => [partName(part), part]));
   for (const origin of origins) parts.delete(partName(origin));
-  const implied = [...parts.values()].flatMap((part) => {
-    if (!isFolderVolume(part.volume, application)) {
-      return fromDocker.includes(part.volume) ? [{ ...part, kind: "docker" }] : [];
-    }
-    return [{ ...part, kind: ofNodes.some((each) => isSamePart(each, part)) ? "node" : "project" }];
-  });
+  const implied = [...parts.values()].filter(({ volume }) => isFolderVolume(volume, application))
+    .map((part) => ({ ...part, kind: ofNodes.some((each) => isSamePart(each, part)) ? "node" : "project" }));
   return [...origins, ...implied.map((each) => create(VolumeOriginSchema, each))];
 }
 

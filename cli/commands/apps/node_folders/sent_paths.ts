@@ -94,7 +94,7 @@ async function readOwnPaths(
     ) continue;
     const { realPath, kind } = called.facts.get(path)!;
     const part = { path: realPath, excluded: [], subpath: kind === "file" ? "file" : "" };
-    const isKnown = earlier !== undefined && ["", realPath].includes(earlier.realPath);
+    const isKnown = earlier?.realPath === realPath;
     const content = isSettled(path, { nodes, application: project.application.name })
       ? await smallContent(local.pack([part], interrupt.signal)).catch(
         api.failure(action, interrupt),

@@ -90,8 +90,6 @@ export const ApiTokenSchema: GenMessage<ApiToken> = /*@__PURE__*/
  */
 export type TokenRecord = Message<"hypercore.v1.TokenRecord"> & {
   /**
-   * Its scope, if any, begins with "=". Otherwise it is from version 0.2.0, where "shop" meant "shop,shop-*".
-   *
    * @generated from field: hypercore.v1.ApiToken token = 1;
    */
   token?: ApiToken | undefined;
