@@ -84,7 +84,7 @@ export interface AgentOptions {
  */
 export async function runAgent(config: AgentConfig, options: AgentOptions): Promise<void> {
   // This thread renews leases, votes and answers probes, so it goes before the programs that it starts.
-  using slices = new TimeSlices();
+  const slices = new TimeSlices();
   slices.prefer();
   try {
     let { onReady } = options;

@@ -1,7 +1,7 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { Mutex } from "async-mutex";
-import { openCLibrary } from "./deno/c_library.ts";
+import { cString, libc } from "./deno/c_library.ts";
 import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
 import type { Log } from "./lib/log.ts";
 import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
@@ -30,11 +30,6 @@ const MARGIN_FILES = 128;
 /** Interval between attempts to restore the ballast, milliseconds. */
 const RESTORE_MS = 5_000;
 
-const SYMBOLS = {
-  open: { parameters: ["buffer", "i32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  posix_fallocate: { parameters: ["i32", "i64", "i64"], result: "i32" },
-} as const;
 // From <fcntl.h> and <errno.h>.
 const [O_RDWR, O_CLOEXEC] = [0o2, 0o2000000];
 const [ENOSPC, EDQUOT] = [28, 122];
@@ -205,22 +200,19 @@ async function release(paths: readonly string[]): Promise<void> {
 
 /** Creates files with `bytes` of disk space each, without writing data, until the disk is full. Returns their number. */
 function allocate(paths: readonly string[], bytes: number): number {
-  const libc = openCLibrary(SYMBOLS);
   let count = 0;
   try {
     for (const path of paths) {
       Deno.writeFileSync(path, new Uint8Array(), { mode: 0o600 }); // unlike open(2), reports the reason of a failure
-      const fd = libc.symbols.open(new TextEncoder().encode(`${path}\0`), O_RDWR | O_CLOEXEC);
-      const errno = libc.symbols.posix_fallocate(fd, 0n, BigInt(bytes));
-      libc.symbols.close(fd);
+      const fd = libc.open(cString(path), O_RDWR | O_CLOEXEC);
+      const errno = libc.posix_fallocate(fd, 0n, BigInt(bytes));
+      libc.close(fd);
       if (errno === ENOSPC || errno === EDQUOT) break;
       if (errno !== 0) throw new Error(`Cannot allocate "${path}": os error ${errno}`);
       count++;
     }
   } catch (error) {
     if (!isDiskFull(error)) throw error;
-  } finally {
-    libc.close();
   }
   return count;
 }

@@ -128,8 +128,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       log,
     }),
   );
-  const layerFiles = stack.use(new LayerFiles());
-  const mountCalls = stack.use(new MountCalls());
+  const layerFiles = new LayerFiles();
+  const mountCalls = new MountCalls();
   const networks = new ContainerNetworks({
     dataDir,
     subnet: options.subnet,
@@ -208,9 +208,11 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       log,
     }),
   );
-  const folderMounts = stack.use(
-    new FolderMounts({ allowlist: new Allowlist(options), volumesDir: volumes.dir, calls: mountCalls }),
-  );
+  const folderMounts = new FolderMounts({
+    allowlist: new Allowlist(options),
+    volumesDir: volumes.dir,
+    calls: mountCalls,
+  });
   const engine = stack.use(
     new ContainerdEngine({
       client,
@@ -234,7 +236,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       dataDir,
       userNamespaces,
       ramFiles: new RamFiles(stateDir, mountCalls),
-      timeSlices: stack.use(new TimeSlices()),
+      timeSlices: new TimeSlices(),
       log,
       isPrivate: containerd.isPrivate,
       onRuntimeFailure: () => check.repeat(),

@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import { sleep } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
-import { openCLibrary } from "../../runtime/deno/c_library.ts";
+import { cString, libc } from "../../runtime/deno/c_library.ts";
 import { isDiskFull } from "../../runtime/lib/errors.ts";
 import { isDirectory, isUnusedDirectory, makeDirectory, overwriteFile } from "../../runtime/lib/files.ts";
 import { checkDataFormat, readDataFormat } from "./data_format.ts";
@@ -24,12 +24,6 @@ const SWEPT_FOLDERS = {
     "vm-memory",
   ],
   state: ["disks", "files", "io", "layers", "mirrors", "probe", "proxies", "runtimes", "vms"],
-} as const;
-
-const SYMBOLS = {
-  open: { parameters: ["buffer", "i32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  flock: { parameters: ["i32", "i32"], result: "i32" },
 } as const;
 
 // From <fcntl.h> and <sys/file.h>.
@@ -104,13 +98,10 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
   } catch (error) {
     throw new Error(`Cannot ${action}: ${(error as Error).message}`, { cause: error });
   }
-  const library = openCLibrary(SYMBOLS);
-  const { symbols } = library;
-  stack.defer(() => library.close());
-  const fd = symbols.open(new TextEncoder().encode(`${path}\0`), O_RDWR | O_CLOEXEC);
+  const fd = libc.open(cString(path), O_RDWR | O_CLOEXEC);
   if (fd < 0) throw new Error(`Cannot ${action}: the lock file "${path}" cannot be opened`);
-  stack.defer(() => symbols.close(fd));
-  for (let waitedMs = 0; symbols.flock(fd, LOCK_EX | LOCK_NB) !== 0; waitedMs += RETRY_MS) {
+  stack.defer(() => libc.close(fd));
+  for (let waitedMs = 0; libc.flock(fd, LOCK_EX | LOCK_NB) !== 0; waitedMs += RETRY_MS) {
     const pid = Deno.readTextFileSync(path).trim();
     if (waitedMs >= ORPHANED_LOCK_MS || exists(`/proc/${Number(pid)}`)) {
       throw new Error(`Cannot ${action}: an agent is already running (pid ${pid || "unknown"})`);

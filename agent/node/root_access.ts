@@ -20,7 +20,7 @@ import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ForeignTrees } from "../../runtime/files/foreign_trees.ts";
+import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 
@@ -113,7 +113,8 @@ export class RootAccess {
 
   /** Returns some of the files in a volume's part that have changed after a time since the epoch. Throws if this node lacks them. */
   async changedFiles(folder: PlacedFolder, sinceMs: number): Promise<string[]> {
-    using mounts = new PlaceMounts(this.dataDir), files = await mounts.openFiles(folder);
+    const mounts = new PlaceMounts(this.dataDir);
+    using files = await mounts.openFiles(folder);
     return await lateChanges(files, { sinceMs });
   }
 
@@ -122,12 +123,11 @@ export class RootAccess {
    * around the folder can redirect that. Throws `AlreadyExists`, or `precondition` if a workload may have made a link in its path.
    */
   async createFolder(path: string, write: (draft: string) => Promise<void>): Promise<void> {
-    using trees = new ForeignTrees();
     const outer = await this.realPath(dirname(path)), name = basename(path);
     if (outer === undefined) {
       throw new RuntimeError("precondition", "a workload can change where that path leads");
     }
-    using parent = trees.openWithoutLinks(outer);
+    using parent = openWithoutLinks(outer);
     await Deno.mkdir(`${parent.path}/${name}`, { mode: 0o700 });
     try {
       await using held = new AsyncDisposableStack();
@@ -163,7 +163,7 @@ export class RootAccess {
     paths: readonly string[] | undefined,
     remains: Remains,
   ): Promise<void> {
-    using ending = new PlaceEnding(this.#places);
+    const ending = new PlaceEnding(this.#places);
     for (const { id } of await this.#placesAt(paths)) await ending.end(id, remains);
   }
 

@@ -444,7 +444,6 @@ export class ContainerdEngine implements ContainerEngine {
     await this.#leftovers[Symbol.asyncDispose]();
     await this.#mutex.idle();
     await this.#pauseGuards[Symbol.asyncDispose]();
-    this.files[Symbol.dispose]();
     this.#counters[Symbol.dispose]();
   }
 

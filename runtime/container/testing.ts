@@ -204,7 +204,6 @@ export class EngineBench implements AsyncDisposable {
     stack.use(this.containerd);
     stack.use(this.host);
     stack.use(this.io);
-    stack.use(this.#layerFiles);
     await this.engine[Symbol.asyncDispose]();
   }
 

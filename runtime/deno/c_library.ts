@@ -1,12 +1,130 @@
+/**
+ * The functions of the C library for which Deno has no API. Their manual pages describe them.
+ *
+ * @module
+ */
+
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 
 /** File names of glibc and musl. */
 const C_LIBRARIES = ["libc.so.6", "libc.so"];
 
+const FUNCTIONS = {
+  bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  clone: { parameters: ["pointer", "pointer", "i32", "u64"], result: "i32" },
+  close: { parameters: ["i32"], result: "i32" },
+  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  eventfd: { parameters: ["u32", "i32"], result: "i32" },
+  eventfd_write: { parameters: ["i32", "u64"], result: "i32" },
+  execv: { parameters: ["buffer", "buffer"], result: "i32" },
+  fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32" },
+  fanotify_init: { parameters: ["u32", "u32"], result: "i32" },
+  fanotify_mark: { parameters: ["i32", "u32", "u64", "i32", "buffer"], result: "i32" },
+  fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  fgetxattr: { parameters: ["i32", "buffer", "buffer", "usize"], result: "isize" },
+  flock: { parameters: ["i32", "i32"], result: "i32" },
+  fsetxattr: { parameters: ["i32", "buffer", "buffer", "usize", "i32"], result: "i32" },
+  futimens: { parameters: ["i32", "buffer"], result: "i32" },
+  getpeername: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
+  getsockname: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
+  getsockopt: { parameters: ["i32", "i32", "i32", "buffer", "buffer"], result: "i32" },
+  getxattr: { parameters: ["buffer", "buffer", "buffer", "usize"], result: "isize" },
+  if_nametoindex: { parameters: ["buffer"], result: "u32" },
+  inet_pton: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
+  ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
+  listen: { parameters: ["i32", "i32"], result: "i32" },
+  lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
+  malloc_trim: { parameters: ["usize"], result: "i32", optional: true }, // musl lacks it
+  mkdirat: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
+  mount: { parameters: ["buffer", "buffer", "buffer", "u64", "buffer"], result: "i32" },
+  open: { parameters: ["buffer", "i32"], result: "i32" },
+  open_by_handle_at: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+  openat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+  poll: { parameters: ["buffer", "usize", "i32"], result: "i32" },
+  posix_fallocate: { parameters: ["i32", "i64", "i64"], result: "i32" },
+  prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
+  pread: { parameters: ["i32", "buffer", "usize", "i64"], result: "isize" },
+  read: { parameters: ["i32", "buffer", "usize"], result: "isize" },
+  readlink: { parameters: ["buffer", "buffer", "usize"], result: "isize" },
+  readlinkat: { parameters: ["i32", "buffer", "buffer", "usize"], result: "isize" },
+  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  renameat: { parameters: ["i32", "buffer", "i32", "buffer"], result: "i32" },
+  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  sendto: { parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"], result: "isize" },
+  setns: { parameters: ["i32", "i32"], result: "i32" },
+  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
+  shutdown: { parameters: ["i32", "i32"], result: "i32" },
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  statx: { parameters: ["i32", "buffer", "i32", "u32", "buffer"], result: "i32" },
+  umount2: { parameters: ["buffer", "i32"], result: "i32" },
+  unlinkat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+  waitpid: { parameters: ["i32", "pointer", "i32"], result: "i32" },
+  write: { parameters: ["i32", "buffer", "usize"], result: "isize" },
+  // A variadic function needs one entry for each list of arguments. Those of `syscall` begin with the number of the call.
+  ioctlWithNumber: { name: "ioctl", parameters: ["i32", "u64", "u64"], result: "i32" },
+  syscallOfMounts: {
+    name: "syscall",
+    parameters: ["i64", "i64", "buffer", "i64", "buffer", "i64"],
+    result: "i64",
+  },
+  syscallWithBuffer: { name: "syscall", parameters: ["i64", "i64", "buffer", "i64", "i64"], result: "i64" },
+  syscallWithTwoBuffers: {
+    name: "syscall",
+    parameters: ["i64", "i64", "buffer", "buffer", "i64"],
+    result: "i64",
+  },
+} as const;
+
+/** Functions that are not called, but passed to others. */
+const ADDRESSES = { sleep: { type: "pointer" } } as const;
+
+type Nonblocking<T> = { [Name in keyof T]: T[Name] & { nonblocking: true } };
+
+/** Calls on this thread. Each access throws like {@linkcode openCLibrary}. */
+export const libc = bindOnUse({ ...FUNCTIONS, ...ADDRESSES });
+
+/** The same calls on another thread, for those that can block. They return promises, and their error numbers cannot be read. */
+export const libcAsync = bindOnUse(Object.fromEntries(
+  Object.entries(FUNCTIONS).map(([name, signature]) => [name, { ...signature, nonblocking: true }]),
+) as Nonblocking<typeof FUNCTIONS>);
+
+/** This thread's errno. It is found before the first call, because looking for it could change it. */
+let errno: Deno.UnsafePointerView | undefined;
+
+/** Returns the error number (errno) of this thread's last failed call. Read it before anything else is done. */
+export function lastErrno(): number {
+  return errno?.getInt32() ?? 0;
+}
+
 /**
- * Opens the C library to call functions for which Deno has no API. The caller must close it. Throws RuntimeError `precondition` if
- * the library is missing or Deno does not permit FFI.
+ * Returns an object that binds each symbol at its first use, and keeps it as long as the thread runs. Deno compiles code for each function
+ * that `dlopen` returns and never releases it, so binding all at once would slow each start, and binding one again would leak.
  */
+function bindOnUse<const S extends Deno.ForeignLibraryInterface>(
+  symbols: S,
+): Deno.StaticForeignLibraryInterface<S> {
+  const bound = {} as Deno.StaticForeignLibraryInterface<S>;
+  for (const [name, symbol] of Object.entries(symbols)) {
+    Object.defineProperty(bound, name, {
+      configurable: true,
+      get() {
+        errno ??= findErrno();
+        const value = openCLibrary({ [name]: symbol }).symbols[name];
+        Object.defineProperty(bound, name, { value });
+        return value;
+      },
+    });
+  }
+  return bound;
+}
+
+function findErrno(): Deno.UnsafePointerView {
+  const { symbols } = openCLibrary({ __errno_location: { parameters: [], result: "pointer" } });
+  return new Deno.UnsafePointerView(symbols.__errno_location()!);
+}
+
+/** Binds symbols of the C library. Throws RuntimeError `precondition` if the library is missing or Deno does not permit FFI. */
 export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
   symbols: S,
 ): Deno.DynamicLibrary<S> {
@@ -21,12 +139,6 @@ export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
   throw new RuntimeError("precondition", `Cannot open the C library: ${reasonOf(failure)}`, {
     cause: failure,
   });
-}
-
-/** Returns the error number (errno) of this thread's last failed call. The library needs the symbol `__errno_location`. */
-export function errnoOf(library: { symbols: { __errno_location(): Deno.PointerValue } }): number {
-  const location = library.symbols.__errno_location();
-  return location === null ? 0 : new Deno.UnsafePointerView(location).getInt32();
 }
 
 /** Encodes a path as a C string. Throws RuntimeError `invalid` if it contains NUL, at which C would cut it off. */

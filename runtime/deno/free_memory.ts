@@ -1,11 +1,6 @@
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { openCLibrary } from "./c_library.ts";
-
-const SYMBOLS = {
-  // Absent in musl, which returns memory by itself.
-  malloc_trim: { parameters: ["usize"], result: "i32", optional: true },
-} as const;
+import { libc } from "./c_library.ts";
 
 /** Interval at which unused memory is returned, milliseconds. */
 const TRIM_INTERVAL_MS = 30_000;
@@ -13,18 +8,16 @@ const TRIM_INTERVAL_MS = 30_000;
 /**
  * Collects the garbage of this thread, and returns unused heap memory to the operating system (`malloc_trim`). After startup, this
  * frees what Deno used to load the program. Until disposal it returns memory periodically, because glibc keeps what a burst of work has
- * used. Throws RuntimeError like {@linkcode openCLibrary}.
+ * used. Throws RuntimeError like {@linkcode libc}.
  */
 export function returnFreeMemory(): Disposable {
   collectGarbage();
-  const library = openCLibrary(SYMBOLS);
-  const trim = () => library.symbols.malloc_trim?.(0n);
+  const trim = () => libc.malloc_trim?.(0n);
   trim();
   const timer = setInterval(trim, TRIM_INTERVAL_MS);
   return {
     [Symbol.dispose]() {
       clearInterval(timer);
-      library.close();
     },
   };
 }

@@ -1,5 +1,5 @@
 import { reasonOf } from "../lib/errors.ts";
-import { openCLibrary } from "./c_library.ts";
+import { libc } from "./c_library.ts";
 
 /** Constants of `setsockopt(2)` on Linux. */
 const SOL_SOCKET = 1, SO_REUSEADDR = 2, SO_TYPE = 3, SO_KEEPALIVE = 9, SO_ACCEPTCONN = 30;
@@ -30,12 +30,6 @@ interface Bound {
   hostname?: string;
 }
 
-const SYMBOLS = {
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  getsockopt: { parameters: ["i32", "i32", "i32", "buffer", "buffer"], result: "i32" },
-  getsockname: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
-} as const;
-
 /**
  * Sets socket options for all connections that this process accepts on a port. By default, disables Nagle's algorithm, which delays
  * the end of a response by up to 40 ms, and enables keep-alive. Throws an Error if it fails.
@@ -52,17 +46,15 @@ export function setOptionsOnListeners(
   protocol: "tcp" | "udp" = "tcp",
 ): void {
   const bound = typeof at === "number" ? { port: at } : at, { port } = bound;
-  using opened = new DisposableStack();
-  const { symbols } = opened.adopt(openCLibrary(SYMBOLS), (library) => library.close());
   let found = 0;
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
     const fd = Number(name);
-    if (!isListener(symbols, fd, bound, protocol)) continue;
+    if (!isListener(fd, bound, protocol)) continue;
     found++;
     for (const [level, option, value] of options) {
       const bytes = typeof value === "number" ? bytesOf(value) : value;
-      if (symbols.setsockopt(fd, level, option, bytes, bytes.length) === 0) continue;
-      if (!isListener(symbols, fd, bound, protocol)) break; // another thread has just closed it
+      if (libc.setsockopt(fd, level, option, bytes, bytes.length) === 0) continue;
+      if (!isListener(fd, bound, protocol)) break; // another thread has just closed it
       throw new Error(`Cannot set the options of port "${port}": setsockopt ${level} ${option} failed`);
     }
   }
@@ -127,13 +119,12 @@ function trySetOptions(
  * information, but takes tens of milliseconds to read.
  */
 function isListener(
-  { getsockname, getsockopt }: Deno.DynamicLibrary<typeof SYMBOLS>["symbols"],
   fd: number,
   { port, hostname }: Bound,
   protocol: "tcp" | "udp",
 ): boolean {
   const address = new Uint8Array(ADDRESS_BYTES);
-  if (getsockname(fd, address, bytesOf(ADDRESS_BYTES)) !== 0) return false; // not a socket
+  if (libc.getsockname(fd, address, bytesOf(ADDRESS_BYTES)) !== 0) return false; // not a socket
   const view = new DataView(address.buffer);
   // sa_family is in host byte order (little-endian on all supported machines); the port is in network byte
   // order.
@@ -141,7 +132,7 @@ function isListener(
   if (hostname !== undefined && address.subarray(4, 8).join(".") !== hostname) return false;
   const [option, expected] = protocol === "tcp" ? [SO_ACCEPTCONN, 1] : [SO_TYPE, SOCK_DGRAM];
   const value = bytesOf(0);
-  return getsockopt(fd, SOL_SOCKET, option, value, bytesOf(INT_BYTES)) === 0 && value[0] === expected;
+  return libc.getsockopt(fd, SOL_SOCKET, option, value, bytesOf(INT_BYTES)) === 0 && value[0] === expected;
 }
 
 /** Encodes a C `int`. */

@@ -1,4 +1,4 @@
-import { openCLibrary } from "./c_library.ts";
+import { cString, libc } from "./c_library.ts";
 
 /** Variable with the number of tasks that Deno's scheduler runs between two polls of the sockets. Deno reads it when a thread starts. */
 export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
@@ -27,9 +27,7 @@ function executeAgain(): never {
   const program = Deno.execPath();
   // Unlike `Deno.args`, this includes the options of Deno.
   const words = Deno.readFileSync("/proc/self/cmdline");
-  const library = openCLibrary({ execv: { parameters: ["buffer", "buffer"], result: "i32" } });
-  library.symbols.execv(new TextEncoder().encode(`${program}\0`), argumentVector(words));
-  library.close();
+  libc.execv(cString(program), argumentVector(words));
   throw new Error(`Cannot execute "${program}": the kernel refuses it`);
 }
 

@@ -1,4 +1,4 @@
-import { openCLibrary } from "./c_library.ts";
+import { libc } from "./c_library.ts";
 
 /** Constants of Linux: address families, and the argument of `shutdown(2)` that closes both directions. */
 const AF_INET = 2, AF_INET6 = 10, SHUT_RDWR = 2;
@@ -6,14 +6,6 @@ const AF_INET = 2, AF_INET6 = 10, SHUT_RDWR = 2;
 const UNSPECIFIED = new Uint8Array(16);
 /** Size of `struct sockaddr_storage`, bytes. */
 const ADDRESS_BYTES = 128;
-
-const NAME = { parameters: ["i32", "buffer", "buffer"], result: "i32" } as const;
-const SYMBOLS = {
-  getpeername: NAME,
-  getsockname: NAME,
-  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  shutdown: { parameters: ["i32", "i32"], result: "i32" },
-} as const;
 
 type Endpoints = Pick<Deno.Conn, "localAddr" | "remoteAddr">;
 
@@ -27,8 +19,9 @@ type Endpoints = Pick<Deno.Conn, "localAddr" | "remoteAddr">;
  *
  * Remove when `close()` of a TLS connection always closes its socket.
  */
-export class SocketScan implements Disposable {
-  readonly #library = openCLibrary(SYMBOLS);
+export class SocketScan {
+  /** Bound at once, so that only the constructor can fail for lack of the C library. */
+  readonly #getpeername = libc.getpeername;
   readonly #address = new Uint8Array(ADDRESS_BYTES);
   readonly #view = new DataView(this.#address.buffer);
   readonly #length = new Uint8Array(Int32Array.BYTES_PER_ELEMENT);
@@ -54,11 +47,11 @@ export class SocketScan implements Disposable {
    * wanted connection among them, then calls `found`, which must close it. Returns true once the scan is complete.
    */
   step(descriptors: number, found: (endpoints: string) => void): boolean {
-    const { connect, getpeername, getsockname, shutdown } = this.#library.symbols;
+    const { connect, getsockname, shutdown } = libc;
     const end = Math.min(this.#end, this.#next + descriptors);
     for (; this.#next < end && this.#wanted.size > 0; this.#next++) {
       const fd = this.#next;
-      const peer = this.#name(getpeername, fd);
+      const peer = this.#name(this.#getpeername, fd);
       if (peer === undefined || !this.#ports.has(peer.port)) continue;
       const host = peer.host();
       const own = this.#name(getsockname, fd);
@@ -71,10 +64,6 @@ export class SocketScan implements Disposable {
       found(endpoints);
     }
     return this.#next >= this.#end || this.#wanted.size === 0;
-  }
-
-  [Symbol.dispose](): void {
-    this.#library.close();
   }
 
   /**

@@ -1,4 +1,4 @@
-import { openCLibrary } from "./c_library.ts";
+import { libc } from "./c_library.ts";
 
 /** Short time slice of the scheduler, nanoseconds. Linux's default is 1.4 ms or more, depending on the CPU count. */
 const SLICE_NS = 200_000n;
@@ -12,8 +12,6 @@ const SCHED_FLAG_RESET_ON_FORK = 1n;
 /** The default scheduling policy. */
 const SCHED_OTHER = 0;
 
-const SYMBOLS = { syscall: { parameters: ["i64", "i64", "buffer", "i64", "i64"], result: "i64" } } as const;
-
 /**
  * Shortens the scheduler's time slices of threads that respond to requests (sched(7)). When such a thread wakes up, it preempts
  * threads with longer slices at once. Among threads with equal slices, it would often wait for the next timer tick. The slice does not
@@ -21,9 +19,7 @@ const SYMBOLS = { syscall: { parameters: ["i64", "i64", "buffer", "i64", "i64"],
  *
  * Remove when Deno has an API for scheduling attributes.
  */
-export class TimeSlices implements Disposable {
-  readonly #library = openCLibrary(SYMBOLS);
-
+export class TimeSlices {
   /**
    * Shortens the time slice of a thread; by default, of the calling thread. Threads and processes that this thread starts later
    * inherit the setting. Does nothing if the thread has ended or does not use the default scheduling policy.
@@ -46,16 +42,11 @@ export class TimeSlices implements Disposable {
 
   #change(thread: number, edit: (attributes: DataView) => void): void {
     const [set, get] = CALLS[Deno.build.arch];
-    const { syscall } = this.#library.symbols;
     const attributes = new DataView(new ArrayBuffer(ATTRIBUTES_BYTES));
     const buffer = new Uint8Array(attributes.buffer);
-    if (syscall(get, BigInt(thread), buffer, BigInt(ATTRIBUTES_BYTES), 0n) !== 0n) return;
+    if (libc.syscallWithBuffer(get, BigInt(thread), buffer, BigInt(ATTRIBUTES_BYTES), 0n) !== 0n) return;
     if (attributes.getUint32(POLICY, true) !== SCHED_OTHER) return;
     edit(attributes);
-    syscall(set, BigInt(thread), buffer, 0n, 0n);
-  }
-
-  [Symbol.dispose](): void {
-    this.#library.close();
+    libc.syscallWithBuffer(set, BigInt(thread), buffer, 0n, 0n);
   }
 }

@@ -2,7 +2,7 @@ import { relative } from "node:path";
 import { helperEnvironment, killChild, runCommand } from "../lib/command.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { ContainerRoot } from "./file_access.ts";
-import { type ForeignTrees, PathError } from "./foreign_trees.ts";
+import { openRoot, PathError } from "./foreign_trees.ts";
 import { hostRoot, requireTar } from "./host_root.ts";
 
 /** Where the files are put together: a directory that each machine has, and that contains none of them. */
@@ -23,12 +23,11 @@ interface Parts {
  */
 export async function openEndedRoot(
   { snapshot, mounts }: Parts,
-  trees: ForeignTrees,
 ): Promise<ContainerRoot> {
   await requireTar();
   using stack = new DisposableStack();
   const pid = await holdNamespace(stack);
-  using node = trees.openRoot(`/proc/${pid}/root`);
+  using node = openRoot(`/proc/${pid}/root`);
   await mountLayers(pid, snapshot);
   const root = stack.use(node.openInRoot(STAGE));
   for (const each of mounts) {

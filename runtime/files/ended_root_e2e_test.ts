@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { openEndedRoot } from "./ended_root.ts";
-import { ForeignTrees } from "./foreign_trees.ts";
 
 Deno.test("the root of an ended container has its files", async (t) => {
   await using stack = new AsyncDisposableStack();
@@ -12,20 +11,19 @@ Deno.test("the root of an ended container has its files", async (t) => {
   }
   await Deno.mkdir(`${top}/volume`);
   await Deno.writeTextFile(`${top}/volume/report`, "the result");
-  using trees = new ForeignTrees();
   const snapshotOf = (directories: string[]) => [
     { type: "overlay", source: "overlay", options: [`lowerdir=${directories.join(":")}`] },
   ];
 
   await t.step("those of a volume", async () => {
     const mounts = [{ base: top, subpath: "volume", destination: "/data" }];
-    using root = await openEndedRoot({ snapshot: snapshotOf(layers.slice(0, 2)), mounts }, trees);
+    using root = await openEndedRoot({ snapshot: snapshotOf(layers.slice(0, 2)), mounts });
     const archive = root.pack("/data", { args: ["-cf", "-", "report"], name: "report" });
     assert.match(await new Response(ReadableStream.from(archive)).text(), /the result/);
   });
 
   await t.step("those of an image with many layers", async () => {
-    using root = await openEndedRoot({ snapshot: snapshotOf(layers), mounts: [] }, trees);
+    using root = await openEndedRoot({ snapshot: snapshotOf(layers), mounts: [] });
     for (const index of layers.keys()) assert.equal((await root.stat(`/file-${index}`)).isFile, true);
   });
 });

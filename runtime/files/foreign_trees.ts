@@ -9,19 +9,9 @@
 
 import { open } from "node:fs/promises";
 import { dirname } from "node:path";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isSameMount, syncDirectory, syncFileSystem } from "../lib/files.ts";
-
-const SYMBOLS = {
-  syscall: { parameters: ["i64", "i64", "buffer", "buffer", "i64"], result: "i64" },
-  readlinkat: { parameters: ["i32", "buffer", "buffer", "usize"], result: "isize" },
-  getxattr: { parameters: ["buffer", "buffer", "buffer", "usize"], result: "isize" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
-
-type Library = Deno.DynamicLibrary<typeof SYMBOLS>;
 
 /** Number of the system call openat2(2), which is the same on every architecture. */
 const SYS_OPENAT2 = 437n;
@@ -66,27 +56,14 @@ export class PathError extends RuntimeError {
   }
 }
 
-/** Opens the roots of foreign trees. Use one instance for many trees, because Deno never releases the functions that `dlopen` returns. */
-export class ForeignTrees implements Disposable {
-  #opened: Library | undefined;
+/** Opens the root of a tree. Links in `ownPath` are followed, so only the node's root may be able to change it. Throws {@linkcode PathError}. */
+export function openRoot(ownPath: string): ForeignFile {
+  return openAt({ directory: AT_FDCWD, path: ownPath, resolve: 0n });
+}
 
-  /** Opens the root of a tree. Links in `ownPath` are followed, so only the node's root may be able to change it. Throws {@linkcode PathError}. */
-  openRoot(ownPath: string): ForeignFile {
-    return openAt(this.#library, { directory: AT_FDCWD, path: ownPath, resolve: 0n });
-  }
-
-  /** Opens an absolute path of the node that has no symbolic link. Throws {@linkcode PathError}. */
-  openWithoutLinks(path: string): ForeignFile {
-    return openAt(this.#library, { directory: AT_FDCWD, path, resolve: RESOLVE_NO_SYMLINKS });
-  }
-
-  [Symbol.dispose](): void {
-    this.#opened?.close();
-  }
-
-  get #library(): Library {
-    return this.#opened ??= openCLibrary(SYMBOLS);
-  }
+/** Opens an absolute path of the node that has no symbolic link. Throws {@linkcode PathError}. */
+export function openWithoutLinks(path: string): ForeignFile {
+  return openAt({ directory: AT_FDCWD, path, resolve: RESOLVE_NO_SYMLINKS });
 }
 
 /**
@@ -97,11 +74,7 @@ export class ForeignTrees implements Disposable {
  * `invalid` if it is a path.
  */
 class ForeignFile implements Disposable {
-  readonly #library: Library;
-
-  constructor(library: Library, readonly fd: number) {
-    this.#library = library;
-  }
+  constructor(readonly fd: number) {}
 
   /** Path under which this process and its children reach exactly this file until the disposal. Append nothing to it. */
   get path(): string {
@@ -171,7 +144,7 @@ class ForeignFile implements Disposable {
   /** Returns the target of this symbolic link, which {@linkcode openUnresolved} has opened. Throws `failed` for other files. */
   readLink(): string {
     const buffer = new Uint8Array(MAX_PATH_BYTES);
-    const length = this.#library.symbols.readlinkat(this.fd, cString(""), buffer, BigInt(buffer.length));
+    const length = libc.readlinkat(this.fd, cString(""), buffer, BigInt(buffer.length));
     if (length < 0n) throw new RuntimeError("failed", "Cannot read a symbolic link of the container");
     return new TextDecoder().decode(buffer.subarray(0, Number(length)));
   }
@@ -179,16 +152,16 @@ class ForeignFile implements Disposable {
   /** Reports whether this file has an extended attribute with this ASCII value. */
   hasAttribute(attribute: string, value: string): boolean {
     const found = new Uint8Array(value.length), size = BigInt(found.length);
-    return this.#library.symbols.getxattr(cString(this.path), cString(attribute), found, size) === size &&
+    return libc.getxattr(cString(this.path), cString(attribute), found, size) === size &&
       new TextDecoder().decode(found) === value;
   }
 
   [Symbol.dispose](): void {
-    this.#library.symbols.close(this.fd);
+    libc.close(this.fd);
   }
 
   #open(path: string | Uint8Array, resolve: bigint, flags = 0n): ForeignFile {
-    return openAt(this.#library, { directory: BigInt(this.fd), path, resolve, flags });
+    return openAt({ directory: BigInt(this.fd), path, resolve, flags });
   }
 
   #entry(name: string): string {
@@ -201,7 +174,6 @@ class ForeignFile implements Disposable {
 export type { ForeignFile };
 
 function openAt(
-  library: Library,
   { directory, path, resolve, flags = 0n }: {
     directory: bigint;
     path: string | Uint8Array;
@@ -212,9 +184,9 @@ function openAt(
   const name = typeof path === "string" ? cString(path) : Uint8Array.of(...path, 0);
   const how = new Uint8Array(BigUint64Array.of(O_PATH | O_CLOEXEC | flags, 0n, resolve).buffer);
   for (let attempt = 1;; attempt++) {
-    const fd = Number(library.symbols.syscall(SYS_OPENAT2, directory, name, how, BigInt(how.length)));
-    if (fd >= 0) return new ForeignFile(library, fd);
-    const errno = errnoOf(library);
+    const fd = Number(libc.syscallWithTwoBuffers(SYS_OPENAT2, directory, name, how, BigInt(how.length)));
+    if (fd >= 0) return new ForeignFile(fd);
+    const errno = lastErrno();
     if (errno === EAGAIN && attempt < MAX_ATTEMPTS) continue;
     throw new PathError(typeof path === "string" ? path : new TextDecoder().decode(path), errno);
   }

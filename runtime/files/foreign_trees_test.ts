@@ -1,14 +1,13 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
-import { type ForeignFile, ForeignTrees, PathError } from "./foreign_trees.ts";
+import { type ForeignFile, openRoot, PathError } from "./foreign_trees.ts";
 
 Deno.test("no path or name leads out of a foreign tree", async () => {
   await using stack = new AsyncDisposableStack();
   const top = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   for (const name of ["tree", "outside"]) await Deno.mkdir(`${top}/${name}`);
   await Deno.symlink(`${top}/outside`, `${top}/tree/link`);
-  using trees = new ForeignTrees();
-  using root = trees.openRoot(`${top}/tree`);
+  using root = openRoot(`${top}/tree`);
 
   for (const path of ["link", "link/.", "../outside", `${top}/outside`]) {
     assert.throws(() => root.open(path), PathError, path);

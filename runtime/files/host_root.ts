@@ -5,7 +5,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { memoryCgroupOf, requireRoom } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
-import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
+import { type ForeignFile, openRoot, PathError } from "./foreign_trees.ts";
 import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../volumes/set_id_guard.ts";
 import { FSYNC_SCRIPT } from "./perl_calls.ts";
 
@@ -26,14 +26,14 @@ mv() { printf %s 'rename($ARGV[0], $ARGV[1]) or die "$!\n"' | perl - "$2" "$3"; 
  */
 export async function openHostRoot(
   id: string,
-  { pid, trees }: { pid: number; trees: ForeignTrees },
+  pid: number,
 ): Promise<ContainerRoot> {
   await requireTar();
   try {
     using stack = new DisposableStack();
-    const root = stack.use(trees.openRoot(`/proc/${pid}/root`));
-    const users = stack.use(trees.openRoot(`/proc/${pid}/ns/user`));
-    const mounts = stack.use(trees.openRoot(`/proc/${pid}/ns/mnt`));
+    const root = stack.use(openRoot(`/proc/${pid}/root`));
+    const users = stack.use(openRoot(`/proc/${pid}/ns/user`));
+    const mounts = stack.use(openRoot(`/proc/${pid}/ns/mnt`));
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
     const cgroup = await memoryCgroupOf(pid);
     // Checked after opening, because the process may have ended and its pid may have been reused.

@@ -16,7 +16,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
 import { openEndedRoot } from "./ended_root.ts";
 import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./file_access.ts";
-import { ForeignTrees, PathError } from "./foreign_trees.ts";
+import { PathError } from "./foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
 import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
@@ -43,9 +43,8 @@ interface Root extends ContainerRoot {
 }
 
 /** Copies files from and to containers, with GNU tar on the node (`host_root.ts`, `ended_root.ts`) or in their guests (`guest_root.ts`). */
-export class ContainerFiles implements FileAccess, Disposable {
+export class ContainerFiles implements FileAccess {
   readonly #context: Context;
-  readonly #trees = new ForeignTrees();
 
   constructor(context: Context) {
     this.#context = context;
@@ -137,10 +136,6 @@ export class ContainerFiles implements FileAccess, Disposable {
     }
   }
 
-  [Symbol.dispose](): void {
-    this.#trees[Symbol.dispose]();
-  }
-
   /**
    * Returns a signal that aborts with `signal`, or when the container ends. A writer must not outlive it, because the OCI runtime can
    * neither remove nor use again a cgroup that has a process.
@@ -190,9 +185,7 @@ export class ContainerFiles implements FileAccess, Disposable {
     const folders = [...this.#context.folders.of(spec), ...this.#context.folders.inPlace(spec)];
     const writesToNode = folders.some(({ options }) => !options.includes("ro"));
     const images = await Promise.all(this.#context.mounts.writableVolumes(mountsOf(spec)).map(imageUsage));
-    const root = record.vm
-      ? guestRoot(id, this.#context)
-      : await openHostRoot(id, { pid: task.pid, trees: this.#trees });
+    const root = record.vm ? guestRoot(id, this.#context) : await openHostRoot(id, task.pid);
     return { ...root, writesToNode, runsOnImage: images.some(Boolean), owner: ownerOf(spec) };
   }
 
@@ -220,7 +213,7 @@ export class ContainerFiles implements FileAccess, Disposable {
           ...folders.split(mount),
         })),
       };
-      return { ...await openEndedRoot(parts, this.#trees), writesToNode: false, owner: ownerOf(spec) };
+      return { ...await openEndedRoot(parts), writesToNode: false, owner: ownerOf(spec) };
     } catch (error) {
       const message = `Cannot copy files of container "${id}": ${reasonOf(error)}`;
       throw new RuntimeError("precondition", message, { cause: error });

@@ -3,7 +3,7 @@ import type { AttachOptions } from "../engine.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
-import { FifoReader, FifoWriter, type Libc } from "./fifo.ts";
+import { FifoReader, FifoWriter, makeFifo } from "./fifo.ts";
 import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
 import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 import type { StdioOptions, TaskStdio } from "./stdio.ts";
@@ -13,7 +13,6 @@ export interface ClientSessionsOptions {
   client: ContainerdClient;
   /** See {@linkcode TaskProcess}. */
   exitCodes: ReadonlyMap<string, number>;
-  libc: Libc;
   /** Directory of the pipes, one subdirectory per container. */
   root: string;
   log: Log;
@@ -43,15 +42,15 @@ export class ClientSessions implements Disposable {
 
   /** Creates the pipes of a new container, and returns the configuration of its streams. */
   async prepare(id: string, { tty, stdin }: StdioOptions): Promise<TaskStdio> {
-    const { libc, root } = this.#options;
+    const { root } = this.#options;
     const directory = `${root}/${id}`;
     await this.release(id);
     await makePrivateDirectory(directory);
     const names = ["stdout", ...(tty ? [] : ["stderr"]), ...(stdin ? ["stdin"] : [])];
-    for (const name of names) libc.makeFifo(`${directory}/${name}`);
+    for (const name of names) makeFifo(`${directory}/${name}`);
     // Readers are opened first, because the shim waits for them.
     const pipes = this.#open(id, tty);
-    if (stdin) pipes.stdin = new FifoWriter(libc, `${directory}/stdin`, { reader: "absent" });
+    if (stdin) pipes.stdin = new FifoWriter(`${directory}/stdin`, { reader: "absent" });
     this.#pipes.set(id, pipes);
     return {
       stdin: stdin ? `${directory}/stdin` : "",
@@ -113,11 +112,11 @@ export class ClientSessions implements Disposable {
   }
 
   #open(id: string, tty: boolean): Pipes {
-    const { libc, root } = this.#options;
+    const { root } = this.#options;
     return {
       tty,
-      stdout: new FifoReader(libc, `${root}/${id}/stdout`),
-      ...(!tty && { stderr: new FifoReader(libc, `${root}/${id}/stderr`) }),
+      stdout: new FifoReader(`${root}/${id}/stdout`),
+      ...(!tty && { stderr: new FifoReader(`${root}/${id}/stderr`) }),
     };
   }
 }

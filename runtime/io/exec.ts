@@ -8,7 +8,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { execStartError } from "./exec_error.ts";
-import { FifoReader, FifoWriter, type Libc } from "./fifo.ts";
+import { FifoReader, FifoWriter, makeFifo } from "./fifo.ts";
 import { makePrivateDirectory } from "./io_error.ts";
 import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 import { type ContainerUser, execProcessSpec, type ProcessSpec } from "./process_spec.ts";
@@ -43,7 +43,6 @@ export interface ExecRelay {
 
 export interface ExecContext {
   client: ContainerdClient;
-  libc: Libc;
   log: Log;
   /**
    * Directory for the FIFOs of this process. It must not exist yet. Its name must be `execId`, so that a restarted agent can find
@@ -70,7 +69,7 @@ export async function startExec(
   options: ExecOptions,
   context: ExecContext,
 ): Promise<ExecSession> {
-  const { client, libc, execId, directory, relay } = context;
+  const { client, execId, directory, relay } = context;
   const tty = options.tty ?? false;
   const base = await processOf(client, id, options.signal);
   const user = options.user ? await context.resolveUser(id, options.user, options.signal) : undefined;
@@ -83,7 +82,7 @@ export async function startExec(
   await makePrivateDirectory(directory);
   const fifo = (name: string) => {
     const path = `${directory}/${name}`;
-    libc.makeFifo(path);
+    makeFifo(path);
     return path;
   };
   const paths = {
@@ -92,9 +91,9 @@ export async function startExec(
     stderr: tty ? "" : fifo("stderr"),
   };
   // Readers are opened first, because the shim waits for them.
-  const stdout = undo.use(new FifoReader(libc, paths.stdout));
-  const stderr = paths.stderr ? undo.use(new FifoReader(libc, paths.stderr)) : undefined;
-  const stdin = paths.stdin ? undo.use(new FifoWriter(libc, paths.stdin, { reader: "absent" })) : undefined;
+  const stdout = undo.use(new FifoReader(paths.stdout));
+  const stderr = paths.stderr ? undo.use(new FifoReader(paths.stderr)) : undefined;
+  const stdin = paths.stdin ? undo.use(new FifoWriter(paths.stdin, { reader: "absent" })) : undefined;
 
   const process = new TaskProcess(client, id, { execId });
   undo.defer(() => abandon(process, context.log));
@@ -131,14 +130,14 @@ export async function startExec(
  * Returns undefined if it no longer runs. Throws RuntimeError.
  */
 export async function resumeShell(id: string, context: ExecContext): Promise<ExecSession | undefined> {
-  const { client, libc, execId, directory } = context;
+  const { client, execId, directory } = context;
   const process = new TaskProcess(client, id, { execId });
   const state = await process.state();
   if (state?.status !== Status.RUNNING && state?.status !== Status.PAUSED) return undefined;
   using undo = new DisposableStack();
-  const stdout = undo.use(new FifoReader(libc, `${directory}/stdout`));
-  const stderr = undo.use(new FifoReader(libc, `${directory}/stderr`));
-  const stdin = new FifoWriter(libc, `${directory}/stdin`, { reader: "present" });
+  const stdout = undo.use(new FifoReader(`${directory}/stdout`));
+  const stderr = undo.use(new FifoReader(`${directory}/stderr`));
+  const stdin = new FifoWriter(`${directory}/stdin`, { reader: "present" });
   undo.move();
   return openSession(
     { process, pid: state.pid, tty: false, stdin, stdout, stderr, endsGroup: true },

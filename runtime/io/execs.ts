@@ -20,7 +20,7 @@ import { LeftoverExecs } from "./leftover_execs.ts";
  */
 export const MAX_EXECS = 256;
 
-export interface ExecsOptions extends Pick<ExecContext, "client" | "libc" | "log" | "resolveUser"> {
+export interface ExecsOptions extends Pick<ExecContext, "client" | "log" | "resolveUser"> {
   /** Directory for the FIFOs, `<container id>/<exec id>/`. */
   root: string;
   /** Maximum number of concurrent exec processes; {@linkcode MAX_EXECS} by default. */

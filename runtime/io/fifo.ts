@@ -1,5 +1,5 @@
 import net from "node:net";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 /** Maximum number of pending bytes per writer. Beyond it, the sender waits. */
@@ -10,14 +10,12 @@ export const MAX_PENDING_WRITE_BYTES = 4 << 20;
  * reading only after a writer has opened the FIFO; before that, reads return end of file.
  */
 export class FifoReader implements Disposable {
-  readonly #libc: Libc;
   readonly #fd: number;
   #socket: net.Socket | undefined;
   #closed = false;
 
-  constructor(libc: Libc, path: string) {
-    this.#libc = libc;
-    this.#fd = libc.openFifo(path, "read");
+  constructor(path: string) {
+    this.#fd = openFifo(path, "read");
   }
 
   /** Yields data with backpressure until the last writer closes the FIFO or this reader is disposed. */
@@ -39,7 +37,7 @@ export class FifoReader implements Disposable {
     if (this.#closed) return;
     this.#closed = true;
     if (this.#socket) this.#socket.destroy();
-    else this.#libc.close(this.#fd);
+    else libc.close(this.#fd);
   }
 }
 
@@ -53,8 +51,8 @@ export class FifoWriter implements Disposable {
    * Opens the FIFO for writing. With `reader: "present"`, throws `precondition` if the FIFO has no reader; with `"absent"`, a
    * reader may open it later.
    */
-  constructor(libc: Libc, path: string, options: { reader: "present" | "absent" }) {
-    const fd = libc.openFifo(path, options.reader === "present" ? "write" : "both");
+  constructor(path: string, options: { reader: "present" | "absent" }) {
+    const fd = openFifo(path, options.reader === "present" ? "write" : "both");
     this.#socket = new net.Socket({ fd, readable: false, writable: true });
     this.#socket.on("error", () => this.#closed = true);
   }
@@ -97,59 +95,36 @@ const O_NONBLOCK = 0o4000;
 const O_CLOEXEC = 0o2000000;
 const ACCESS = { read: 0o0, write: 0o1, both: 0o2 } as const;
 
-const SYMBOLS = {
-  open: { parameters: ["buffer", "i32", "i32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
-
 const ENXIO = 6;
 const ENFILE = 23;
 const EMFILE = 24;
 const ENOSPC = 28;
 
+/** Creates a FIFO that only its owner can use. */
+export function makeFifo(path: string): void {
+  if (libc.mkfifo(cString(path), 0o600) !== 0) throw systemError(`make FIFO "${path}"`);
+}
+
 /**
- * Bindings to the C library that create FIFOs and open them with O_NONBLOCK, so that `net.Socket` can poll them. `Deno.open` is not
- * suitable, because opening the FIFO and each read could block a thread of Deno's pool.
+ * Opens a FIFO without blocking and returns its descriptor. The caller must close it or pass it to a socket. With `Deno.open`,
+ * the opening and each read could block a thread of Deno's pool.
+ *
+ * - `read`: reads return end of file until the FIFO has a writer.
+ * - `write`: throws `precondition` if the FIFO has no reader.
+ * - `both`: succeeds even if no other process has opened the FIFO.
  */
-export class Libc implements Disposable {
-  readonly #library = openCLibrary(SYMBOLS);
+export function openFifo(path: string, access: keyof typeof ACCESS): number {
+  const fd = libc.open(cString(path), ACCESS[access] | O_NONBLOCK | O_CLOEXEC);
+  if (fd < 0) throw systemError(`open FIFO "${path}"`);
+  return fd;
+}
 
-  /** Creates a FIFO that only its owner can use. */
-  makeFifo(path: string): void {
-    if (this.#library.symbols.mkfifo(cString(path), 0o600) !== 0) throw this.#error(`make FIFO "${path}"`);
-  }
-
-  /**
-   * Opens a FIFO without blocking and returns its descriptor. The caller must close it or pass it to a socket.
-   *
-   * - `read`: reads return end of file until the FIFO has a writer.
-   * - `write`: throws `precondition` if the FIFO has no reader.
-   * - `both`: succeeds even if no other process has opened the FIFO.
-   */
-  openFifo(path: string, access: keyof typeof ACCESS): number {
-    const fd = this.#library.symbols.open(cString(path), ACCESS[access] | O_NONBLOCK | O_CLOEXEC, 0);
-    if (fd < 0) throw this.#error(`open FIFO "${path}"`);
-    return fd;
-  }
-
-  /** Closes a descriptor of {@linkcode openFifo}. */
-  close(fd: number): void {
-    this.#library.symbols.close(fd);
-  }
-
-  [Symbol.dispose](): void {
-    this.#library.close();
-  }
-
-  #error(action: string): RuntimeError {
-    const errno = errnoOf(this.#library);
-    if (errno === ENXIO) return new RuntimeError("precondition", `Cannot ${action}: nobody reads it`);
-    const exhausted = errno === EMFILE || errno === ENFILE || errno === ENOSPC;
-    return new RuntimeError(
-      exhausted ? "exhausted" : "failed",
-      `Cannot ${action}: system error (errno ${errno})`,
-    );
-  }
+function systemError(action: string): RuntimeError {
+  const errno = lastErrno();
+  if (errno === ENXIO) return new RuntimeError("precondition", `Cannot ${action}: nobody reads it`);
+  const exhausted = errno === EMFILE || errno === ENFILE || errno === ENOSPC;
+  return new RuntimeError(
+    exhausted ? "exhausted" : "failed",
+    `Cannot ${action}: system error (errno ${errno})`,
+  );
 }

@@ -22,7 +22,7 @@ import { AttachedSessions, AttachSession } from "./attach_session.ts";
 import { ClientSessions } from "./client_sessions.ts";
 import type { ExecRelay } from "./exec.ts";
 import { Execs } from "./execs.ts";
-import { FifoWriter, Libc } from "./fifo.ts";
+import { FifoWriter, makeFifo } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { canPunchHoles, LogFile } from "./log_file.ts";
@@ -79,7 +79,6 @@ export class ContainerIo implements AsyncDisposable {
   readonly #ended: EndedLogs | undefined;
   readonly #links: LogLinks | undefined;
   readonly #stopped = new AbortController();
-  #libc: Libc | undefined;
   #clients: ClientSessions | undefined;
   #rotating: Promise<void> | undefined;
   /** The sweeps of kept logs, one after the other. Never rejects. */
@@ -106,16 +105,14 @@ export class ContainerIo implements AsyncDisposable {
     }
     await this.#ended?.start();
     await this.#links?.start();
-    const libc = this.#libc = new Libc();
     const { client, logDir, log } = this.#options;
     this.#clients = new ClientSessions({
       client,
       exitCodes: this.exitCodes,
-      libc,
       root: this.#pipeRoot,
       log,
     });
-    this.#execs = new Execs({ ...this.#options, libc, root: this.#execRoot });
+    this.#execs = new Execs({ ...this.#options, root: this.#execRoot });
     if (await canPunchHoles({ logDir, log })) this.#rotating = this.#rotator.run(this.#stopped.signal);
   }
 
@@ -148,7 +145,7 @@ export class ContainerIo implements AsyncDisposable {
     if (options.isPiped) return await this.#clients!.prepare(id, options);
     const stdinPath = this.#stdinPath(id);
     await removeIfThere(stdinPath);
-    if (options.stdin) this.#requireLibc().makeFifo(stdinPath);
+    if (options.stdin) makeFifo(stdinPath);
     return taskStdio({ log: file.path, stdin: stdinPath }, options);
   }
 
@@ -319,8 +316,6 @@ export class ContainerIo implements AsyncDisposable {
     await this.#execs?.[Symbol.asyncDispose]();
     this.#execs = undefined;
     this.#clients?.[Symbol.dispose]();
-    this.#libc?.[Symbol.dispose]();
-    this.#libc = undefined;
   }
 
   /** Applies the limits of kept logs after the sweep in progress. Returns the number of deleted logs, and logs a failure. */
@@ -350,11 +345,6 @@ export class ContainerIo implements AsyncDisposable {
 
   #stdinPath(id: string): string {
     return `${this.#stdinRoot}/${checkedId(id)}`;
-  }
-
-  #requireLibc(): Libc {
-    if (!this.#libc) throw new Error("ContainerIo is not started");
-    return this.#libc;
   }
 
   async #file(id: string, limits = this.#options.limits): Promise<LogFile> {
@@ -387,7 +377,7 @@ export class ContainerIo implements AsyncDisposable {
 
   #openStdin(id: string, path: string): FifoWriter {
     try {
-      return new FifoWriter(this.#requireLibc(), path, { reader: "present" });
+      return new FifoWriter(path, { reader: "present" });
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
       throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin is closed`, {

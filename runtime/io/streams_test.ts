@@ -4,7 +4,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
 import { ExecStartError, execStartError, isOfCommand } from "./exec_error.ts";
-import { FifoReader, FifoWriter, Libc, MAX_PENDING_WRITE_BYTES } from "./fifo.ts";
+import { FifoReader, FifoWriter, makeFifo, MAX_PENDING_WRITE_BYTES, openFifo } from "./fifo.ts";
 import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./piped_process.ts";
 import { execProcessSpec, MAX_EXEC_BYTES } from "./process_spec.ts";
@@ -13,18 +13,16 @@ import { taskStdio } from "./stdio.ts";
 
 /** A FIFO in a separate directory. */
 class TestFifo implements AsyncDisposable {
-  readonly libc = new Libc();
   private constructor(readonly directory: string, readonly path: string) {}
 
   static async create(): Promise<TestFifo> {
     const directory = await Deno.makeTempDir({ prefix: "hypercore-fifo-" });
     const fifo = new TestFifo(directory, `${directory}/fifo`);
-    fifo.libc.makeFifo(fifo.path);
+    makeFifo(fifo.path);
     return fifo;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.libc[Symbol.dispose]();
     await Deno.remove(this.directory, { recursive: true });
   }
 }
@@ -55,8 +53,8 @@ function isError(code: string, message?: RegExp): (error: unknown) => boolean {
 
 Deno.test("a FIFO transfers data with backpressure and ends with its writer", async () => {
   await using fifo = await TestFifo.create();
-  const reader = new FifoReader(fifo.libc, fifo.path);
-  using writer = new FifoWriter(fifo.libc, fifo.path, { reader: "present" });
+  const reader = new FifoReader(fifo.path);
+  using writer = new FifoWriter(fifo.path, { reader: "present" });
   const data = crypto.getRandomValues(new Uint8Array(65536));
   const writes = Array.from({ length: 40 }, () => writer.write(data));
   let written = 0;
@@ -76,8 +74,8 @@ Deno.test("a FIFO transfers data with backpressure and ends with its writer", as
 
 Deno.test("a FIFO without a reader is an error or waited for", async () => {
   await using fifo = await TestFifo.create();
-  assert.throws(() => new FifoWriter(fifo.libc, fifo.path, { reader: "present" }), isError("precondition"));
-  using writer = new FifoWriter(fifo.libc, fifo.path, { reader: "absent" });
+  assert.throws(() => new FifoWriter(fifo.path, { reader: "present" }), isError("precondition"));
+  using writer = new FifoWriter(fifo.path, { reader: "absent" });
   await writer.write(new Uint8Array(10));
   const stuck = writer.write(new Uint8Array(MAX_PENDING_WRITE_BYTES));
   await assert.rejects(writer.write(new Uint8Array(1)), isError("exhausted"));
@@ -87,7 +85,7 @@ Deno.test("a FIFO without a reader is an error or waited for", async () => {
 
 Deno.test("an unused FIFO reader releases its descriptor", async () => {
   await using fifo = await TestFifo.create();
-  const reader = new FifoReader(fifo.libc, fifo.path);
+  const reader = new FifoReader(fifo.path);
   assert.equal(descriptorsOf(fifo.path), 1);
   reader[Symbol.dispose]();
   reader[Symbol.dispose]();
@@ -97,9 +95,9 @@ Deno.test("an unused FIFO reader releases its descriptor", async () => {
 
 Deno.test("FIFO errors contain the path", async () => {
   await using fifo = await TestFifo.create();
-  assert.throws(() => fifo.libc.makeFifo(fifo.path), isError("failed", /Cannot make FIFO ".*\/fifo"/));
-  assert.throws(() => fifo.libc.openFifo("/absent", "read"), isError("failed", /"\/absent"/));
-  assert.throws(() => fifo.libc.makeFifo("/tmp/a\0b"), isError("invalid"));
+  assert.throws(() => makeFifo(fifo.path), isError("failed", /Cannot make FIFO ".*\/fifo"/));
+  assert.throws(() => openFifo("/absent", "read"), isError("failed", /"\/absent"/));
+  assert.throws(() => makeFifo("/tmp/a\0b"), isError("invalid"));
 });
 
 Deno.test("a full output queue blocks its producer until it is read or unbounded", async () => {

@@ -108,7 +108,6 @@ export class IoBench implements AsyncDisposable {
     try {
       await this.io[Symbol.asyncDispose]();
     } finally {
-      this.#layerFiles[Symbol.dispose]();
       await this.containerd[Symbol.asyncDispose]();
     }
   }

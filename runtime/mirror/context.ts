@@ -1,4 +1,3 @@
-import type { ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
@@ -14,7 +13,6 @@ export interface CopyContext {
   dir: string;
   calls: SystemCalls;
   sockets: ExportSockets;
-  trees: ForeignTrees;
   log: Log;
   /** Results of `checkDaemon`, by the inode and change time of the program. Concurrent mounts take turns, so that only one tests it. */
   checkedDaemons: { results: Map<string, Obstacle | undefined>; turn: Semaphore };

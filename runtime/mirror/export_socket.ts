@@ -1,18 +1,8 @@
 import { randomInt } from "node:crypto";
 import { isIPv4 } from "node:net";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ExportAddresses } from "./contract.ts";
-
-const SYMBOLS = {
-  __errno_location: { parameters: [], result: "pointer" },
-  bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  inet_pton: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
-  listen: { parameters: ["i32", "i32"], result: "i32" },
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-} as const;
 
 const [AF_INET, AF_INET6, SOCK_STREAM, SOCK_CLOEXEC, EADDRINUSE] = [2, 10, 1, 0o2000000, 98];
 /** Levels and names of socket options. */
@@ -37,9 +27,7 @@ export interface ExportSocket extends Disposable {
  * Creates the sockets of exports. The kernel drops all packets to them except the holder's, so that nobody else reaches QEMU's parser, or
  * occupies the export's only connection. Unlike a firewall's rule, the filter lasts exactly as long as the socket.
  */
-export class ExportSockets implements Disposable {
-  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
-
+export class ExportSockets {
   /** Listens on a random free one of the ports; undefined if none is free. Throws `failed`. */
   listen(addresses: ExportAddresses, ports: readonly number[]): ExportSocket | undefined {
     const start = randomInt(ports.length);
@@ -49,13 +37,8 @@ export class ExportSockets implements Disposable {
     }
   }
 
-  [Symbol.dispose](): void {
-    this.#opened?.close();
-    this.#opened = undefined;
-  }
-
   #listen({ host, holderHost }: ExportAddresses, port: number): ExportSocket | undefined {
-    const { bind, close, listen, setsockopt, socket } = this.#library.symbols;
+    const { bind, close, listen, setsockopt, socket } = libc;
     const fd = socket(familyOf(host), SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0) throw this.#failure("socket");
     using stack = new DisposableStack();
@@ -73,7 +56,7 @@ export class ExportSockets implements Disposable {
     address.set([familyOf(host), 0, port >> 8, port & 0xff]);
     address.set(this.#bytesOf(host), isIPv4(host) ? 4 : 8);
     if (bind(fd, address, address.length) < 0 || listen(fd, 1) < 0) {
-      if (errnoOf(this.#library) === EADDRINUSE) return undefined;
+      if (lastErrno() === EADDRINUSE) return undefined;
       throw this.#failure(`bind to ${host}`);
     }
     const kept = stack.move();
@@ -82,19 +65,15 @@ export class ExportSockets implements Disposable {
 
   #bytesOf(host: string): Uint8Array {
     const bytes = new Uint8Array(isIPv4(host) ? 4 : 16);
-    if (this.#library.symbols.inet_pton(familyOf(host), cString(host), bytes) === 1) return bytes;
+    if (libc.inet_pton(familyOf(host), cString(host), bytes) === 1) return bytes;
     throw new RuntimeError("invalid", `Cannot open a mirror's port: "${host}" is not an IP address`);
   }
 
   #failure(call: string): RuntimeError {
     return new RuntimeError(
       "failed",
-      `Cannot open a mirror's port: ${call} fails with error ${errnoOf(this.#library)}`,
+      `Cannot open a mirror's port: ${call} fails with error ${lastErrno()}`,
     );
-  }
-
-  get #library() {
-    return this.#opened ??= openCLibrary(SYMBOLS);
   }
 }
 

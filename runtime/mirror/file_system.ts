@@ -3,7 +3,7 @@ import { open, statfs } from "node:fs/promises";
 import { basename } from "node:path";
 import { readCounters, readIfThere } from "../container/lost_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
-import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { touchAndSync } from "../files/perl_calls.ts";
 import { sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -51,7 +51,6 @@ const CAP_SYS_RESOURCE = 24n;
  * call blocks the agent's main thread on the volume.
  */
 export class FileSystem {
-  readonly #trees: ForeignTrees;
   readonly #calls: SystemCalls;
   readonly #log: Log;
   readonly #device: string;
@@ -68,12 +67,11 @@ export class FileSystem {
   #needsCheck = false;
 
   constructor(
-    { dir, calls, trees, log }: Pick<CopyContext, "dir" | "calls" | "trees" | "log">,
+    { dir, calls, log }: Pick<CopyContext, "dir" | "calls" | "log">,
     device: string,
   ) {
     this.#calls = calls;
     this.#log = log;
-    this.#trees = trees;
     this.#device = device;
     this.#root = `${dir}/root`;
     this.#targets = `${dir}/targets`;
@@ -347,7 +345,7 @@ export class FileSystem {
     const table = readMountTable(), own = table.find(({ path }) => path === this.#root);
     for (const cover of coversIn(table).filter(({ device }) => device === own?.device)) {
       try {
-        using opened = openMount(cover, this.#trees);
+        using opened = openMount(cover);
         await detach(opened.path, signal);
       } catch (error) {
         this.#log.debug("cannot uncover a folder in place", { path: cover.path, reason: reasonOf(error) });
@@ -382,7 +380,7 @@ export class FileSystem {
   /** Runs `work` on the root directory. Rejects as soon as `signal` aborts, also if the volume stalls. */
   #inRoot<T>(work: (root: ForeignFile) => Promise<T>, signal: AbortSignal): Promise<T> {
     const withRoot = async () => {
-      using root = this.#trees.openRoot(this.#root);
+      using root = openRoot(this.#root);
       return await work(root);
     };
     return untilAborted(withRoot(), signal);

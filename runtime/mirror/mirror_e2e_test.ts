@@ -217,7 +217,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
   });
 
   await t.step("it can be mounted with mapped ids", async () => {
-    using calls = new MountCalls();
+    const calls = new MountCalls();
     using users = await calls.createUsers([{ inside: 0, outside: 100_000, size: 1_000 }]);
     const target = await Deno.makeTempDir({ dir: a.site.dir });
     calls.mountMapped({ source: a.data, target, isReadOnly: false }, users);

@@ -9,7 +9,6 @@
  * @module
  */
 
-import { ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { directories, exists } from "../lib/files.ts";
@@ -27,7 +26,7 @@ import { SystemCalls } from "./system_calls.ts";
 export const STEP_MS = 4_000;
 
 export type BlockStoreOptions =
-  & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "trees" | "checkedDaemons">>
+  & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "checkedDaemons">>
   & Pick<CopyContext, "log">
   & { stateDir: string };
 
@@ -36,7 +35,6 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #options: BlockStoreOptions;
   readonly #calls = new SystemCalls();
   readonly #sockets = new ExportSockets();
-  readonly #trees = new ForeignTrees();
   readonly #hashing = new Semaphore(1);
   readonly #checkedDaemons: CopyContext["checkedDaemons"] = { results: new Map(), turn: new Semaphore(1) };
   readonly #copies = new Map<string, QemuCopy>();
@@ -79,9 +77,6 @@ export class QemuBlockStore implements BlockStore, Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#calls[Symbol.dispose]();
-    this.#sockets[Symbol.dispose]();
-    this.#trees[Symbol.dispose]();
   }
 
   #copy(id: string): QemuCopy {
@@ -98,7 +93,6 @@ export class QemuBlockStore implements BlockStore, Disposable {
           dir,
           calls: this.#calls,
           sockets: this.#sockets,
-          trees: this.#trees,
           checkedDaemons: this.#checkedDaemons,
         }, this.#hashing),
       );

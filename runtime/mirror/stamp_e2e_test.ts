@@ -78,7 +78,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
   await step("an image with a damaged superblock does not grow with each mount", async () => {
     await holder.abort();
     await run(["dd", `of=${a.image}`, "bs=1", "seek=1028", "conv=notrunc"], { stdin: "huge" });
-    using calls = new SystemCalls();
+    const calls = new SystemCalls();
     await new Image(a.image, calls).addTrailer({ mountId: "next", epoch: 2 });
     assert.equal((await a.inspect(signal)).sizeBytes, sizeBytes + TRAILER_BYTES);
   });

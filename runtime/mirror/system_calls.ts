@@ -1,22 +1,6 @@
 import { constants } from "node:fs";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
-
-const SYMBOLS = {
-  __errno_location: { parameters: [], result: "pointer" },
-  close: { parameters: ["i32"], result: "i32" },
-  fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
-  fanotify_init: { parameters: ["u32", "u32"], result: "i32" },
-  fanotify_mark: { parameters: ["i32", "u32", "u64", "i32", "buffer"], result: "i32" },
-  fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32", nonblocking: true },
-  ioctlWithNumber: { name: "ioctl", parameters: ["i32", "u64", "u64"], result: "i32", nonblocking: true },
-  lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
-  mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
-  prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
-  pread: { parameters: ["i32", "buffer", "usize", "i64"], result: "isize", nonblocking: true },
-  write: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
-} as const;
 
 const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
 const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57];
@@ -28,20 +12,18 @@ const [FAN_CLOEXEC, FAN_REPORT_FID, FAN_MARK_ADD_FILESYSTEM, AT_FDCWD] = [1, 0x2
 /** FAN_ATTRIB, FAN_CLOSE_WRITE, FAN_MOVE, FAN_CREATE and FAN_DELETE, with FAN_ONDIR. */
 const FAN_CHANGES = 0x4000_03ccn;
 
-/** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
-export class SystemCalls implements Disposable {
-  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
-
+/** The system calls of the data path for which Deno has no API. */
+export class SystemCalls {
   /** Creates a named pipe. */
   makeFifo(path: string): void {
-    this.#check("mkfifo", this.#library.symbols.mkfifo(cString(path), 0o600));
+    this.#check("mkfifo", libc.mkfifo(cString(path), 0o600));
   }
 
   /** Makes the kernel stop a process as soon as a pipe, whose reading end is `fd`, is written to; see F_SETSIG in fcntl(2). */
   stopOnInput(fd: number, pid: number): void {
     const settings = [[F_SETOWN, pid], [F_SETSIG, SIGSTOP], [F_SETFL, O_ASYNC | constants.O_NONBLOCK]];
     for (const [command, value] of settings) {
-      this.#check("fcntl", this.#library.symbols.fcntl(fd, command, value));
+      this.#check("fcntl", libc.fcntl(fd, command, value));
     }
   }
 
@@ -50,7 +32,7 @@ export class SystemCalls implements Disposable {
    * CAP_SYS_RESOURCE, the child is an ordinary process.
    */
   asIoFlusher<T>(spawn: () => T): T {
-    const { prctl } = this.#library.symbols;
+    const { prctl } = libc;
     prctl(PR_SET_IO_FLUSHER, 1n, 0n, 0n, 0n);
     try {
       return spawn();
@@ -64,24 +46,25 @@ export class SystemCalls implements Disposable {
    * open; see fanotify(7). Its events keep no file in use. Undefined if the kernel refuses, as beyond `fs.fanotify.max_user_groups`.
    */
   watchFileSystem(root: string): { fd: number } & Disposable | undefined {
-    const { close, fanotify_init, fanotify_mark } = this.#library.symbols;
+    const { close, fanotify_init, fanotify_mark } = libc;
     const fd = fanotify_init(FAN_CLOEXEC | FAN_REPORT_FID, constants.O_RDONLY);
     if (fd < 0) return undefined;
     if (fanotify_mark(fd, FAN_MARK_ADD_FILESYSTEM, FAN_CHANGES, AT_FDCWD, cString(root)) === 0) {
-      return { fd, [Symbol.dispose]: () => void this.#library.symbols.close(fd) };
+      return { fd, [Symbol.dispose]: () => void libc.close(fd) };
     }
     close(fd);
   }
 
   /** Returns the first offset from `offset` on that is not in a hole of the file; infinity if there is none. */
   nextData(fd: number, offset: number): number {
-    const found = Number(this.#library.symbols.lseek(fd, BigInt(offset), SEEK_DATA));
-    return found < 0 && errnoOf(this.#library) === ENXIO ? Infinity : this.#check("lseek", found);
+    const found = Number(libc.lseek(fd, BigInt(offset), SEEK_DATA));
+    return found < 0 && lastErrno() === ENXIO ? Infinity : this.#check("lseek", found);
   }
 
   /** Tries to set or clear the attribute of `chattr +S`. Returns whether the file has it afterwards. */
   async setSynchronous(fd: number, isWanted: boolean): Promise<boolean> {
-    const { ioctl } = this.#library.symbols, flags = new Uint32Array(2);
+    const { ioctl } = libcAsync;
+    const flags = new Uint32Array(2);
     const isSet = () => (flags[0] & FS_SYNC_FL) !== 0;
     if (await ioctl(fd, FS_IOC_GETFLAGS, flags) < 0) return false;
     if (isSet() === isWanted) return isWanted;
@@ -93,18 +76,18 @@ export class SystemCalls implements Disposable {
   /** Makes all further reads and writes of a file system fail. With `isFlushed` it is first frozen, which writes everything. Returns whether it did. */
   async shutDown(fd: number, { isFlushed }: { isFlushed: boolean }): Promise<boolean> {
     const flags = Uint32Array.of(isFlushed ? SHUTDOWN_FLUSHED : SHUTDOWN_UNFLUSHED);
-    return await this.#library.symbols.ioctl(fd, FS_IOC_SHUTDOWN, flags) === 0;
+    return await libcAsync.ioctl(fd, FS_IOC_SHUTDOWN, flags) === 0;
   }
 
   /** Frees a part of a file, which then reads as zeros. Returns false if the file system cannot. */
   async punchHole(fd: number, { offset, bytes }: { offset: number; bytes: number }): Promise<boolean> {
-    return await this.#library.symbols.fallocate(fd, PUNCH_HOLE_KEEP_SIZE, BigInt(offset), BigInt(bytes)) ===
+    return await libcAsync.fallocate(fd, PUNCH_HOLE_KEEP_SIZE, BigInt(offset), BigInt(bytes)) ===
       0;
   }
 
   /** Makes reads bypass the page cache, if the file system has direct I/O. Their buffers must be aligned. */
   preferDirectIo(fd: number): void {
-    this.#library.symbols.fcntl(fd, F_SETFL, O_DIRECT);
+    libc.fcntl(fd, F_SETFL, O_DIRECT);
   }
 
   /** Fills `data` from a file, in another thread. Returns false if the disk fails, or the file is too short. */
@@ -112,12 +95,12 @@ export class SystemCalls implements Disposable {
     fd: number,
     { data, offset }: { data: Uint8Array<ArrayBuffer>; offset: number },
   ): Promise<boolean> {
-    return await this.#library.symbols.pread(fd, data, BigInt(data.length), BigInt(offset)) >= data.length;
+    return await libcAsync.pread(fd, data, BigInt(data.length), BigInt(offset)) >= data.length;
   }
 
   /** Writes to a file in another thread, which Deno's `node:fs` does not. */
   async write(fd: number, data: Uint8Array<ArrayBuffer>): Promise<void> {
-    const written = await this.#library.symbols.write(fd, data, BigInt(data.length));
+    const written = await libcAsync.write(fd, data, BigInt(data.length));
     if (written < data.length) {
       throw new RuntimeError("failed", 'Cannot call "write": the disk is full or fails');
     }
@@ -125,20 +108,11 @@ export class SystemCalls implements Disposable {
 
   /** Deletes a loop device through /dev/loop-control, which `fd` has open. Does nothing if the device is in use or gone. */
   async deleteLoop(fd: number, number: number): Promise<void> {
-    await this.#library.symbols.ioctlWithNumber(fd, LOOP_CTL_REMOVE, BigInt(number));
-  }
-
-  [Symbol.dispose](): void {
-    this.#opened?.close();
-    this.#opened = undefined;
-  }
-
-  get #library() {
-    return this.#opened ??= openCLibrary(SYMBOLS);
+    await libcAsync.ioctlWithNumber(fd, LOOP_CTL_REMOVE, BigInt(number));
   }
 
   #check(call: string, result: number): number {
     if (result >= 0) return result;
-    throw new RuntimeError("failed", `Cannot call "${call}": error ${errnoOf(this.#library)}`);
+    throw new RuntimeError("failed", `Cannot call "${call}": error ${lastErrno()}`);
   }
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
-import { ForeignTrees } from "../files/foreign_trees.ts";
+import { openRoot } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
 import { fillIfEmpty, seedFile } from "../volumes/fill.ts";
 import { run } from "./context.ts";
@@ -45,9 +45,8 @@ Deno.test("a mirrored volume gets its first files through its opened directory",
   await node.copy.create({ sizeBytes });
   await node.mount([]);
   for (const path of ["layer/www/pages", "outside"]) await Deno.mkdir(`${dir}/${path}`, { recursive: true });
-  using trees = new ForeignTrees();
-  using layerFiles = new LayerFiles();
-  using volume = trees.openRoot(node.data);
+  const layerFiles = new LayerFiles();
+  using volume = openRoot(node.data);
   using part = volume.openOrCreate("part");
   await Deno.rename(`${node.data}/part`, `${node.data}/renamed`);
   await Deno.symlink(`${dir}/outside`, `${node.data}/part`);

@@ -268,7 +268,6 @@ export class ContainerNetworks implements Network {
    */
   watch(): AsyncDisposable {
     const stack = new AsyncDisposableStack();
-    stack.use(this.#sockets);
     stack.use(
       new HostWatch({
         table: tableName(this.#subnet),

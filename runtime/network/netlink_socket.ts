@@ -1,4 +1,4 @@
-import { errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { lastErrno, libc } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 const AF_NETLINK = 16;
@@ -16,14 +16,6 @@ const HEADER_BYTES = 16;
  */
 const MAX_READS = 1_024;
 
-const SYMBOLS = {
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
-
 /** A netlink message without its header. `body` is valid only until the socket is read again. */
 export interface NetlinkMessage {
   type: number;
@@ -35,7 +27,6 @@ export interface NetlinkMessage {
  * nothing has changed. `nft monitor` and `ip monitor` are not used, because their processes would survive a killed agent.
  */
 export class NetlinkSocket implements Disposable {
-  readonly #library = openCLibrary(SYMBOLS);
   readonly #socket: number;
   readonly #buffer = new Uint8Array(BUFFER_BYTES);
 
@@ -44,12 +35,12 @@ export class NetlinkSocket implements Disposable {
    * the kernel or the C library does not support this.
    */
   constructor(subject: string, { protocol, groups }: { protocol: number; groups: readonly number[] }) {
-    const { socket, bind } = this.#library.symbols;
+    const { socket, bind } = libc;
     this.#socket = socket(AF_NETLINK, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
     const mask = groups.reduce((mask, group) => mask | 1 << (group - 1), 0);
     const address = new Uint8Array(new Uint32Array([AF_NETLINK, 0, mask]).buffer);
     if (this.#socket >= 0 && bind(this.#socket, address, address.length) === 0) return;
-    const errno = errnoOf(this.#library);
+    const errno = lastErrno();
     this[Symbol.dispose]();
     throw new RuntimeError("precondition", `Cannot watch ${subject}: netlink fails with error ${errno}`);
   }
@@ -58,16 +49,15 @@ export class NetlinkSocket implements Disposable {
   received(matters: (message: NetlinkMessage) => boolean): boolean {
     let found = false;
     for (let reads = 0; reads < MAX_READS; reads++) {
-      const length = Number(this.#library.symbols.recv(this.#socket, this.#buffer, BigInt(BUFFER_BYTES), 0));
-      if (length < 0) return found || errnoOf(this.#library) === ENOBUFS;
+      const length = Number(libc.recv(this.#socket, this.#buffer, BigInt(BUFFER_BYTES), 0));
+      if (length < 0) return found || lastErrno() === ENOBUFS;
       found ||= parseMessages(this.#buffer.subarray(0, length)).some(matters);
     }
     return true;
   }
 
   [Symbol.dispose](): void {
-    if (this.#socket >= 0) this.#library.symbols.close(this.#socket);
-    this.#library.close();
+    if (this.#socket >= 0) libc.close(this.#socket);
   }
 }
 

@@ -1,5 +1,5 @@
 import { BlockList, isIPv4 } from "node:net";
-import { errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { lastErrno, libc } from "../deno/c_library.ts";
 import { sleep } from "../lib/async.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -22,13 +22,6 @@ const SYN = 0x02, ACK = 0x10;
 
 const AF_INET = 2, SOCK_RAW = 3, SOCK_CLOEXEC = 0o2000000, IPPROTO_RAW = 255, IPPROTO_TCP = 6;
 const SOL_SOCKET = 1, SO_MARK = 36, MSG_DONTWAIT = 0x40;
-const SYMBOLS = {
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  sendto: { parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"], result: "isize" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
 
 /** One direction of a connection, as its sender addresses it. */
 interface Tuple {
@@ -116,13 +109,12 @@ function establishedIn(listing: string): { original: Tuple; reply: Tuple }[] {
 
 function send(ends: readonly Tuple[], flags: number): void {
   using stack = new DisposableStack();
-  const library = stack.adopt(openCLibrary(SYMBOLS), (library) => library.close());
-  const { socket, setsockopt, sendto, close } = library.symbols;
+  const { socket, setsockopt, sendto, close } = libc;
   const raw = socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW);
   if (raw < 0) {
     throw new RuntimeError(
       "failed",
-      `Cannot reset connections: a raw socket fails with error ${errnoOf(library)}`,
+      `Cannot reset connections: a raw socket fails with error ${lastErrno()}`,
     );
   }
   stack.defer(() => close(raw));

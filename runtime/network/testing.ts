@@ -101,7 +101,6 @@ export class Site implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#mounts[Symbol.dispose]();
     await this.host[Symbol.asyncDispose]();
     await this.outside[Symbol.asyncDispose]();
     await Deno.remove(this.dir, { recursive: true });

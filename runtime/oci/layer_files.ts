@@ -1,19 +1,17 @@
-import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, PathError } from "../files/foreign_trees.ts";
 
 /** Extended attributes that mark a directory as opaque in overlayfs: it hides directories of the same name in lower layers. */
 const OPAQUE_ATTRIBUTES = ["trusted.overlay.opaque", "user.overlay.opaque"];
 
-/** Finds files in the layers of a container, and never leaves a layer. Use one instance for all containers. */
-export class LayerFiles implements Disposable {
-  readonly #trees = new ForeignTrees();
-
+/** Finds files in the layers of a container, and never leaves a layer. */
+export class LayerFiles {
   /**
    * Finds a file by its path relative to the layer. Only the last component may be a symbolic link, which is not followed. Returns
    * undefined if the file does not exist. Throws {@linkcode PathError} if another component is a symbolic link.
    */
   find(layer: string, path: string): ForeignFile | undefined {
     try {
-      using root = this.#trees.openRoot(layer);
+      using root = openRoot(layer);
       return root.openUnresolved(path);
     } catch (error) {
       if (!(error instanceof PathError && error.code === "not-found")) throw error;
@@ -23,9 +21,5 @@ export class LayerFiles implements Disposable {
   /** Reports whether a directory is opaque: it hides directories of the same name in lower layers. */
   isOpaque(directory: ForeignFile): boolean {
     return OPAQUE_ATTRIBUTES.some((attribute) => directory.hasAttribute(attribute, "y"));
-  }
-
-  [Symbol.dispose](): void {
-    this.#trees[Symbol.dispose]();
   }
 }

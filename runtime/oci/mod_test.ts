@@ -6,7 +6,7 @@ import type { SpecMount } from "./spec.ts";
 Deno.test("a container's own file replaces the default one, such as /etc/hosts", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hypercore-oci-" });
   try {
-    using layerFiles = new LayerFiles();
+    const layerFiles = new LayerFiles();
     const specs = new HostSpecBuilder({ dir, containerdNamespace: "test", layerFiles });
     const own = ["/etc/resolv.conf", "/etc/hosts", "/etc/hostname", "/etc"].map((destination): SpecMount => ({
       destination,

@@ -300,7 +300,7 @@ Deno.test("layered files are read as by overlayfs, and links never leave the roo
     await Deno.symlink("/etc/low", `${upper}/a/b/inside`);
     await Deno.symlink("loop", `${upper}/etc/loop`);
     await new Deno.Command("mkfifo", { args: [`${upper}/etc/fifo`] }).output();
-    using files = new LayerFiles();
+    const files = new LayerFiles();
     const isOpaque = (dir: ForeignFile) => Deno.readLinkSync(dir.path) === `${upper}/opaque`;
     const access = {
       isOpaque,

@@ -78,7 +78,7 @@ class Bench implements AsyncDisposable {
     });
     await fillRootfs(mounts[0].source);
     const guest = await this.networks.attach(id);
-    using layerFiles = new LayerFiles();
+    const layerFiles = new LayerFiles();
     const specs = new HostSpecBuilder({
       dir: `${scratch}/containers`,
       containerdNamespace: namespace,

@@ -1,6 +1,6 @@
 /** Finds the mounts of places by the type of their failing mount, `fuse.ID`. Their paths change when a folder around them is renamed. */
 
-import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {
@@ -26,9 +26,8 @@ export function mountsOfPlace(
 
 /** Reports whether a path leads to a mount of a place. It does not after a folder around it was renamed, or mounted over. */
 export function leadsTo(path: string, place: Place): boolean {
-  using trees = new ForeignTrees();
   try {
-    using opened = trees.openRoot(path);
+    using opened = openRoot(path);
     const { failing, cover } = mountsOfPlace(place);
     return [failing?.id, cover?.id].includes(mountId(opened.fd));
   } catch (error) {
@@ -53,8 +52,8 @@ export async function barsContainers(place: Place): Promise<boolean> {
 }
 
 /** Opens the root of exactly this mount, without a request to its file system. Throws if its path leads elsewhere by now. */
-export function openMount({ id, path }: HostMount, trees: ForeignTrees): ForeignFile {
-  const opened = trees.openWithoutLinks(path);
+export function openMount({ id, path }: HostMount): ForeignFile {
+  const opened = openWithoutLinks(path);
   if (mountId(opened.fd) === id) return opened;
   opened[Symbol.dispose]();
   throw new RuntimeError("unavailable", `Cannot open the mount at "${path}": another one has taken its path`);

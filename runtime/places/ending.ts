@@ -1,4 +1,5 @@
 import { basename, dirname } from "node:path";
+import { openWithoutLinks } from "../files/foreign_trees.ts";
 import { exists, syncDirectory } from "../lib/files.ts";
 import { mountsOfPlace } from "./covers.ts";
 import { PlaceMounts } from "./mod.ts";
@@ -9,7 +10,7 @@ import { locationOf, type Place, type PlaceStore } from "./place_store.ts";
 export type Remains = "original" | "nothing";
 
 /** Ends places, with or without an agent. After a failure the place stays, and the agent covers it again. */
-export class PlaceEnding implements Disposable {
+export class PlaceEnding {
   readonly #store: PlaceStore;
   readonly #mounts: PlaceMounts;
 
@@ -26,21 +27,17 @@ export class PlaceEnding implements Disposable {
       const place = { ...stored, movedTo: mountsOfPlace(stored).failing?.path ?? stored.movedTo };
       if (place.isMountPoint) this.#mounts.unblock(place);
       else if (remains === "original" && place.original !== undefined) {
-        using parent = this.#mounts.trees.openWithoutLinks(dirname(place.original));
+        using parent = openWithoutLinks(dirname(place.original));
         await this.#replace(place, { parent, name: basename(place.original) });
       } else if (await exists(dirname(locationOf(place)))) await this.#replace(place);
     }
     await this.#store.remove(id);
   }
 
-  [Symbol.dispose](): void {
-    this.#mounts[Symbol.dispose]();
-  }
-
   /** Puts a folder, or nothing, in the place of the mounts and the bare folder. */
   async #replace(place: Place, folder?: Entry): Promise<void> {
-    const mounts = this.#mounts, { calls, trees } = mounts;
-    using parent = trees.openWithoutLinks(dirname(locationOf(place)));
+    const mounts = this.#mounts, { calls } = mounts;
+    using parent = openWithoutLinks(dirname(locationOf(place)));
     const entry = { parent, name: basename(locationOf(place)) };
     mounts.unblock(place);
     try {

@@ -6,7 +6,7 @@
 
 import { readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { syncDirectory } from "../lib/files.ts";
@@ -26,9 +26,8 @@ export const ORIGINALS = ".hypercore-originals";
 const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
 /** The mounts of this machine's places. No method follows a symbolic link, in the path or in the volume. */
-export class PlaceMounts implements Disposable {
+export class PlaceMounts {
   readonly calls = new PlaceCalls();
-  readonly trees = new ForeignTrees();
   readonly volumes: VolumeStore;
   readonly #dataDir: string;
 
@@ -39,7 +38,7 @@ export class PlaceMounts implements Disposable {
 
   /** Renames the original aside, and puts the failing mount at its path. Returns the place to store. Can be repeated after a crash. */
   async take(place: Place): Promise<Place> {
-    using root = this.trees.openRoot("/");
+    using root = openRoot("/");
     using parent = root.openOrCreate(dirname(place.path));
     const entry = { parent, name: basename(place.path) }, placed = { ...place, isPlaced: true };
     const inner = mountsAt(place.path).at(1);
@@ -61,7 +60,7 @@ export class PlaceMounts implements Disposable {
   /** Sets up the failing mount of a place that was taken, unless it is there. */
   block(place: Place): void {
     if (mountsOfPlace(place).failing !== undefined) return;
-    using parent = this.trees.openWithoutLinks(dirname(locationOf(place)));
+    using parent = openWithoutLinks(dirname(locationOf(place)));
     this.#block(place, { parent, name: basename(locationOf(place)) });
   }
 
@@ -75,8 +74,8 @@ export class PlaceMounts implements Disposable {
   async openFiles(place: PlacedFolder): Promise<ForeignFile> {
     const { volume, subpath } = place, isImage = (await this.volumes.get(volume))?.isMirrored;
     using opened = new DisposableStack();
-    const outer = opened.use(this.trees.openRoot(this.volumes.path(volume)));
-    let files = opened.use(this.trees.openRoot(this.volumes.dataPath(volume)));
+    const outer = opened.use(openRoot(this.volumes.path(volume)));
+    let files = opened.use(openRoot(this.volumes.dataPath(volume)));
     if (isImage && mountId(files.fd) === mountId(outer.fd)) {
       throw new AbsentFiles(place, "its volume is not mounted");
     }
@@ -93,14 +92,14 @@ export class PlaceMounts implements Disposable {
   /** Mounts the result of {@linkcode openFiles} over the failing mount. */
   cover(place: Place, files: ForeignFile): void {
     this.block(place);
-    using failing = openMount(mountsOfPlace(place).failing!, this.trees);
+    using failing = openMount(mountsOfPlace(place).failing!);
     this.calls.bind(files, failing);
   }
 
   /** Forbids or allows bind mounts of a cover, and of the folders in it. */
   setUnbindable(cover: HostMount, isUnbindable: boolean): void {
     if (cover.isUnbindable === isUnbindable) return;
-    using opened = openMount(cover, this.trees);
+    using opened = openMount(cover);
     this.calls.setPropagation(opened, isUnbindable ? "unbindable" : "private");
   }
 
@@ -116,7 +115,7 @@ export class PlaceMounts implements Disposable {
   async seal(place: Place, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
       for (const cover of coversIn(readMountTable(), place.id)) {
-        using opened = openMount(cover, this.trees);
+        using opened = openMount(cover);
         if (!this.calls.makeReadOnly(opened)) {
           throw busy(place, await programsIn(cover.path, { isWriting: true }));
         }
@@ -137,7 +136,7 @@ export class PlaceMounts implements Disposable {
     const path = await Deno.readLink(parent.path), { dev } = await Deno.stat(parent.path);
     const dataDir = await Deno.realPath(this.#dataDir);
     for (const candidate of [dataDir, mountsAt(path)[0].path, path]) {
-      using outer = candidate === path ? parent.open(".") : this.trees.openWithoutLinks(candidate);
+      using outer = candidate === path ? parent.open(".") : openWithoutLinks(candidate);
       if (mountId(outer.fd) !== mountId(parent.fd) || (await Deno.stat(outer.path)).dev !== dev) continue;
       using originals = this.calls.openOrCreate({ parent: outer, name: ORIGINALS });
       if (candidate !== dataDir && !closeToWorkloads(originals)) continue;
@@ -150,11 +149,6 @@ export class PlaceMounts implements Disposable {
       "precondition",
       `Cannot use "${path}/${ORIGINALS}": others than root may have access to it; rename it`,
     );
-  }
-
-  [Symbol.dispose](): void {
-    this.calls[Symbol.dispose]();
-    this.trees[Symbol.dispose]();
   }
 
   /** Replaces the original by the failing mount. After a failure, the original is back. */
@@ -182,7 +176,7 @@ export class PlaceMounts implements Disposable {
   }
 
   #detach(mount: HostMount): void {
-    using opened = openMount(mount, this.trees);
+    using opened = openMount(mount);
     this.calls.detach(opened);
   }
 }
@@ -196,7 +190,7 @@ export async function blockPlaces(
   { except = [] }: { except?: readonly string[] } = {},
 ): Promise<string[]> {
   const store = new PlaceStore(dataDir), problems: string[] = [];
-  using mounts = new PlaceMounts(dataDir);
+  const mounts = new PlaceMounts(dataDir);
   for (const { id, path } of await store.list()) {
     try {
       using lock = await store.tryLock(id);

@@ -1,20 +1,7 @@
 import { constants } from "node:fs";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
-
-const SYMBOLS = {
-  __errno_location: { parameters: [], result: "pointer" },
-  close: { parameters: ["i32"], result: "i32" },
-  ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
-  mkdirat: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  mount: { parameters: ["buffer", "buffer", "buffer", "u64", "buffer"], result: "i32" },
-  open: { parameters: ["buffer", "i32", "i32"], result: "i32" },
-  renameat: { parameters: ["i32", "buffer", "i32", "buffer"], result: "i32" },
-  syscall: { parameters: ["i64", "i64", "buffer", "i64", "buffer", "i64"], result: "i64" },
-  umount2: { parameters: ["buffer", "i32"], result: "i32" },
-  unlinkat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
-} as const;
 
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
 const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, ENOENT, EBUSY, EEXIST] = [0o2000000, 0x200, 2, 2, 16, 17];
@@ -35,13 +22,11 @@ export interface Entry {
  * The system calls for places. They take opened files, so no link or rename can redirect them. They are synchronous, so that a path shows
  * the states between them only for an instant. Each throws `failed`.
  */
-export class PlaceCalls implements Disposable {
-  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
-
+export class PlaceCalls {
   /** Mounts a FUSE file system that has no server, so that every access fails with ENOTCONN. */
   mountFailing(target: ForeignFile, { source, type }: { source: string; type: string }): void {
-    const { open, mount } = this.#library.symbols;
-    using fuse = this.#own("open /dev/fuse", open(cString("/dev/fuse"), constants.O_RDWR | O_CLOEXEC, 0));
+    const { open, mount } = libc;
+    using fuse = this.#own("open /dev/fuse", open(cString("/dev/fuse"), constants.O_RDWR | O_CLOEXEC));
     const options = cString(`fd=${fuse.fd},rootmode=40000,user_id=0,group_id=0,allow_other`);
     this.#check(
       "mount FUSE",
@@ -51,15 +36,26 @@ export class PlaceCalls implements Disposable {
 
   /** Mounts one directory at another, with `nosuid,nodev` from the start. */
   bind(source: ForeignFile, target: ForeignFile): void {
-    const { syscall } = this.#library.symbols, flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | BigInt(O_CLOEXEC);
-    using tree = this.#own("copy a mount", syscall(SYS_OPEN_TREE, BigInt(source.fd), NONE, flags, NONE, 0n));
+    const { syscallOfMounts } = libc;
+    const flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | BigInt(O_CLOEXEC);
+    using tree = this.#own(
+      "copy a mount",
+      syscallOfMounts(SYS_OPEN_TREE, BigInt(source.fd), NONE, flags, NONE, 0n),
+    );
     this.#check(
       "restrict a mount",
       this.#setAttributes(tree, { set: NOSUID_NODEV, propagation: PROPAGATIONS.private }),
     );
     this.#check(
       "attach a mount",
-      syscall(SYS_MOVE_MOUNT, BigInt(tree.fd), NONE, BigInt(target.fd), NONE, MOVE_BETWEEN_DESCRIPTORS),
+      syscallOfMounts(
+        SYS_MOVE_MOUNT,
+        BigInt(tree.fd),
+        NONE,
+        BigInt(target.fd),
+        NONE,
+        MOVE_BETWEEN_DESCRIPTORS,
+      ),
     );
   }
 
@@ -74,15 +70,16 @@ export class PlaceCalls implements Disposable {
 
   /** Unmounts, even if the mount is in use. */
   detach(mount: ForeignFile): void {
-    this.#check("unmount", this.#library.symbols.umount2(cString(mount.path), MNT_DETACH));
+    this.#check("unmount", libc.umount2(cString(mount.path), MNT_DETACH));
   }
 
   /** Sets or clears the attribute of `chattr +i`, if the file system has it. */
   setImmutable(directory: ForeignFile, isImmutable: boolean): void {
-    const { open, ioctl } = this.#library.symbols, flags = new Uint32Array(2);
+    const { open, ioctl } = libc;
+    const flags = new Uint32Array(2);
     using opened = this.#own(
       "open a folder",
-      open(cString(directory.path), constants.O_DIRECTORY | O_CLOEXEC, 0),
+      open(cString(directory.path), constants.O_DIRECTORY | O_CLOEXEC),
     );
     if (ioctl(opened.fd, FS_IOC_GETFLAGS, flags) < 0) return;
     flags[0] = isImmutable ? flags[0] | FS_IMMUTABLE_FL : flags[0] & ~FS_IMMUTABLE_FL;
@@ -91,13 +88,13 @@ export class PlaceCalls implements Disposable {
 
   /** Opens an entry. If it is missing, creates it as a directory that only root can enter. */
   openOrCreate({ parent, name }: Entry): ForeignFile {
-    this.#check(`create "${name}"`, this.#library.symbols.mkdirat(parent.fd, cString(name), 0o700), EEXIST);
+    this.#check(`create "${name}"`, libc.mkdirat(parent.fd, cString(name), 0o700), EEXIST);
     return parent.open(name);
   }
 
   /** Renames an entry. That replaces an empty directory. */
   rename(from: Entry, to: Entry, { mayBeMissing = false } = {}): void {
-    const { renameat } = this.#library.symbols;
+    const { renameat } = libc;
     this.#check(
       `rename "${from.name}"`,
       renameat(from.parent.fd, cString(from.name), to.parent.fd, cString(to.name)),
@@ -106,21 +103,12 @@ export class PlaceCalls implements Disposable {
   }
 
   removeEmpty({ parent, name }: Entry): void {
-    this.#check(`remove "${name}"`, this.#library.symbols.unlinkat(parent.fd, cString(name), AT_REMOVEDIR));
-  }
-
-  [Symbol.dispose](): void {
-    this.#opened?.close();
-    this.#opened = undefined;
-  }
-
-  get #library() {
-    return this.#opened ??= openCLibrary(SYMBOLS);
+    this.#check(`remove "${name}"`, libc.unlinkat(parent.fd, cString(name), AT_REMOVEDIR));
   }
 
   #setAttributes({ fd }: { fd: number }, { set = 0n, propagation = 0n }): bigint {
     const attributes = new Uint8Array(BigUint64Array.of(set, 0n, propagation, 0n).buffer);
-    return this.#library.symbols.syscall(
+    return libc.syscallOfMounts(
       SYS_MOUNT_SETATTR,
       BigInt(fd),
       NONE,
@@ -133,13 +121,13 @@ export class PlaceCalls implements Disposable {
   #own(action: string, result: number | bigint): { fd: number } & Disposable {
     this.#check(action, result);
     const fd = Number(result);
-    return { fd, [Symbol.dispose]: () => void this.#library.symbols.close(fd) };
+    return { fd, [Symbol.dispose]: () => void libc.close(fd) };
   }
 
   /** Returns false for the error number `tolerated`, and throws for any other. */
   #check(action: string, result: number | bigint, tolerated?: number): boolean {
     if (result >= 0) return true;
-    const errno = errnoOf(this.#library);
+    const errno = lastErrno();
     if (errno === tolerated) return false;
     throw new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
   }

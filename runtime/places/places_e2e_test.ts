@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { openRoot } from "../files/foreign_trees.ts";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
 import { until } from "../../tests/support/until.ts";
 import { WatchdogFence } from "../container/fence.ts";
@@ -31,7 +32,7 @@ async function placedFolder(prepare = "") {
   stack.defer(() => run(["umount", "--lazy", dir]));
   const path = `${dir}/site 1/data`,
     store = new PlaceStore(`${dir}/agent`),
-    mounts = stack.use(new PlaceMounts(store.dataDir));
+    mounts = new PlaceMounts(store.dataDir);
   const volume = mounts.volumes.dataPath("site.files"), consent = new PlaceConsent(store, "site");
   await shell(
     `mkdir -p "$1" "$2/part"; cd "$1/.."; ${prepare}\necho old >"$1/photo"; echo live >"$2/part/photo"`,
@@ -45,7 +46,7 @@ async function placedFolder(prepare = "") {
     mounts.cover(place, files);
   };
   const end = async (remains: Remains | "files") => {
-    using ending = new PlaceEnding(store);
+    const ending = new PlaceEnding(store);
     if (remains !== "files") return await ending.end(place.id, remains);
     using copy = await PlainCopy.open(place, store);
     for (const step of ["begin", "finish"] as const) await copy[step](new AbortController().signal);
@@ -191,13 +192,14 @@ Deno.test("no setuid bit or capability enters or leaves a path in place", async 
   for (const path of [`${dir}/layer/app`, `${dir}/interrupted`]) await arm(path);
   assert.match(await tools(`${dir}/layer`), /^6755 .*cap_wake_alarm/);
 
-  using layerFiles = new LayerFiles(), files = site.mounts.trees.openRoot(root);
+  const layerFiles = new LayerFiles();
+  using files = openRoot(root);
   const image = { layers: [`${dir}/layer`], source: "/app", layerFiles, isDisarmed: true };
   for (const name of ["new", "interrupted"]) {
     using part = files.openOrCreate(name);
     await fillIfEmpty(part, { ...image, draft: `${dir}/${name}` });
   }
-  using sources = new NodeSources({ dataDir, allowlist: { paths: () => [{ path: dir, access: "ro" }] } });
+  const sources = new NodeSources({ dataDir, allowlist: { paths: () => [{ path: dir, access: "ro" }] } });
   for (const [path, subpath] of [[`${dir}/layer`, "folder"], [`${dir}/layer/app/tool`, "tool"]]) {
     using copy = await sources.copy({ path, subpath, excluded: [] }, { root, isDisarmed: true });
     await copy.begin(signal);
@@ -243,7 +245,7 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
   await a.copy.holder.catchUp(b, FULL_SPEED);
   const mount = async () => {
     await a.mount([b]);
-    using files = mounts.trees.openRoot(a.data);
+    using files = openRoot(a.data);
     mounts.cover(place, files);
   };
   await mount();
@@ -306,7 +308,7 @@ Deno.test("edits and copies keep setgid folders, though their programs cannot se
   await receiveFiles(part, { archive: packFiles(source, signal), signal });
   await applyReceived(part, { paths: [], signal });
   await discardReceived(part);
-  using files = site.mounts.trees.openRoot(root), copy = files.openOrCreate("copy");
+  using files = openRoot(root), copy = files.openOrCreate("copy");
   await copyInto(copy, { source: `${root}/part` });
   for (const name of ["part", "copy"]) assert.equal(await modes(name), "2770 33\n644 0\n644 0");
 });
@@ -330,7 +332,7 @@ Deno.test("the root of a user namespace can neither reach nor plant a folder of 
   );
   const { mounts } = site, [own, planted] = ["own", "planted"].map((name) => `${site.dir}/site 1/${name}`);
   const open = async (path: string) => {
-    using parent = mounts.trees.openRoot(path), _originals = await mounts.openOriginals(parent);
+    using parent = openRoot(path), _originals = await mounts.openOriginals(parent);
   };
   await shell('umask 077; mkdir -p "$1/draft"', `${planted}/${ORIGINALS}`);
   for (let attempt = 0; attempt < 2; attempt++) {

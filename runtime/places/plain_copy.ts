@@ -1,7 +1,7 @@
 import { readdir, statfs } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { formatSize } from "../disk_level.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, isEmptyDirectory, removeAll, syncFileSystem } from "../lib/files.ts";
 import { type IdMaps, privateView } from "../userns/private_view.ts";
@@ -52,7 +52,7 @@ export class PlainCopy implements Disposable {
 
   private constructor(readonly destination: Destination, store: PlaceStore) {
     this.#store = store;
-    this.#mounts = this.#held.use(new PlaceMounts(store.dataDir));
+    this.#mounts = new PlaceMounts(store.dataDir);
   }
 
   /** Creates the folders around the path. Throws `precondition` if it cannot be replaced. */
@@ -175,7 +175,7 @@ export class PlainCopy implements Disposable {
     const [outer, ...inner] = mountsAt(path);
     const other = inner.find((mount) => !spared.some((each) => isWithin(mount.path, join(path, each))));
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
-    using root = mounts.trees.openRoot("/");
+    using root = openRoot("/");
     const parent = this.#held.use(root.openOrCreate(dirname(path))), name = basename(path);
     this.#target = { parent, name };
     if (place?.isMountPoint) {

@@ -1,26 +1,8 @@
 import { basename, dirname } from "node:path";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
-
-const SYMBOLS = {
-  open: { parameters: ["buffer", "i32", "i32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  ioctl: { parameters: ["i32", "u64", "i64"], result: "i32" },
-  syscall: { parameters: ["i64", "i64", "buffer", "i64", "buffer", "i64"], result: "i64" },
-  make_node: { name: "syscall", parameters: ["i64", "i64", "buffer", "i64", "i64"], result: "i64" },
-  mount: { parameters: ["buffer", "buffer", "buffer", "u64", "buffer"], result: "i32" },
-  umount2: { parameters: ["buffer", "i32"], result: "i32" },
-  clone: { parameters: ["pointer", "pointer", "i32", "u64"], result: "i32" },
-  waitpid: { parameters: ["i32", "pointer", "i32"], result: "i32", nonblocking: true },
-  /** Address of the function. */
-  sleep: { type: "pointer" },
-  setns: { parameters: ["i32", "i32"], result: "i32" },
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  set_interface: { name: "ioctl", parameters: ["i32", "u64", "buffer"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
 
 /** Numbers of system calls, which are the same on every architecture. */
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
@@ -74,22 +56,19 @@ export interface OpenNamespace extends Disposable {
 
 /**
  * System calls for mounts and namespaces, which Deno does not offer. Each method throws `failed` if its system call fails.
- *
- * Use one instance for all containers, because Deno never releases the memory of functions from `dlopen`.
  */
-export class MountCalls implements Disposable {
-  readonly #library = openCLibrary(SYMBOLS);
+export class MountCalls {
   /** Stacks of child processes, which must not be collected as garbage while the processes exist. */
   readonly #stacks = new Set<Uint8Array>();
 
   /** Opens a namespace by the path of its file. */
   openNamespace(path: string): OpenNamespace {
-    return this.#opened(this.#library.symbols.open(cString(path), O_CLOEXEC, 0), `open namespace "${path}"`);
+    return this.#opened(libc.open(cString(path), O_CLOEXEC), `open namespace "${path}"`);
   }
 
   /** Opens the user namespace that owns another namespace. */
   openOwner(namespace: OpenNamespace): OpenNamespace {
-    const fd = this.#library.symbols.ioctl(namespace.fd, NS_GET_USERNS, 0n);
+    const fd = libc.ioctlWithNumber(namespace.fd, NS_GET_USERNS, 0n);
     return this.#opened(fd, "open the user namespace of a network");
   }
 
@@ -121,7 +100,7 @@ export class MountCalls implements Disposable {
     kind: "user" | "net",
     ids?: Record<"uid" | "gid", readonly IdExtent[]>,
   ): Promise<OpenNamespace> {
-    const { clone, waitpid, sleep } = this.#library.symbols;
+    const { clone, sleep } = libc;
     const flags = (ids === undefined ? 0 : CLONE_NEWUSER) | (kind === "net" ? CLONE_NEWNET : 0);
     const stack = new Uint8Array(CHILD_STACK_BYTES);
     this.#stacks.add(stack);
@@ -136,7 +115,7 @@ export class MountCalls implements Disposable {
         return this.openNamespace(`/proc/${pid}/ns/${kind}`);
       } finally {
         Deno.kill(pid, "SIGKILL");
-        await waitpid(pid, null, WALL);
+        await libcAsync.waitpid(pid, null, WALL);
       }
     } finally {
       this.#stacks.delete(stack);
@@ -144,7 +123,7 @@ export class MountCalls implements Disposable {
   }
 
   #activateLoopback(network: OpenNamespace): void {
-    const { setns, socket, set_interface, close } = this.#library.symbols;
+    const { setns, socket, ioctl, close } = libc;
     using own = this.openNamespace("/proc/thread-self/ns/net");
     // The first call shows that this thread may return to its namespace.
     for (const { fd } of [own, network]) {
@@ -158,7 +137,7 @@ export class MountCalls implements Disposable {
     request.set(cString("lo"));
     new DataView(request.buffer).setInt16(IFNAMSIZ, IFF_UP, true);
     try {
-      if (fd < 0 || set_interface(fd, SIOCSIFFLAGS, request) !== 0) {
+      if (fd < 0 || ioctl(fd, SIOCSIFFLAGS, request) !== 0) {
         throw this.#error('activate the interface "lo"');
       }
     } finally {
@@ -194,8 +173,8 @@ export class MountCalls implements Disposable {
 
   /** Unmounts the result of {@linkcode mountCopy} or {@linkcode mountMapped}, without passing that on to the original or to containers. */
   unmountCopy(target: string): void {
-    if (this.#library.symbols.mount(NONE, cString(target), NONE, MS_PRIVATE | MS_REC, NONE) !== 0) {
-      const errno = errnoOf(this.#library);
+    if (libc.mount(NONE, cString(target), NONE, MS_PRIVATE | MS_REC, NONE) !== 0) {
+      const errno = lastErrno();
       if (errno !== EINVAL && errno !== ENOENT) throw this.#error(`unmount "${target}"`, errno);
     }
     this.unmount(target);
@@ -214,8 +193,15 @@ export class MountCalls implements Disposable {
     const attributes = new Uint8Array(BigUint64Array.of(set, 0n, propagation, BigInt(users?.fd ?? 0)).buffer);
     const [fd, path] = typeof mount === "string" ? [AT_FDCWD, mount] : [BigInt(mount), ""];
     const flags = AT_EMPTY_PATH | (isRecursive ? AT_RECURSIVE : 0n);
-    const { syscall } = this.#library.symbols;
-    return syscall(SYS_MOUNT_SETATTR, fd, cString(path), flags, attributes, BigInt(attributes.length)) === 0n;
+    const { syscallOfMounts } = libc;
+    return syscallOfMounts(
+      SYS_MOUNT_SETATTR,
+      fd,
+      cString(path),
+      flags,
+      attributes,
+      BigInt(attributes.length),
+    ) === 0n;
   }
 
   #mapOwners(
@@ -231,9 +217,9 @@ export class MountCalls implements Disposable {
 
   #mountTree(mount: SecondMount, users?: OpenNamespace): void {
     const { source, target, isReadOnly, isRecursive } = mount;
-    const { syscall, close } = this.#library.symbols;
+    const { syscallOfMounts, close } = libc;
     const flags = BigInt(OPEN_TREE_CLONE | O_CLOEXEC) | (isRecursive ? AT_RECURSIVE : 0n);
-    const tree = Number(syscall(SYS_OPEN_TREE, AT_FDCWD, cString(source), flags, NONE, 0n));
+    const tree = Number(syscallOfMounts(SYS_OPEN_TREE, AT_FDCWD, cString(source), flags, NONE, 0n));
     if (tree < 0) throw this.#error(`open "${source}"`);
     try {
       if (users !== undefined) this.#mapOwners(tree, { ...mount, users });
@@ -247,7 +233,7 @@ export class MountCalls implements Disposable {
       const { isDirectory } = Deno.statSync(source);
       Deno.mkdirSync(isDirectory ? target : dirname(target), { recursive: true, mode: 0o700 });
       if (!isDirectory) Deno.writeTextFileSync(target, "", { createNew: true, mode: 0o600 });
-      const moved = syscall(
+      const moved = syscallOfMounts(
         SYS_MOVE_MOUNT,
         BigInt(tree),
         cString(""),
@@ -264,7 +250,7 @@ export class MountCalls implements Disposable {
   /** Creates a bind mount of a file, or of a directory with the mounts below it. */
   bind(source: string, target: string): void {
     const flags = MS_BIND | MS_REC;
-    if (this.#library.symbols.mount(cString(source), cString(target), NONE, flags, NONE) === 0) return;
+    if (libc.mount(cString(source), cString(target), NONE, flags, NONE) === 0) return;
     throw this.#error(`mount "${source}" at "${target}"`);
   }
 
@@ -272,9 +258,9 @@ export class MountCalls implements Disposable {
    * Makes a directory a shared mount, so that mounts below it appear also in other mount namespaces. Does nothing if it is one already.
    */
   share(path: string): void {
-    const share = () => this.#library.symbols.mount(NONE, cString(path), NONE, MS_SHARED | MS_REC, NONE);
+    const share = () => libc.mount(NONE, cString(path), NONE, MS_SHARED | MS_REC, NONE);
     if (share() === 0) return;
-    const errno = errnoOf(this.#library);
+    const errno = lastErrno();
     // The directory is no mount point yet.
     if (errno !== EINVAL) throw this.#error(`share directory "${path}"`, errno);
     this.bind(path, path);
@@ -284,7 +270,7 @@ export class MountCalls implements Disposable {
   /** Mounts an overlay; `options` are those of mount(8). */
   mountOverlay(target: string, options: string): void {
     const type = cString("overlay");
-    if (this.#library.symbols.mount(type, cString(target), type, 0n, cString(options)) === 0) return;
+    if (libc.mount(type, cString(target), type, 0n, cString(options)) === 0) return;
     throw this.#error(`mount an overlay at "${target}"`);
   }
 
@@ -292,7 +278,7 @@ export class MountCalls implements Disposable {
   mountMemory(target: string): void {
     const type = cString("ramfs");
     const flags = MS_NOSUID | MS_NODEV;
-    if (this.#library.symbols.mount(type, cString(target), type, flags, NONE) === 0) return;
+    if (libc.mount(type, cString(target), type, flags, NONE) === 0) return;
     throw this.#error(`mount a tmpfs at "${target}"`);
   }
 
@@ -301,14 +287,16 @@ export class MountCalls implements Disposable {
    * and has a minor number below 256.
    */
   mountDevices(target: string, devices: readonly { path: string; major: number; minor: number }[]): void {
-    const { mount, make_node } = this.#library.symbols;
+    const { mount, syscallWithBuffer } = libc;
     const type = cString("ramfs");
     if (mount(type, cString(target), type, MS_NOSUID, NONE) !== 0) {
       throw this.#error(`mount a tmpfs at "${target}"`);
     }
     for (const { path, major, minor } of devices) {
       const file = `${target}/${basename(path)}`;
-      if (make_node(SYS_MKNODAT, AT_FDCWD, cString(file), S_IFCHR, BigInt(major << 8 | minor)) !== 0n) {
+      if (
+        syscallWithBuffer(SYS_MKNODAT, AT_FDCWD, cString(file), S_IFCHR, BigInt(major << 8 | minor)) !== 0n
+      ) {
         throw this.#error(`create device "${file}"`);
       }
       Deno.chmodSync(file, 0o666);
@@ -317,18 +305,14 @@ export class MountCalls implements Disposable {
 
   /** Unmounts a directory or file, even if it is in use (MNT_DETACH). Does nothing if nothing is mounted there. */
   unmount(target: string): void {
-    if (this.#library.symbols.umount2(cString(target), MNT_DETACH) === 0) return;
-    const errno = errnoOf(this.#library);
+    if (libc.umount2(cString(target), MNT_DETACH) === 0) return;
+    const errno = lastErrno();
     if (errno !== EINVAL && errno !== ENOENT) throw this.#error(`unmount "${target}"`, errno);
-  }
-
-  [Symbol.dispose](): void {
-    this.#library.close();
   }
 
   #opened(fd: number, action: string): OpenNamespace {
     if (fd < 0) throw this.#error(action);
-    const { close } = this.#library.symbols;
+    const { close } = libc;
     let isOpen = true;
     return {
       fd,
@@ -340,7 +324,7 @@ export class MountCalls implements Disposable {
     };
   }
 
-  #error(action: string, errno = errnoOf(this.#library)): RuntimeError {
+  #error(action: string, errno = lastErrno()): RuntimeError {
     return new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
   }
 }

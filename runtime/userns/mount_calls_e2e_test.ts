@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { MountCalls } from "./mount_calls.ts";
 
 Deno.test("mounts below a directory stay visible when it becomes a shared mount", async () => {
-  using calls = new MountCalls();
+  const calls = new MountCalls();
   const dir = await Deno.makeTempDir({ prefix: "hc-share-" });
   const file = `${dir}/namespace`;
   await Deno.writeTextFile(file, "");

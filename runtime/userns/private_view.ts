@@ -17,7 +17,7 @@ export async function privateView(
 ): Promise<{ path: string } & Disposable> {
   const turn = (each: IdExtent) => ({ ...each, inside: each.outside, outside: each.inside });
   using opening = new DisposableStack();
-  const calls = opening.use(new MountCalls());
+  const calls = new MountCalls();
   using users = idMaps && await calls.createUsers(idMaps.uid.map(turn), idMaps.gid.map(turn));
   const dir = opening.adopt(
     await Deno.makeTempDir({ dir: "/run", prefix: "hypercore-view-" }),

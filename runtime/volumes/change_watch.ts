@@ -1,25 +1,7 @@
 import { Buffer } from "node:buffer";
 import { constants } from "node:fs";
-import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import { mountsAt } from "./mount_table.ts";
-
-const SYMBOLS = {
-  __errno_location: { parameters: [], result: "pointer" },
-  close: { parameters: ["i32"], result: "i32" },
-  fanotify_init: { parameters: ["u32", "u32"], result: "i32" },
-  fanotify_mark: { parameters: ["i32", "u32", "u64", "i32", "buffer"], result: "i32" },
-  open_by_handle_at: { parameters: ["i32", "buffer", "i32"], result: "i32" },
-  open_by_handle_atAsync: {
-    name: "open_by_handle_at",
-    parameters: ["i32", "buffer", "i32"],
-    result: "i32",
-    nonblocking: true,
-  },
-  openat: { parameters: ["i32", "buffer", "i32"], result: "i32" },
-  openatAsync: { name: "openat", parameters: ["i32", "buffer", "i32"], result: "i32", nonblocking: true },
-  read: { parameters: ["i32", "buffer", "usize"], result: "isize" },
-  readlink: { parameters: ["buffer", "buffer", "usize"], result: "isize" },
-} as const;
 
 /** FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID and FAN_REPORT_DFID_NAME. */
 const INIT_FLAGS = 0xe03;
@@ -59,7 +41,6 @@ class UnknownChanges extends Error {}
  * also reports a write through a hard link that is elsewhere or gone. It follows no link in the directory, and keeps no file in use.
  */
 export class ChangeWatch implements Disposable {
-  readonly #library = openCLibrary(SYMBOLS);
   readonly #path: string;
   readonly #maxChanges: number;
   readonly #buffer = Buffer.alloc(READ_BYTES);
@@ -73,7 +54,7 @@ export class ChangeWatch implements Disposable {
 
   /** Begins to watch. Sync the file system afterwards, so that the next write to a mapped page changes its file's times. */
   constructor(path: string, { maxChanges = MAX_WATCHED_CHANGES } = {}) {
-    const { fanotify_init, fanotify_mark } = this.#library.symbols;
+    const { fanotify_init, fanotify_mark } = libc;
     this.#path = path;
     this.#maxChanges = maxChanges;
     this.#fd = fanotify_init(INIT_FLAGS, constants.O_RDONLY);
@@ -102,12 +83,11 @@ export class ChangeWatch implements Disposable {
 
   [Symbol.dispose](): void {
     this.#stop();
-    this.#library.close();
   }
 
   #stop(): void {
     clearInterval(this.#timer);
-    if (this.#fd >= 0) this.#library.symbols.close(this.#fd);
+    if (this.#fd >= 0) libc.close(this.#fd);
     this.#fd = -1;
   }
 
@@ -115,8 +95,8 @@ export class ChangeWatch implements Disposable {
   #read(): boolean {
     const buffer = this.#buffer;
     for (let turn = 0; turn < MAX_READS && this.#fd >= 0; turn++) {
-      const length = Number(this.#library.symbols.read(this.#fd, buffer, BigInt(READ_BYTES)));
-      if (length < 0 && errnoOf(this.#library) === EAGAIN) return true;
+      const length = Number(libc.read(this.#fd, buffer, BigInt(READ_BYTES)));
+      if (length < 0 && lastErrno() === EAGAIN) return true;
       for (let at = 0; at < length; at += buffer.readUInt32LE(at)) {
         this.#note(buffer.subarray(at, at + buffer.readUInt32LE(at)));
       }
@@ -177,15 +157,15 @@ export class ChangeWatch implements Disposable {
     call: "openat" | "open_by_handle_at",
     [at, subject, flags]: [number, Uint8Array, number],
   ): Promise<{ fd: number } & Disposable | undefined> {
-    const { symbols } = this.#library, args = [at, Uint8Array.from(subject), flags | O_CLOEXEC] as const;
-    let fd = await symbols[`${call}Async`](...args);
-    if (fd < 0) fd = symbols[call](...args);
-    if (fd >= 0) return { fd, [Symbol.dispose]: () => void symbols.close(fd) };
-    if (![ENOENT, ESTALE].includes(errnoOf(this.#library))) throw new UnknownChanges();
+    const args = [at, Uint8Array.from(subject), flags | O_CLOEXEC] as const;
+    let fd = await libcAsync[call](...args);
+    if (fd < 0) fd = libc[call](...args);
+    if (fd >= 0) return { fd, [Symbol.dispose]: () => void libc.close(fd) };
+    if (![ENOENT, ESTALE].includes(lastErrno())) throw new UnknownChanges();
   }
 
   #pathOf(fd: number): string {
-    const length = this.#library.symbols.readlink(
+    const length = libc.readlink(
       cString(`/proc/self/fd/${fd}`),
       this.#buffer,
       BigInt(PATH_MAX),

@@ -15,7 +15,7 @@ Deno.test("containers that start together can share a new volume", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-mounts-" });
   try {
     const store = new VolumeStore(dir);
-    using folders = foldersOf(dir);
+    const folders = foldersOf(dir);
     const mounts = new ContainerMounts(store, { layerFiles: {} as LayerAccess, folders });
     for (const name of Array.from({ length: 20 }, (_, i) => `files-${i}`)) {
       await store.put({ name, createdAtMs: 1, workload: "", target: "" });
@@ -36,7 +36,7 @@ Deno.test("containers that start together can share a new volume", async () => {
 Deno.test("an edit replaces a deployed file only if it is unwritten", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  using folders = foldersOf(dir);
+  const folders = foldersOf(dir);
   using volume = folders.openPart(dir, "");
   const access = { uid: Deno.uid()!, gid: Deno.gid()!, mode: 0o644 };
   const mark = markOf({ ...access, data: new TextEncoder().encode("old") });
@@ -52,7 +52,7 @@ Deno.test("an edit replaces a deployed file only if it is unwritten", async () =
 });
 
 Deno.test("volumes that an image declares among the kernel's files are ignored", async () => {
-  using folders = foldersOf("/nonexistent");
+  const folders = foldersOf("/nonexistent");
   const mounts = new ContainerMounts(new VolumeStore("/nonexistent"), {
     layerFiles: {} as LayerAccess,
     folders,

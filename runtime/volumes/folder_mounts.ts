@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import { type AllowedPath, type Allowlist, notAllowed, pathEntry } from "../allowlist.ts";
-import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { withoutSetuid } from "../oci/setuid_filter.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
@@ -37,9 +37,8 @@ export interface FolderMountsOptions {
  * their paths, which other containers can redirect. So each is opened once here, without following links, and that descriptor is mounted
  * at a path that only root can change. See docs/explanations/compose.md.
  */
-export class FolderMounts implements Disposable {
+export class FolderMounts {
   readonly #options: FolderMountsOptions;
-  readonly #trees = new ForeignTrees();
 
   constructor(options: FolderMountsOptions) {
     this.#options = options;
@@ -96,7 +95,7 @@ export class FolderMounts implements Disposable {
   /** Opens a path beneath `root` without following links, and creates missing folders. Throws `precondition`. */
   openPart(root: string, subpath: string): ForeignFile {
     return opening(root === "/" ? `/${subpath}` : subpath, () => {
-      using opened = this.#trees.openRoot(root);
+      using opened = openRoot(root);
       return opened.openOrCreate(subpath);
     });
   }
@@ -171,10 +170,6 @@ export class FolderMounts implements Disposable {
     };
   }
 
-  [Symbol.dispose](): void {
-    this.#trees[Symbol.dispose]();
-  }
-
   /** Mounts one path of the node. `hasSetuid` is whether setuid bits or device files in it can have an effect on the node. */
   #mountPath(mount: SpecMount, { target, application }: { target: string; application?: string }) {
     const path = posix.resolve("/", mount.source);
@@ -184,7 +179,7 @@ export class FolderMounts implements Disposable {
     );
     const places = placeMounts().filter((place) => needsPlace(path, place));
     if (places.length > 0) return { copy: this.#mountWithPlaces(mount, { places, target }), hasSetuid: true };
-    using outer = this.#trees.openWithoutLinks(folder);
+    using outer = openWithoutLinks(folder);
     using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
     // A mount below the allowed folder is not enough: after its parent was renamed, it is missing at the next boot.
@@ -204,9 +199,9 @@ export class FolderMounts implements Disposable {
     // The changes below must not reach the node.
     const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
     const outer = places.find((place) => isWithin(path, place.path));
-    using opened = outer ? this.#openLive(outer, path) : this.#trees.openWithoutLinks(path);
+    using opened = outer ? this.#openLive(outer, path) : openWithoutLinks(path);
     const { copy, tree } = this.#copy(mount, { opened, target });
-    using root = this.#trees.openRoot(target);
+    using root = openRoot(target);
     for (const [index, place] of outer ? [] : places.entries()) {
       const subpath = posix.relative(path, place.path);
       // The copy has the failing mount, whose owners no user namespace can translate, and perhaps its cover.
@@ -225,7 +220,7 @@ export class FolderMounts implements Disposable {
   #openLive(place: PlaceMount, path: string): ForeignFile {
     const volumesDir = Deno.realPathSync(this.#options.volumesDir);
     const { dataPath, subpath } = partBehind(place, { table: readMountTable(), volumesDir });
-    using data = this.#trees.openRoot(dataPath);
+    using data = openRoot(dataPath);
     return data.open(posix.join(subpath, posix.relative(place.path, path)));
   }
 
@@ -238,7 +233,7 @@ export class FolderMounts implements Disposable {
       propagation: propagationOf(options),
     });
     // No container can rename anything in between.
-    using mounted = this.#trees.openRoot(target);
+    using mounted = openRoot(target);
     const table = readMountTable(), tree = mountTree(table, mountId(mounted.fd));
     calls.disableSetuid(target, { keepsDevices: !options.includes("nodev") });
     const locked = LOCKED_OPTIONS.filter((each) => tree[0]?.options.includes(each));

@@ -5,7 +5,7 @@ import { assertClean, EngineBench } from "../container/testing.ts";
 import { Allowlist } from "../allowlist.ts";
 import type { BindMount, VolumeMount } from "../container_options.ts";
 import type { ContainerSpec } from "../engine.ts";
-import { ForeignTrees } from "../files/foreign_trees.ts";
+import { openRoot } from "../files/foreign_trees.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 
 /** Python program that tries each way to give a file a privilege, and prints those that work. */
@@ -34,7 +34,7 @@ for name, way in dict(
 
 Deno.test("a container gets only allowed folders, and leaves no privileges there", async (t) => {
   await using bench = await EngineBench.start();
-  using calls = new MountCalls();
+  const calls = new MountCalls();
   const [allowed, outside] = ["inside", "outside"].map((name) => `${bench.containerd.scratch}/${name}`);
   const source = `${allowed}/parent/folder`;
   for (const [dir, text] of [[source, "allowed"], [`${outside}/folder`, "outside"]]) {
@@ -222,8 +222,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     const ways = "chmod fchmod fchmodat open tmpfile openat2 mknod device setxattr ";
     {
       using mounted = new DisposableStack();
-      using trees = new ForeignTrees();
-      using source = trees.openRoot(allowed);
+      using source = openRoot(allowed);
       calls.mountCopy(source, {
         target: mounted.adopt(allowed, (path) => calls.unmount(path)),
         isReadOnly: false,

@@ -5,8 +5,8 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { cString, openCLibrary } from "../deno/c_library.ts";
-import { type ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
+import { cString, libcAsync } from "../deno/c_library.ts";
+import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 
@@ -15,19 +15,6 @@ export const MIN_SPARSE_BYTES = 1 << 20;
 const BLOCK_BYTES = 4_096;
 const READ_BYTES = 4 << 20;
 const ZEROS = Buffer.alloc(BLOCK_BYTES);
-
-const SYMBOLS = {
-  open: { parameters: ["buffer", "i32"], result: "i32", nonblocking: true },
-  close: { parameters: ["i32"], result: "i32", nonblocking: true },
-  read: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
-  fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
-  statx: { parameters: ["i32", "buffer", "i32", "u32", "buffer"], result: "i32", nonblocking: true },
-  futimens: { parameters: ["i32", "buffer"], result: "i32", nonblocking: true },
-  fgetxattr: { parameters: ["i32", "buffer", "buffer", "usize"], result: "isize", nonblocking: true },
-  fsetxattr: { parameters: ["i32", "buffer", "buffer", "usize", "i32"], result: "i32", nonblocking: true },
-} as const;
-
-type Calls = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
 const [O_RDWR, O_NOATIME, O_CLOEXEC] = [0o2, 0o1000000, 0o2000000];
 const [KEEP_SIZE, PUNCH_HOLE] = [0x1, 0x2];
@@ -44,13 +31,11 @@ const MAX_CAPABILITIES_BYTES = 64;
 export async function digHoles(path: string, signal = new AbortController().signal): Promise<void> {
   const args = [path, "-type", "f", "-size", `+${MIN_SPARSE_BYTES - 1}c`, "-printf", "%P\\0"];
   await using find = new FileHelper("find", args, { readable: [path], signal });
-  using stack = new DisposableStack();
-  const root = stack.use(stack.use(new ForeignTrees()).openRoot(path));
-  const calls = stack.adopt(openCLibrary(SYMBOLS), (library) => library.close()).symbols;
+  using root = openRoot(path);
   const buffer = Buffer.alloc(READ_BYTES);
   for await (const name of namesIn(find.output)) {
     using file = root.open(name);
-    await digFile(file, { calls, buffer, signal }).catch((cause) => {
+    await digFile(file, { buffer, signal }).catch((cause) => {
       signal.throwIfAborted();
       throw new RuntimeError("failed", `Cannot make "${name}" sparse: ${reasonOf(cause)}`, { cause });
     });
@@ -60,38 +45,38 @@ export async function digHoles(path: string, signal = new AbortController().sign
 
 async function digFile(
   file: ForeignFile,
-  { calls, buffer, signal }: { calls: Calls; buffer: Buffer<ArrayBuffer>; signal: AbortSignal },
+  { buffer, signal }: { buffer: Buffer<ArrayBuffer>; signal: AbortSignal },
 ): Promise<void> {
   const path = cString(file.path);
-  const fd = checked("open", await calls.open(path, O_RDWR | O_NOATIME | O_CLOEXEC));
+  const fd = checked("open", await libcAsync.open(path, O_RDWR | O_NOATIME | O_CLOEXEC));
   try {
     const { size } = await Deno.stat(file.path);
     let restoreAttributes: (() => Promise<void>) | undefined;
     for (let offset = 0; offset < size; offset += READ_BYTES) {
       signal.throwIfAborted();
-      const length = checked("read", await calls.read(fd, buffer, BigInt(READ_BYTES)));
+      const length = checked("read", await libcAsync.read(fd, buffer, BigInt(READ_BYTES)));
       if (length !== Math.min(READ_BYTES, size - offset)) throw new Error("a part of it cannot be read");
       for (const [from, to] of zeroRanges(buffer.subarray(0, length))) {
-        restoreAttributes ??= await saveAttributes(fd, calls);
+        restoreAttributes ??= await saveAttributes(fd);
         // If this fails, the zeros stay.
-        await calls.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, BigInt(offset + from), BigInt(to - from));
+        await libcAsync.fallocate(fd, PUNCH_HOLE | KEEP_SIZE, BigInt(offset + from), BigInt(to - from));
       }
     }
     await restoreAttributes?.();
   } finally {
-    await calls.close(fd);
+    await libcAsync.close(fd);
   }
 }
 
 /** Reads what a new hole changes, the time of a file and its capabilities. Returns the function that sets them again. */
-async function saveAttributes(fd: number, calls: Calls): Promise<() => Promise<void>> {
+async function saveAttributes(fd: number): Promise<() => Promise<void>> {
   const status = new BigInt64Array(STATX_WORDS), capabilities = new Uint8Array(MAX_CAPABILITIES_BYTES);
-  checked("statx", await calls.statx(fd, NO_PATH, AT_EMPTY_PATH, STATX_MTIME, status));
+  checked("statx", await libcAsync.statx(fd, NO_PATH, AT_EMPTY_PATH, STATX_MTIME, status));
   const times = BigInt64Array.of(0n, UTIME_OMIT, status[MTIME_WORD], status[MTIME_WORD + 1]);
-  const size = await calls.fgetxattr(fd, CAPABILITIES, capabilities, BigInt(capabilities.length));
+  const size = await libcAsync.fgetxattr(fd, CAPABILITIES, capabilities, BigInt(capabilities.length));
   return async () => {
-    if (size > 0) checked("fsetxattr", await calls.fsetxattr(fd, CAPABILITIES, capabilities, size, 0));
-    checked("futimens", await calls.futimens(fd, times));
+    if (size > 0) checked("fsetxattr", await libcAsync.fsetxattr(fd, CAPABILITIES, capabilities, size, 0));
+    checked("futimens", await libcAsync.futimens(fd, times));
   };
 }
 

@@ -2,7 +2,7 @@
 
 import { posix } from "node:path";
 import type { AllowedPath } from "../allowlist.ts";
-import { ForeignTrees } from "../files/foreign_trees.ts";
+import { openRoot, openWithoutLinks } from "../files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { COMPLETE } from "../lib/tar_options.ts";
@@ -47,9 +47,8 @@ export interface NodeSourcesOptions {
 }
 
 /** The folders and files of this node that can be copied into volumes. */
-export class NodeSources implements Disposable {
+export class NodeSources {
   readonly #options: NodeSourcesOptions;
-  readonly #trees = new ForeignTrees();
 
   constructor(options: NodeSourcesOptions) {
     this.#options = options;
@@ -133,13 +132,13 @@ export class NodeSources implements Disposable {
     const folderOf = (path: string) => isFile ? posix.dirname(path) : path, stack = opening.move();
     return {
       begin: (signal) => {
-        using volume = this.#trees.openRoot(root);
+        using volume = openRoot(root);
         using _created = volume.openOrCreate(folderOf(part.subpath));
         return copy.begin(signal);
       },
       catchUp: (signal) => copy.catchUp(signal),
       finish: async (signal) => {
-        using present = this.#trees.openWithoutLinks(folderOf(part.path));
+        using present = openWithoutLinks(folderOf(part.path));
         const [was, is] = await Promise.all([opened, present].map(({ path }) => Deno.stat(path)));
         if (was.dev === is.dev && was.ino === is.ino) return await copy.finish(signal);
         throw new RuntimeError(
@@ -149,10 +148,6 @@ export class NodeSources implements Disposable {
       },
       [Symbol.dispose]: () => stack.dispose(),
     };
-  }
-
-  [Symbol.dispose](): void {
-    this.#trees[Symbol.dispose]();
   }
 
   async #kindOf(path: string): Promise<string> {
@@ -182,7 +177,7 @@ export class NodeSources implements Disposable {
         (kind === "agent" ? "it has files of the agent" : "there is no such folder or file");
       throw new RuntimeError("precondition", `Cannot read "${path.slice(0, 256)}": ${reason}`);
     }
-    const opened = this.#trees.openWithoutLinks(kind === "file" ? posix.dirname(realPath) : realPath);
+    const opened = openWithoutLinks(kind === "file" ? posix.dirname(realPath) : realPath);
     return {
       realPath,
       access: { opened, isOpenedReadOnly: true },

@@ -19,7 +19,7 @@ Deno.test("a folder of the node is read completely, and nothing beside it", asyn
   Deno.symlinkSync(`${dir}/secret`, `${srv}/site/link`);
   stack.use(Deno.listen({ transport: "unix", path: `${srv}/site/socket` }));
   const allowlist = { paths: () => [{ path: srv, access: "ro" as const }] };
-  const sources = stack.use(new NodeSources({ allowlist, dataDir: `${srv}/agent` }));
+  const sources = new NodeSources({ allowlist, dataDir: `${srv}/agent` });
   const copy = async (path: string, excluded: string[] = []) => {
     const target = await Deno.makeTempDir({ dir });
     await unpackFiles(target, sources.pack([{ path, excluded, subpath: "" }], signal), signal);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { EngineBench } from "../container/testing.ts";
 import type { ContainerMount } from "../engine.ts";
-import { ForeignTrees } from "../files/foreign_trees.ts";
+import { openRoot } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
 import { fillIfEmpty, fillVolume } from "./fill.ts";
 
@@ -90,7 +90,7 @@ Deno.test("a new volume gets the files of an image with many layers", async () =
       await Deno.mkdir(`${layer}${source}`, { recursive: true });
       await Deno.writeTextFile(`${layer}${source}/${i}`, "");
     }
-    using layerFiles = new LayerFiles();
+    const layerFiles = new LayerFiles();
     await fillVolume(`${dir}/volume`, { layers, source, layerFiles });
     assert.equal((await Array.fromAsync(Deno.readDir(`${dir}/volume`))).length, layers.length);
     const left = await Array.fromAsync(Deno.readDir(dir), ({ name }) => name);
@@ -113,9 +113,8 @@ Deno.test("files keep their owners, modes and times on the way to another mount"
   stack.defer(() => void sh("umount volume"));
   const list = (path: string) =>
     sh("find . -mindepth 1 -printf '%p %y %m %U:%G %T@\\n' | sort", `${dir}/${path}`);
-  using layerFiles = new LayerFiles();
-  using trees = new ForeignTrees();
-  using volume = trees.openRoot(`${dir}/volume`);
+  const layerFiles = new LayerFiles();
+  using volume = openRoot(`${dir}/volume`);
 
   await fillIfEmpty(volume, { draft: `${dir}/draft`, layers: [`${dir}/layer`], source: "/data", layerFiles });
   assert.equal(list("volume"), list("layer/data"));

@@ -1,4 +1,4 @@
-import { openCLibrary } from "../../runtime/deno/c_library.ts";
+import { cString, libc } from "../../runtime/deno/c_library.ts";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { makeStateDir } from "./state_dir.ts";
 import { DEADLINE_MS } from "./until.ts";
@@ -63,15 +63,9 @@ export class TestDisk implements AsyncDisposable {
 
   /** Loses what the kernel has not yet written to the disk. Programs get I/O errors until {@linkcode restorePower}. */
   cutPower(): void {
-    const libc = openCLibrary({
-      open: { parameters: ["buffer", "i32"], result: "i32" },
-      ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
-      close: { parameters: ["i32"], result: "i32" },
-    });
-    const fd = libc.symbols.open(new TextEncoder().encode(`${this.path}\0`), 0);
-    const result = libc.symbols.ioctl(fd, EXT4_IOC_SHUTDOWN, Uint32Array.of(EXT4_GOING_FLAGS_NOLOGFLUSH));
-    libc.symbols.close(fd);
-    libc.close();
+    const fd = libc.open(cString(this.path), 0);
+    const result = libc.ioctl(fd, EXT4_IOC_SHUTDOWN, Uint32Array.of(EXT4_GOING_FLAGS_NOLOGFLUSH));
+    libc.close(fd);
     if (result !== 0) throw new Error(`Cannot shut down the file system "${this.path}"`);
   }
 

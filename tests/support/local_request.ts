@@ -1,4 +1,4 @@
-import { openCLibrary } from "../../runtime/deno/c_library.ts";
+import { libc } from "../../runtime/deno/c_library.ts";
 import type { TestHost } from "./host.ts";
 import { DEADLINE_MS } from "./until.ts";
 
@@ -25,11 +25,6 @@ export interface LocalResponse {
 }
 
 const CLONE_NEWNET = 0x4000_0000;
-const libc = openCLibrary({
-  open: { parameters: ["buffer", "i32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  setns: { parameters: ["i32", "i32"], result: "i32" },
-}).symbols;
 const O_CLOEXEC = 0x8_0000;
 
 /**

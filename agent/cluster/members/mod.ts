@@ -297,7 +297,6 @@ export class Members implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#prober[Symbol.dispose]();
     await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
   }
 

@@ -34,9 +34,6 @@ export function openConnectivity(
         readFirewall: async (request) => ({ blocks: await own.blocks(request) }),
       },
     })],
-    async [Symbol.asyncDispose]() {
-      await own[Symbol.asyncDispose]();
-      prober[Symbol.dispose]();
-    },
+    [Symbol.asyncDispose]: () => own[Symbol.asyncDispose](),
   };
 }

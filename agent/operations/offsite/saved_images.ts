@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SavedImage } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { ForeignTrees } from "../../../runtime/files/foreign_trees.ts";
+import { openRoot } from "../../../runtime/files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
@@ -109,8 +109,7 @@ export async function loadImage(
 ): Promise<string | undefined> {
   const dir = `${repository.workDir}/${snapshot}`;
   try {
-    using trees = new ForeignTrees();
-    using restored = trees.openRoot(dir);
+    using restored = openRoot(dir);
     if (!(await restored.stat(IMAGE_FILE))?.isFile) return `its backup has no regular file ${IMAGE_FILE}`;
     using archive = restored.open(IMAGE_FILE);
     for (const name of names) {

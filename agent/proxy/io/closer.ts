@@ -123,8 +123,6 @@ export class Closer implements Watched {
     for (const { onDeadline } of this.#ending.keys()) onDeadline();
     this.#cutAll();
     this.options.deadlines.remove(this);
-    this.#scan?.[Symbol.dispose]();
-    this.#scan = undefined;
     this.#isBlind = true;
   }
 

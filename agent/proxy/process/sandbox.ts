@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { fileURLToPath } from "node:url";
-import { openCLibrary } from "../../../runtime/deno/c_library.ts";
+import { libc } from "../../../runtime/deno/c_library.ts";
 import { moduleUrl } from "../../../runtime/deno/modules.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { PROXY_USER } from "../../../runtime/lib/processes.ts";
@@ -114,11 +114,9 @@ function executable(): string {
 
 /** Keeps this process's files from its children, also those that it has inherited itself. */
 function closeFilesOnExec(): void {
-  const library = openCLibrary({ fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" } });
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
-    if (Number(name) > 2) library.symbols.fcntl(Number(name), F_SETFD, FD_CLOEXEC);
+    if (Number(name) > 2) libc.fcntl(Number(name), F_SETFD, FD_CLOEXEC);
   }
-  library.close();
 }
 
 async function bundle(source: string, { cwd, to }: { cwd: string; to: string }): Promise<void> {

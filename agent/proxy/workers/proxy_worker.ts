@@ -115,7 +115,7 @@ export class ProxyWorker {
       verify: Verify;
     },
   ) {
-    using slices = new TimeSlices();
+    const slices = new TimeSlices();
     slices.shorten();
     const { limits, bindHosts } = settings;
     const now = () => performance.now();

@@ -131,8 +131,7 @@ export class Places implements Feature, PlacedVolumes {
     this.#woken.abort();
     await this.#running;
     using patience = new AbortScope([], { timeoutMs: CLOSE_MS });
-    const closed = this.#turns.idle().then(() => this.#mounts[Symbol.dispose]());
-    await untilAborted(closed, patience.signal).catch(() => {}); // it closes later
+    await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // a turn may hang on its volume
   }
 
   async #run(): Promise<void> {

@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { join, relative } from "node:path";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
-import type { ForeignFile } from "../../../runtime/files/foreign_trees.ts";
+import { type ForeignFile, openWithoutLinks } from "../../../runtime/files/foreign_trees.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
@@ -111,9 +111,7 @@ export class Reconciler {
   }
 
   #openIfPresent(path: string | undefined): ForeignFile | undefined {
-    return path !== undefined && existsSync(path)
-      ? this.#options.mounts.trees.openWithoutLinks(path)
-      : undefined;
+    return path !== undefined && existsSync(path) ? openWithoutLinks(path) : undefined;
   }
 
   async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {

@@ -21,7 +21,7 @@ export async function placesObstacle(dataDir: string): Promise<string | undefine
 /** Ends all folders in place, and leaves their data in the volumes. Yields a sentence for each. */
 export async function* releasePlaces(dataDir: string): AsyncGenerator<string> {
   const store = new PlaceStore(dataDir);
-  using ending = new PlaceEnding(store);
+  const ending = new PlaceEnding(store);
   for (const place of await store.list()) {
     await ending.end(place.id, "nothing");
     const state = place.isMountPoint ? "shows the stale files of its own file system again" : "is removed";

@@ -1,6 +1,6 @@
 import type { AgentConfig } from "../../../agent/config.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
-import { openCLibrary } from "../../../runtime/deno/c_library.ts";
+import { libc } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
 import { applyProxySettings } from "../../../runtime/deno/proxy_variables.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -221,9 +221,7 @@ function disableCoreDumps(): void {
   if (!hasCapability(CAP_SYS_PTRACE)) {
     throw new Error("Cannot disable core dumps: this process lacks CAP_SYS_PTRACE");
   }
-  const library = openCLibrary({ prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" } });
-  const result = library.symbols.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
-  library.close();
+  const result = libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
   if (result !== 0) throw new Error("Cannot disable core dumps: the kernel refuses it");
 }
 

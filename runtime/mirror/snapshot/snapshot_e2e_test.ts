@@ -5,7 +5,6 @@ import { loopDevices } from "../../../tests/support/disk.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import { diskLevelOf } from "../../disk_level.ts";
-import { ForeignTrees } from "../../files/foreign_trees.ts";
 import { AbortScope } from "../../lib/async.ts";
 import { silentLog } from "../../lib/log.ts";
 import { type CopyContext, run } from "../context.ts";
@@ -104,11 +103,10 @@ for (const path of ["two-trip", "one-trip"] as const) {
       await run(["e2fsck", "-f", "-n", a.image]);
     });
 
-    using calls = new SystemCalls(), trees = new ForeignTrees();
+    const calls = new SystemCalls();
     const context = fake<CopyContext>({
       dir,
       calls,
-      trees,
       log: silentLog,
       daemonProgram: a.site.daemonProgram,
       cgroup: undefined,

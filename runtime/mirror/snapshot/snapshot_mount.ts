@@ -1,4 +1,5 @@
 import { basename } from "node:path";
+import { openRoot } from "../../files/foreign_trees.ts";
 import { readCounters } from "../../container/lost_processes.ts";
 import { TOUCH_ACCESS_TIME } from "../../files/perl_calls.ts";
 import { reasonOf } from "../../lib/errors.ts";
@@ -39,7 +40,7 @@ export class SnapshotMount {
     const { device } = readMounts().find(({ path }) => path === this.root)!;
     const path = `/sys/fs/ext4/${basename(await Deno.readLink(`/sys/dev/block/${device}`))}/errors_count`;
     this.#errors = { path, count: readCounters(path) };
-    using root = this.#context.trees.openRoot(this.root);
+    using root = openRoot(this.root);
     await requireFiles(root);
     if (unflushedSinceMs !== undefined) await this.#markChanged(unflushedSinceMs, signal);
     await run(["mount", "-o", "remount,ro", "--", this.root], { signal });

@@ -80,7 +80,7 @@ Deno.test("the blocks of a firewall are what the kernel drops, and the commands 
     const routes = `ip route add default via ${ipv4}1; ip route add default via ${ipv6}1`;
     await sh(host, `${up("eth0", `${ipv4}2`, `${ipv6}2`)}; ${routes}`);
   }
-  using prober = new PortProber();
+  const prober = new PortProber();
   using listeners = new DisposableStack();
   const probes = ([
     ["gossip", peer, node, "192.0.2.1", 7946],

@@ -1,4 +1,4 @@
-import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { lastErrno, libc } from "../../deno/c_library.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { parseAddress } from "../../lib/ip_address.ts";
 
@@ -30,18 +30,6 @@ const HOP_LIMIT = 255;
 /** Maximum number of packets that one call of {@linkcode NeighborSocket.answers} reads. */
 const MAX_READS = 1_024;
 
-const SYMBOLS = {
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  ioctl: { parameters: ["i32", "usize", "buffer"], result: "i32" },
-  if_nametoindex: { parameters: ["buffer"], result: "u32" },
-  sendto: { parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"], result: "isize" },
-  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
-
 /** A network interface. */
 export interface Link {
   name: string;
@@ -51,7 +39,6 @@ export interface Link {
 /** Speaks ARP (RFC 5227) or Neighbor Discovery (RFC 4861) about one address on one interface. It never blocks. */
 export class NeighborSocket implements Disposable {
   readonly link: Link;
-  readonly #library = openCLibrary(SYMBOLS);
   readonly #address: number[];
   /** Name of the interface, as a `struct ifreq`. */
   readonly #name = new Uint8Array(IFREQ_BYTES);
@@ -60,7 +47,8 @@ export class NeighborSocket implements Disposable {
 
   /** Throws `failed`, for example without root. */
   constructor(address: string, link: Link) {
-    const { socket, if_nametoindex } = this.#library.symbols, flags = SOCK_NONBLOCK | SOCK_CLOEXEC;
+    const { socket, if_nametoindex } = libc;
+    const flags = SOCK_NONBLOCK | SOCK_CLOEXEC;
     this.link = link;
     this.#address = [...parseAddress(address)!];
     new TextEncoder().encodeInto(link.name, this.#name);
@@ -69,14 +57,15 @@ export class NeighborSocket implements Disposable {
       ? socket(AF_PACKET, SOCK_DGRAM | flags, 0)
       : socket(AF_INET6, SOCK_RAW | flags, IPPROTO_ICMPV6);
     if (this.#socket >= 0 && this.#bind()) return;
-    const errno = errnoOf(this.#library);
+    const errno = lastErrno();
     this[Symbol.dispose]();
     throw new RuntimeError("failed", `a raw socket on ${link.name} fails with error ${errno}`);
   }
 
   /** Returns the state of the interface. `replaced` means that its name no longer belongs to the one of this socket. */
   state(): "up" | "down" | "without-neighbors" | "replaced" {
-    const { ioctl, if_nametoindex } = this.#library.symbols, request = this.#name.slice();
+    const { ioctl, if_nametoindex } = libc;
+    const request = this.#name.slice();
     if (if_nametoindex(this.#name) !== this.#index) return "replaced";
     if (ioctl(this.#socket, BigInt(SIOCGIFFLAGS), request) < 0) return "down";
     if (request[FLAGS_AT] & IFF_NOARP) return "without-neighbors";
@@ -103,7 +92,7 @@ export class NeighborSocket implements Disposable {
   answers(): string[] {
     const macs = new Set<string>(), buffer = new Uint8Array(256);
     for (let reads = 0; reads < MAX_READS; reads++) {
-      const length = Number(this.#library.symbols.recv(this.#socket, buffer, BigInt(buffer.length), 0));
+      const length = Number(libc.recv(this.#socket, buffer, BigInt(buffer.length), 0));
       if (length < 0) break;
       const mac = this.#ownerIn(buffer.subarray(0, length));
       if (mac?.length === 6) macs.add(mac.toHex().match(/../g)!.join(":"));
@@ -113,8 +102,7 @@ export class NeighborSocket implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    if (this.#socket >= 0) this.#library.symbols.close(this.#socket);
-    this.#library.close();
+    if (this.#socket >= 0) libc.close(this.#socket);
   }
 
   get #isIpv4(): boolean {
@@ -122,7 +110,7 @@ export class NeighborSocket implements Disposable {
   }
 
   #bind(): boolean {
-    const { bind, setsockopt } = this.#library.symbols;
+    const { bind, setsockopt } = libc;
     if (this.#isIpv4) {
       const address = Uint8Array.from(this.#linkAddress(BROADCAST));
       return bind(this.#socket, address, address.length) === 0;
@@ -166,7 +154,7 @@ export class NeighborSocket implements Disposable {
 
   #send(packet: number[], to: number[]): void {
     const [bytes, address] = [Uint8Array.from(packet), Uint8Array.from(to)];
-    this.#library.symbols.sendto(this.#socket, bytes, BigInt(bytes.length), 0, address, address.length);
+    libc.sendto(this.#socket, bytes, BigInt(bytes.length), 0, address, address.length);
   }
 
   /** Returns a `struct sockaddr_ll`. */

@@ -1,7 +1,7 @@
-import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { lastErrno, libc } from "../../deno/c_library.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { formatAddress } from "../../lib/ip_address.ts";
-import { NAMESPACE_SYMBOLS, withinNamespace } from "../probe/enter_namespace.ts";
+import { withinNamespace } from "../probe/enter_namespace.ts";
 import { parseMessages, viewOf } from "../netlink_socket.ts";
 
 /** Constants of linux/netlink.h, linux/sock_diag.h and linux/inet_diag.h. */
@@ -17,13 +17,6 @@ const BUFFER_BYTES = 32 << 10;
 /** Number of reads after which a listing is given up, because it blocks this thread. That is about 40,000 sockets. */
 const MAX_READS = 128;
 
-const SYMBOLS = {
-  ...NAMESPACE_SYMBOLS,
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-} as const;
-
 /** A socket that waits for clients. An IPv4-mapped `host` is given as IPv4. */
 export interface ServerSocket {
   protocol: keyof typeof PROTOCOLS;
@@ -32,15 +25,13 @@ export interface ServerSocket {
 }
 
 /** Lists the sockets of other network namespaces as `ss -l` does, but without a process; see sock_diag(7). */
-export class SocketListing implements Disposable {
-  #opened?: Deno.DynamicLibrary<typeof SYMBOLS>;
+export class SocketListing {
   readonly #buffer = new Uint8Array(BUFFER_BYTES);
 
   /** Returns the servers' sockets of one protocol in a namespace. Throws RuntimeError, also if there are too many. */
   servers(netnsPath: string, protocol: ServerSocket["protocol"]): ServerSocket[] {
-    const { socket, close } = this.#library.symbols;
+    const { socket, close } = libc;
     const fd = withinNamespace(
-      this.#library,
       netnsPath,
       () => socket(AF_NETLINK, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_SOCK_DIAG),
     );
@@ -55,7 +46,6 @@ export class SocketListing implements Disposable {
   hasAddress(netnsPath: string, hostname: string): boolean {
     try {
       withinNamespace(
-        this.#library,
         netnsPath,
         () => Deno.listenDatagram({ transport: "udp", hostname, port: 0 }),
       )
@@ -66,25 +56,15 @@ export class SocketListing implements Disposable {
     }
   }
 
-  /** Closes the C library. The next call opens it again. */
-  [Symbol.dispose](): void {
-    this.#opened?.close();
-    this.#opened = undefined;
-  }
-
-  get #library(): Deno.DynamicLibrary<typeof SYMBOLS> {
-    return this.#opened ??= openCLibrary(SYMBOLS);
-  }
-
   *#dump(fd: number, { family, protocol }: { family: number; protocol: ServerSocket["protocol"] }) {
-    const { send, recv } = this.#library.symbols;
+    const { send, recv } = libc;
     const failed = (reason: string) =>
       new RuntimeError("failed", `Cannot list ${protocol} sockets: ${reason}`);
     send(fd, dumpRequest(family, PROTOCOLS[protocol]), BigInt(REQUEST_BYTES), 0);
     for (let reads = 0; reads < MAX_READS; reads++) {
       // The kernel writes each part of its answer during the call, so none has to be awaited.
       const length = Number(recv(fd, this.#buffer, BigInt(BUFFER_BYTES), 0));
-      if (length < 0) throw failed(`system error (errno ${errnoOf(this.#library)})`);
+      if (length < 0) throw failed(`system error (errno ${lastErrno()})`);
       for (const { type, body } of parseMessages(this.#buffer.subarray(0, length))) {
         if (type === NLMSG_DONE || type === NLMSG_ERROR) {
           const errno = -viewOf(body).getInt32(0, true);

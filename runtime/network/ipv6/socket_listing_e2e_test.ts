@@ -6,7 +6,7 @@ import { SocketListing } from "./socket_listing.ts";
 Deno.test("the servers' sockets of a namespace are listed, also in several parts", async () => {
   await using host = await TestHost.create();
   using stack = new DisposableStack();
-  const [prober, sockets] = [stack.use(new PortProber()), stack.use(new SocketListing())];
+  const [prober, sockets] = [new PortProber(), new SocketListing()];
   const { netnsPath } = host;
   prober.within(netnsPath, () => {
     for (const [port, hostname] of ["0.0.0.0", "::", "::ffff:127.0.0.1"].entries()) {

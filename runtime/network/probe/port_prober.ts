@@ -1,8 +1,8 @@
-import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { lastErrno, libc } from "../../deno/c_library.ts";
 import { sleep } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { parseAddress } from "../../lib/ip_address.ts";
-import { NAMESPACE_SYMBOLS, withinNamespace } from "./enter_namespace.ts";
+import { withinNamespace } from "./enter_namespace.ts";
 
 /** Default time for an answer, milliseconds. It is counted in polls, so that a stall of this process decides nothing. */
 const ANSWER_MS = 5_000;
@@ -16,15 +16,6 @@ const SOCK_NONBLOCK = 0o4000, O_CLOEXEC = 0o2000000;
 const SOL_SOCKET = 1, SO_ERROR = 4, SO_LINGER = 13, IPPROTO_TCP = 6, TCP_QUICKACK = 12;
 const POLLIN = 1, POLLOUT = 4;
 const EAFNOSUPPORT = 97, EADDRNOTAVAIL = 99, ENETUNREACH = 101, ECONNREFUSED = 111, EINPROGRESS = 115;
-const SYMBOLS = {
-  ...NAMESPACE_SYMBOLS,
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  getsockopt: { parameters: ["i32", "i32", "i32", "buffer", "buffer"], result: "i32" },
-  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  poll: { parameters: ["buffer", "usize", "i32"], result: "i32" },
-} as const;
 
 /**
  * - `open`: a TCP server listens, or a datagram was answered.
@@ -56,20 +47,13 @@ export interface ProbeSettings {
 /**
  * Tries ports with real packets. Each attempt has a new source port, so a firewall cannot take it for part of an established connection.
  * A TCP server gets no connection, because a reset is sent in place of the last acknowledgment of the handshake.
- *
- * Use one instance for many probes, because Deno never releases the memory of functions from `dlopen`.
  */
-export class PortProber implements Disposable {
-  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
-  #probing = 0;
-  #isDisposed = false;
-
+export class PortProber {
   /** Returns the state of a port. Throws `failed` if this machine has no socket for it, and the signal's reason. */
   async probe(target: PortTarget, settings: ProbeSettings = {}): Promise<PortState> {
     const { netnsPath, timeoutMs = ANSWER_MS, insists, signal } = settings;
     const pending = new Set<number>();
     let failure: PortState = "silent";
-    this.#probing++;
     try {
       for (let waitedMs = 0; waitedMs < timeoutMs; waitedMs += pollMs(waitedMs)) {
         const errors = waitedMs % ATTEMPT_MS === 0 ? this.#attempt(target, { netnsPath, pending }) : [];
@@ -81,23 +65,13 @@ export class PortProber implements Disposable {
       }
       return failure;
     } finally {
-      for (const fd of pending) this.#library.symbols.close(fd);
-      this.#probing--;
-      if (this.#isDisposed) this[Symbol.dispose]();
+      for (const fd of pending) libc.close(fd);
     }
   }
 
   /** See {@linkcode withinNamespace}. Without a path, `create` is called in the namespace of this process. */
   within<T>(netnsPath: string | undefined, create: () => T): T {
-    return netnsPath === undefined ? create() : withinNamespace(this.#library, netnsPath, create);
-  }
-
-  /** Probes in progress go on, and the last of them closes the library. */
-  [Symbol.dispose](): void {
-    this.#isDisposed = true;
-    if (this.#probing > 0) return;
-    this.#opened?.close();
-    this.#opened = undefined;
+    return netnsPath === undefined ? create() : withinNamespace(netnsPath, create);
   }
 
   /** Sends one packet from a new socket, which it adds to `pending`. Returns the error number instead, if that fails at once. */
@@ -105,13 +79,13 @@ export class PortProber implements Disposable {
     { host, port, datagram }: PortTarget,
     { netnsPath, pending }: { netnsPath?: string; pending: Set<number> },
   ): number[] {
-    const { socket, setsockopt, connect, send, close } = this.#library.symbols;
+    const { socket, setsockopt, connect, send, close } = libc;
     const bytes = parseAddress(host);
     if (bytes === undefined) return [ENETUNREACH];
     const [family, size, at] = bytes.length === 4 ? [AF_INET, 16, 4] : [AF_INET6, 28, 8];
     const fd = this.within(netnsPath, () => {
       const fd = socket(family, (datagram ? SOCK_DGRAM : SOCK_STREAM) | SOCK_NONBLOCK | O_CLOEXEC, 0);
-      return fd < 0 && errnoOf(this.#library) === EAFNOSUPPORT ? undefined : this.#must(fd, "socket");
+      return fd < 0 && lastErrno() === EAFNOSUPPORT ? undefined : this.#must(fd, "socket");
     });
     if (fd === undefined) return [ENETUNREACH];
     if (!datagram) {
@@ -123,7 +97,7 @@ export class PortProber implements Disposable {
     address.set(bytes, at);
     const isSent = connect(fd, address, size) === 0 &&
       (!datagram || send(fd, datagram, BigInt(datagram.length), 0) >= 0);
-    const errno = isSent ? EINPROGRESS : errnoOf(this.#library);
+    const errno = isSent ? EINPROGRESS : lastErrno();
     if (errno === EINPROGRESS) pending.add(fd);
     else close(fd);
     return errno === EINPROGRESS ? [] : [errno];
@@ -131,7 +105,7 @@ export class PortProber implements Disposable {
 
   /** Closes the pending sockets that have a result, and returns their error numbers; 0 for an answer. */
   #results(pending: Set<number>, event: number): number[] {
-    const { poll, getsockopt, close } = this.#library.symbols;
+    const { poll, getsockopt, close } = libc;
     return [...pending].filter((fd) => poll(Int32Array.of(fd, event), 1n, 0) > 0).map((fd) => {
       const error = new Int32Array(1);
       getsockopt(fd, SOL_SOCKET, SO_ERROR, error, Int32Array.of(4));
@@ -145,12 +119,8 @@ export class PortProber implements Disposable {
     if (result >= 0) return result;
     throw new RuntimeError(
       "failed",
-      `Cannot probe a port: ${call} fails with error ${errnoOf(this.#library)}`,
+      `Cannot probe a port: ${call} fails with error ${lastErrno()}`,
     );
-  }
-
-  get #library() {
-    return this.#opened ??= openCLibrary(SYMBOLS);
   }
 }
 

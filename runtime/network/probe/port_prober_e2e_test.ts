@@ -4,7 +4,7 @@ import { PortProber } from "./port_prober.ts";
 
 Deno.test("a probe tells open, refused, unroutable and silent ports apart", async () => {
   await using host = await TestHost.create();
-  using prober = new PortProber();
+  const prober = new PortProber();
   const { netnsPath } = host, datagram = Uint8Array.of(1);
   using _tcp = prober.within(netnsPath, () => Deno.listen({ hostname: "::", port: 80 }));
   const udp = prober.within(

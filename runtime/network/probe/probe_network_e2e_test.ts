@@ -5,7 +5,7 @@ import { PROBE_PORT } from "./probe_network.ts";
 
 Deno.test("a probe network reaches only itself, and is removed also after a crash", async () => {
   await using site = await Site.create();
-  using prober = new PortProber();
+  const prober = new PortProber();
   const networks = site.networks(), neighbor = site.id("neighbor");
   const traces =
     async () => [await site.traces(), /probe/.test((await site.host.run("nft", "list tables")).stdout)];

@@ -1,4 +1,4 @@
-import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { lastErrno, libc, libcAsync } from "../../deno/c_library.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { formatAddress } from "../../lib/ip_address.ts";
 import { type NetlinkMessage, parseAttributes, parseMessages, viewOf } from "../netlink_socket.ts";
@@ -27,17 +27,6 @@ const QUEUE_LENGTH = 65_536;
 /** Number of packets that are read in one turn of the event loop. */
 const READS_PER_TURN = 256;
 
-const SYMBOLS = {
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  poll: { parameters: ["buffer", "usize", "i32"], result: "i32", nonblocking: true },
-  eventfd: { parameters: ["u32", "i32"], result: "i32" },
-  eventfd_write: { parameters: ["i32", "u64"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
-
 export type Verdict = keyof typeof VERDICTS;
 
 /** A TCP or UDP packet that waits in the kernel. */
@@ -57,14 +46,13 @@ export interface QueuedPacket {
 
 /** Receives the packets that the iptables target NFQUEUE holds in this process's network namespace. Disposal drops them. */
 export class PacketQueue implements AsyncDisposable {
-  readonly #library = openCLibrary(SYMBOLS);
-  readonly #socket = this.#library.symbols.socket(
+  readonly #socket = libc.socket(
     AF_NETLINK,
     SOCK_RAW | NONBLOCK | CLOEXEC,
     NETLINK_NETFILTER,
   );
   /** Interrupts the wait for packets. */
-  readonly #event = this.#library.symbols.eventfd(0, CLOEXEC);
+  readonly #event = libc.eventfd(0, CLOEXEC);
   readonly #buffer = new Uint8Array(8_192);
   readonly #reading: Promise<void>;
   #isClosed = false;
@@ -81,7 +69,7 @@ export class PacketQueue implements AsyncDisposable {
     // The kernel has already reported a failure when `send` returns.
     const first = isSent ? this.#receive() : [];
     if (!isSent || first[0]?.type === NLMSG_ERROR) {
-      const errno = isSent ? -viewOf(first[0].body).getInt32(0, true) : errnoOf(this.#library);
+      const errno = isSent ? -viewOf(first[0].body).getInt32(0, true) : lastErrno();
       this.#close();
       throw new RuntimeError(
         "precondition",
@@ -94,7 +82,7 @@ export class PacketQueue implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;
-    this.#library.symbols.eventfd_write(this.#event, 1n);
+    libc.eventfd_write(this.#event, 1n);
     await this.#reading;
     this.#close();
   }
@@ -102,7 +90,7 @@ export class PacketQueue implements AsyncDisposable {
   async #read(): Promise<void> {
     const descriptors = Int32Array.of(this.#socket, POLLIN, this.#event, POLLIN);
     while (!this.#isClosed) {
-      await this.#library.symbols.poll(descriptors, 2n, -1);
+      await libcAsync.poll(descriptors, 2n, -1);
       for (let reads = 0; reads < READS_PER_TURN && !this.#isClosed; reads++) {
         const messages = this.#receive();
         if (messages.length === 0) break;
@@ -112,7 +100,7 @@ export class PacketQueue implements AsyncDisposable {
   }
 
   #receive(): NetlinkMessage[] {
-    const length = this.#library.symbols.recv(this.#socket, this.#buffer, BigInt(this.#buffer.length), 0);
+    const length = libc.recv(this.#socket, this.#buffer, BigInt(this.#buffer.length), 0);
     return parseMessages(this.#buffer.subarray(0, Math.max(0, Number(length))));
   }
 
@@ -137,12 +125,11 @@ export class PacketQueue implements AsyncDisposable {
     view.setUint16(6, NLM_F_REQUEST, true);
     view.setUint16(HEADER_BYTES + 2, this.number);
     message.set(attributes, HEADER_BYTES + FIXED_BYTES);
-    return this.#library.symbols.send(this.#socket, message, BigInt(message.length), 0) >= 0;
+    return libc.send(this.#socket, message, BigInt(message.length), 0) >= 0;
   }
 
   #close(): void {
-    for (const descriptor of [this.#socket, this.#event]) this.#library.symbols.close(descriptor);
-    this.#library.close();
+    for (const descriptor of [this.#socket, this.#event]) libc.close(descriptor);
   }
 }
 

@@ -5,7 +5,7 @@ const RESPONSE_MS = 500;
 
 /** Returns those of the TCP ports on which a server listens at an IP address. The server gets no connection. */
 export async function listeningPorts(host: string, ports: readonly number[]): Promise<number[]> {
-  using prober = new PortProber();
+  const prober = new PortProber();
   const states = await Promise.all(
     ports.map((port) => prober.probe({ host, port }, { timeoutMs: RESPONSE_MS })),
   );

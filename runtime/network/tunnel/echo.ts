@@ -1,4 +1,4 @@
-import { cString, errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { cString, lastErrno, libc } from "../../deno/c_library.ts";
 import { sleep } from "../../lib/async.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { ipv4Bytes } from "../../lib/ipv4.ts";
@@ -14,62 +14,22 @@ const AF_INET = 2, SOCK_RAW = 3, SOCK_NONBLOCK = 0o4000, SOCK_CLOEXEC = 0o200000
 const SOL_SOCKET = 1, SO_BINDTODEVICE = 25, SOL_IP = 0, IP_MTU_DISCOVER = 10, IP_PMTUDISC_PROBE = 3;
 const MSG_TRUNC = 0x20;
 const IP_HEADER_BYTES = 20, ICMP_HEADER_BYTES = 8, ECHO_REQUEST = 8, ECHO_REPLY = 0, ID_AT = 4;
-const SYMBOLS = {
-  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
-  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
-} as const;
 
-/** Sends the probes of a tunnel. It keeps the C library open, because opening that costs more than a probe. */
-export class Echoes implements Disposable {
-  #library: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
-  #underWay = 0;
-  #isDisposed = false;
-
-  /**
-   * Implements {@linkcode Tunnel.echo} (RFC 792). Requests are not fragmented, whatever the MTU of the route. Takes 1.5 s unless the largest
-   * is answered. Throws `failed` if this machine cannot send into the tunnel, and the signal's reason.
-   */
-  readonly send: Tunnel["echo"] = async (gateway, options) => {
-    const library = this.#library ??= openCLibrary(SYMBOLS);
-    this.#underWay++;
-    try {
-      return await echo(gateway, { ...options, library });
-    } finally {
-      this.#underWay--;
-      this.#closeIfDone();
-    }
-  };
-
-  [Symbol.dispose](): void {
-    this.#isDisposed = true;
-    this.#closeIfDone();
-  }
-
-  #closeIfDone(): void {
-    if (!this.#isDisposed || this.#underWay > 0) return;
-    this.#library?.close();
-    this.#library = undefined;
-  }
-}
-
-async function echo(
+/**
+ * Implements {@linkcode Tunnel.echo} (RFC 792). Requests are not fragmented, whatever the MTU of the route. Takes 1.5 s unless the largest
+ * is answered. Throws `failed` if this machine cannot send into the tunnel, and the signal's reason.
+ */
+export async function echo(
   gateway: string,
-  { sizes, signal, library }: Parameters<Tunnel["echo"]>[1] & {
-    library: Deno.DynamicLibrary<typeof SYMBOLS>;
-  },
+  { sizes, signal }: Parameters<Tunnel["echo"]>[1],
 ): Promise<number> {
   using stack = new DisposableStack();
-  const { socket, setsockopt, connect, send, recv, close } = library.symbols;
+  const { socket, setsockopt, connect, send, recv, close } = libc;
   const must = (result: number) => {
     if (result >= 0) return result;
     throw new RuntimeError(
       "failed",
-      `Cannot probe "${gateway}": a raw socket fails with error ${errnoOf(library)}`,
+      `Cannot probe "${gateway}": a raw socket fails with error ${lastErrno()}`,
     );
   };
   const raw = stack.adopt(

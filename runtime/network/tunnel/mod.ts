@@ -24,7 +24,7 @@ import {
   type TunnelKind,
   type TunnelPlan,
 } from "./contract.ts";
-import { Echoes } from "./echo.ts";
+import { echo } from "./echo.ts";
 import { reserveNetworks, type Route, routePeers } from "./routes.ts";
 import { Vxlan, vxlanChains } from "./vxlan.ts";
 import { WireGuard } from "./wireguard.ts";
@@ -51,8 +51,7 @@ export interface KernelTunnelOptions {
 export class KernelTunnel implements Tunnel, AsyncDisposable {
   mtu: number | undefined;
   failure: string | undefined;
-  readonly #echoes = new Echoes();
-  echo = this.#echoes.send;
+  echo = echo;
   readonly #options: KernelTunnelOptions;
   readonly #commands: Commands;
   readonly #drivers: Record<TunnelKind, TunnelDriver>;
@@ -86,7 +85,6 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#supervision?.dispose();
-    this.#echoes[Symbol.dispose]();
     await this.#lock.runExclusive(() => Promise.resolve());
   }
 

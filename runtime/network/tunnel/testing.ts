@@ -1,5 +1,5 @@
 import type { TestHost } from "../../../tests/support/host.ts";
-import { cString, openCLibrary } from "../../deno/c_library.ts";
+import { cString, libc } from "../../deno/c_library.ts";
 import { silentLog } from "../../lib/log.ts";
 import { ManagedTable } from "../tables.ts";
 import type { TunnelPeer, TunnelPlan } from "./contract.ts";
@@ -64,14 +64,7 @@ export class TestEnd implements AsyncDisposable {
   /** Calls a function in the host's network namespace. The sockets that it opens before it returns stay there. */
   #inside<T>(call: () => T): T {
     using stack = new DisposableStack();
-    const { open, setns, close } = stack.adopt(
-      openCLibrary({
-        open: { parameters: ["buffer", "i32"], result: "i32" },
-        setns: { parameters: ["i32", "i32"], result: "i32" },
-        close: { parameters: ["i32"], result: "i32" },
-      }),
-      (library) => library.close(),
-    ).symbols;
+    const { open, setns, close } = libc;
     const O_CLOEXEC = 0o2000000;
     const [home, inside] = ["/proc/thread-self/ns/net", this.machine.netnsPath]
       .map((path) => stack.adopt(open(cString(path), O_CLOEXEC), close));

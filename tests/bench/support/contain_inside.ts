@@ -24,7 +24,7 @@ const ESCALATION_MS = 1_000;
 const [dataDir, , script, rounds, seconds, image] = Deno.args;
 const api = new BenchApi(dataDir);
 // This process stands for clients on other machines, which do not wait for a CPU of the node.
-using slices = new TimeSlices();
+const slices = new TimeSlices();
 slices.shorten();
 
 await using stack = new AsyncDisposableStack();

@@ -39,7 +39,7 @@ export async function startMountingNodes(names: string[]): Promise<MountingNodes
   );
   for (const { engine, dataDir } of nodes) {
     const volumesDir = `${dataDir}/volumes`, allowlist = new Allowlist({ dataDir, allowedMounts: [dir] });
-    const folders = stack.use(new FolderMounts({ volumesDir, allowlist, calls: fake<MountCalls>({}) }));
+    const folders = new FolderMounts({ volumesDir, allowlist, calls: fake<MountCalls>({}) });
     const preparer = new ContainerMounts(new VolumeStore(volumesDir), {
       folders,
       layerFiles: fake<LayerAccess>({}),

@@ -15,7 +15,7 @@ export async function mountSteps(
 
   await t.step("with rshared only a privileged workload passes its mounts on to the node", async () => {
     for (const name of ["early", "late"]) await Deno.mkdir(`${dir}/${name}`, { recursive: true });
-    using calls = new MountCalls();
+    const calls = new MountCalls();
     using mounted = new DisposableStack();
     calls.share(mounted.adopt(dir, (path) => calls.unmount(path)));
     calls.mountMemory(`${dir}/early`);

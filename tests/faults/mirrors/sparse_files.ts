@@ -6,7 +6,7 @@ const CHUNK_BYTES = 256 << 10;
 
 /** Returns the offset of the first byte in which two files differ; undefined if they are equal. Unlike cmp(1), it skips common holes. */
 export async function firstDifference(paths: readonly [string, string]): Promise<number | undefined> {
-  using calls = new SystemCalls();
+  const calls = new SystemCalls();
   await using first = await open(paths[0]), second = await open(paths[1]);
   const files = [first, second], chunks = files.map(() => Buffer.alloc(CHUNK_BYTES));
   const sizes = await Promise.all(files.map(async (file) => (await file.stat()).size));

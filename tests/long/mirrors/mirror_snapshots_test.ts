@@ -69,7 +69,7 @@ class Scene {
 
   /** Waits until no dirty bitmap has the writes so far. */
   async passCheckpoints(node: number): Promise<void> {
-    using calls = new SystemCalls();
+    const calls = new SystemCalls();
     const dir = `${this.machines.disk(node).path}/data/volumes/.mirrors`;
     const image = new Image(`${dir}/${readdirSync(dir)[0]}`, calls), { counter } = (await image.stamp())!;
     await until("two stamps follow", async () => (await image.stamp())!.counter >= counter + 2, BOOT_MS);

@@ -17,7 +17,7 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
     const idMaps = idMapsOf("/var/lib/docker/231072.231072", { subuid: ranges, subgid: ranges });
     using view = await privateView({ path: `${dir}/shifted` }, { idMaps, isReadOnly: true });
     const allowlist = { paths: () => [{ path: view.path, access: "ro" as const }] };
-    using sources = new NodeSources({ allowlist, dataDir: dir });
+    const sources = new NodeSources({ allowlist, dataDir: dir });
     using copy = await sources.copy({ path: view.path, excluded: [], subpath: "" }, { root });
     await copy.begin(signal);
     await copy.catchUp(signal);

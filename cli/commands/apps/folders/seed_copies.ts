@@ -40,7 +40,7 @@ async function seedPart(
   { root, api, action, io }: Deployment & { root: RootAccess },
 ): Promise<CopiedPart | undefined> {
   const label = sourceOf(seed), path = await Deno.realPath(label);
-  using sources = root.sources(await entriesToRead([path], root));
+  const sources = root.sources(await entriesToRead([path], root));
   if (!["folder", "empty", "file"].includes((await sources.inspect(path)).kind)) return undefined;
   using interrupt = untilInterrupted(io);
   const sizeBytes = await sources.measure({ path, excluded: [] }, interrupt.signal).catch(

@@ -84,7 +84,7 @@ async function readOwnPaths(
   const members = [...nodes.map(({ node }) => node), ...Object.keys(missing)];
   const { smallContent } = await import("./small_content.ts");
   using interrupt = untilInterrupted(io);
-  using local = root.sources(await entriesToRead([...paths.keys()], root));
+  const local = root.sources(await entriesToRead([...paths.keys()], root));
   for (const [path, binds] of paths) {
     // The path of a node that is lost or removed passes to the next root who has it.
     const earlier = known.folders?.sent.find((each) => each.path === path && members.includes(each.node));

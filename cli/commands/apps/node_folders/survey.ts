@@ -51,7 +51,7 @@ export async function survey(
   if (called === undefined) throw new CommandError(`${action}: ${Object.values(answer.missing).join("; ")}`);
   if (root !== undefined) {
     const refused = paths.filter((path) => called.facts.get(path)!.kind === "refused");
-    using local = root.sources(await entriesToRead(refused, root));
+    const local = root.sources(await entriesToRead(refused, root));
     for (const path of refused) called.facts.set(path, await local.inspect(path));
   }
   return { nodes, called, missing: answer.missing };
@@ -67,7 +67,7 @@ export async function measure(
   for (const each of conversions.filter(hasSource)) {
     const entries = root && each.source.isCalled ? await entriesToRead([each.path], root) : [];
     if (entries.length > 0) {
-      using local = root!.sources(entries);
+      const local = root!.sources(entries);
       each.facts.sizeBytes = await local.measure(each, interrupt.signal).catch(fail);
       continue;
     }
