@@ -175,8 +175,8 @@ export interface GossipOptions {
   desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps"> & {
     secretUsers(core: ClusterCore): Map<string, string[]>;
   };
-  /** The records of volumes and backups. */
-  stored: Pick<RequestRecordsOptions, "isBackedUp"> & Pick<ClusterOptions, "voterId">;
+  /** The records of volumes. */
+  stored: Pick<ClusterOptions, "voterId">;
 }
 
 /** The cluster as the upper wings use it. */
@@ -197,7 +197,6 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
     records,
     enrolled,
     apps: desired.apps,
-    isBackedUp: stored.isBackedUp,
     ownRequests: () => new Map(manager.list().map(({ id, record }) => [id, record.request])),
     log,
   });

@@ -212,7 +212,7 @@ export class ClusterEffects {
     try {
       // The first workload of a group takes over all its volumes, and the others follow it together.
       if (key !== id) {
-        turn = await patiently(() => locks.take(`restore/${key}`, "its volumes are failing over"), signal);
+        turn = await patiently(() => locks.take(`takeover/${key}`, "its volumes are failing over"), signal);
         if (this.#hasFailedOver(key, effect)) {
           await turn.release();
           turn = undefined;
@@ -244,14 +244,14 @@ export class ClusterEffects {
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
   }
 
-  /** An attempt can take longer than the next candidate waits, on busy nodes or while a backup is restored. This lock prevents a second one. */
+  /** An attempt can take longer than the next candidate waits, on busy nodes or while copies are compared. This lock prevents a second one. */
   #lockAttempt(
     { id, from }: { id: string; from: string },
     { hasVolumes }: { hasVolumes: boolean },
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options, holder = "it is already failing over";
     // A mirror can take over before its node counts as failed, and must not wait long for that node as an arbiter.
-    if (hasVolumes) return locks.take(`restore/${id}`, holder);
+    if (hasVolumes) return locks.take(`takeover/${id}`, holder);
     // With the id as the key, the arbiter is the first candidate. So that one calls nobody, and its death frees the lock.
     return locks.take(id, holder, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }

@@ -173,7 +173,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
   const { core, network, records, durable, locks, members: { keyring } } = cluster;
   const { manager, workloadSecrets } = options.workloads;
   const { signedCalls, policies, beacons: { beacon } } = options.trust;
-  const { volumes, restic, backups, takeovers, volumeFailover, imageRecords } = options.storage;
+  const { volumes, restic, backups, takeovers, imageRecords } = options.storage;
   const volumeRecords = options.storage.registers.records;
   const transfers = stack.add(openTransfers({
     core,
@@ -227,7 +227,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
         // The first test is much faster, and this runs for each kept log at each change of the state.
         isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
       }),
-    volumeFailover,
+    takeovers,
     log,
   }));
   const moves = stack.add(openMoves({

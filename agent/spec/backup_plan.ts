@@ -7,7 +7,7 @@ import { volumeNames } from "./mounts.ts";
 /** Minimum interval between the backups of a workload, seconds. */
 export const MIN_BACKUP_SECONDS = 60;
 /**
- * Maximum interval between the backups of a workload, and maximum delay of a restore after a node's failure, seconds. A request
+ * Maximum interval between the backups of a workload, seconds. A request
  * beyond the limit gets `invalid_argument`.
  */
 export const MAX_BACKUP_SECONDS = 2_592_000;
@@ -28,11 +28,6 @@ export interface BackupPlan {
   stores: number;
   /** Number of backups to retain per volume. */
   keep: number;
-  /**
-   * Delay before the workload of a failed node is restored on another node, from its newest backup, in seconds. Zero disables the
-   * restore.
-   */
-  restoreAfterSeconds: number;
 }
 
 /** Default values of a backup plan. */
@@ -40,7 +35,6 @@ export const DEFAULT_BACKUPS: Readonly<BackupPlan> = {
   everySeconds: 900,
   stores: 1,
   keep: 24,
-  restoreAfterSeconds: 0,
 };
 
 /**
@@ -71,11 +65,6 @@ export function parseBackup(
       field: "backup.keep",
       min: 1,
       max: MAX_KEPT_BACKUPS,
-    }),
-    restoreAfterSeconds: inRange(given.restoreAfterSeconds, {
-      field: "backup.restore_after_seconds",
-      min: 0,
-      max: MAX_BACKUP_SECONDS,
     }),
   };
 }

@@ -12,13 +12,11 @@ import { usesHttp } from "./routing.ts";
 /** Time for which a mirrored workload may run without its agent while a majority is up, milliseconds. */
 export const AGENT_GRACE_MS = 120_000;
 
-/** Whether another node starts a workload by itself after its node has failed: how and when, or why not. */
+/** Whether another node starts a workload by itself after its node has failed: when, or why not. */
 export type FailoverDecision =
   | {
     failsOver: true;
-    /** Where its data comes from. */
-    data: "none" | "mirror" | "backup";
-    /** Time for which its node is awaited, milliseconds. For a mirror, it begins anew whenever no majority is up. */
+    /** Time for which its node is awaited, milliseconds. It begins anew whenever no majority is up. */
     afterMs: number;
     /** The node that a placement constraint names. Only a machine that replaces it under this name can take the workload. */
     onlyOn?: string;
@@ -35,8 +33,8 @@ export type FailoverObstacle =
   | { reason: "global-service" }
   | { reason: "named-node"; node: string }
   | { reason: "restart-no" }
-  /** Its volumes are not mirrored, and it has no `restore-after`. `node lost` can restore their backups. */
-  | { reason: "manual-restore" }
+  /** Its volumes are not mirrored. Only `node lost` can restore their backups. */
+  | { reason: "no-mirror" }
   /** It belongs to no application, and the agents lack `--respawn-on-node-failure`. */
   | { reason: "respawn-off" }
   /** Its agent was stopped on purpose, and it has no mirror that would keep it from running twice or losing writes. */
@@ -76,8 +74,8 @@ export interface FailoverFacts {
 
 /**
  * Decides whether and when a workload fails over. The rescheduler, the controller of applications, leases, shutdowns, spare images and `check`
- * all ask here. Whether the failover then succeeds depends on the cluster: it takes a majority, a node with room, and a mirror in sync
- * or a backup. See docs/explanations/failover.md.
+ * all ask here. Whether the failover then succeeds depends on the cluster: it takes a majority, a node with room, and for volumes
+ * a mirror in sync. See docs/explanations/failover.md.
  */
 export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): FailoverDecision {
   const { isMirrored, status = "running", group = [], respawns = true, absence = DEAD } = facts;
@@ -89,14 +87,12 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   if (request.replica?.isGlobal) return { failsOver: false, reason: "global-service" };
   if (request.node !== "") return { failsOver: false, reason: "named-node", node: request.node };
   if (request.restart === "no") return { failsOver: false, reason: "restart-no" };
-  const data = !hasVolumes ? "none" : isMirrored ? "mirror" : "backup";
-  const restoreMs = data === "backup" ? (request.backup?.restoreAfterSeconds ?? 0) * 1000 : 0;
-  if (data === "backup" && restoreMs === 0) return { failsOver: false, reason: "manual-restore" };
+  if (hasVolumes && !isMirrored) return { failsOver: false, reason: "no-mirror" };
   if (request.replica === undefined && !respawns) return { failsOver: false, reason: "respawn-off" };
-  if (data !== "mirror" && absence.agent === "stopped") return { failsOver: false, reason: "agent-stopped" };
-  const afterMs = data === "mirror" && isAwaited(request, facts) ? AGENT_GRACE_MS : restoreMs;
+  if (!hasVolumes && absence.agent === "stopped") return { failsOver: false, reason: "agent-stopped" };
+  const afterMs = hasVolumes && isAwaited(request, facts) ? AGENT_GRACE_MS : 0;
   const onlyOn = namedNode(request);
-  return { failsOver: true, data, afterMs, ...onlyOn !== undefined && { onlyOn } };
+  return { failsOver: true, afterMs, ...onlyOn !== undefined && { onlyOn } };
 }
 
 /** Reports whether a mirrored workload is better off if it waits for its agent than if it fails over now. */
@@ -133,10 +129,10 @@ export function judgeWrites(
  * the volumes all the same, and the end of the lease is also what frees a mirrored volume that waits without an agent.
  */
 export function needsLease(
-  { restart, backup }: VmSpawnRequest,
+  { restart }: VmSpawnRequest,
   { isMirrored }: Pick<FailoverFacts, "isMirrored">,
 ): boolean {
-  return decideFailover(create(VmSpawnRequestSchema, { restart, backup }), { isMirrored, hasVolumes: true })
+  return decideFailover(create(VmSpawnRequestSchema, { restart }), { isMirrored, hasVolumes: true })
     .failsOver;
 }
 

@@ -11,13 +11,10 @@ import {
 } from "./failover.ts";
 
 const VOLUME = { type: "volume", source: "pg" }, FOLDER = { type: "bind", source: "/srv" };
-const RESTORED = { mounts: [VOLUME], backup: { restoreAfterSeconds: 60 } };
+const BACKED_UP = { mounts: [VOLUME], backup: { everySeconds: 60 } };
 const MIRRORED = { isMirrored: true };
 
-const yes = (
-  data: "none" | "mirror" | "backup",
-  afterMs = 0,
-) => ({ failsOver: true, data, afterMs } as const);
+const yes = (afterMs = 0) => ({ failsOver: true, afterMs } as const);
 const no = (obstacle: FailoverObstacle): FailoverDecision => ({ failsOver: false, ...obstacle });
 const PINNED = no({ reason: "pinned-folder", folder: "/srv" });
 const away = (agent: Absence["agent"], writes: Absence["writes"], isCutOff = false) => (
@@ -25,56 +22,56 @@ const away = (agent: Absence["agent"], writes: Absence["writes"], isCutOff = fal
 );
 const CRASHED = away("failed", "arriving"),
   NO_PROXY = { ...CRASHED, absence: { ...CRASHED.absence, isProxyGone: true } },
-  LATER = yes("mirror", AGENT_GRACE_MS),
+  LATER = yes(AGENT_GRACE_MS),
   HTTP = { ports: { 80: 80 } };
 
 const ROWS: [MessageInitShape<typeof VmSpawnRequestSchema>, Partial<FailoverFacts>, FailoverDecision][] = [
-  [{}, {}, yes("none")],
+  [{}, {}, yes()],
   [{}, { ...away("stopped", "ceased"), hasVolumes: false }, no({ reason: "agent-stopped" })],
-  [RESTORED, { ...away("stopped", "ceased"), isMirrored: false }, no({ reason: "agent-stopped" })],
-  [{}, away("stopped", "ceased"), yes("mirror")],
+  [BACKED_UP, { ...away("stopped", "ceased"), isMirrored: false }, no({ reason: "no-mirror" })],
+  [{}, away("stopped", "ceased"), yes()],
   [{}, away("stopped", "unknown"), LATER],
   [HTTP, away("stopped", "arriving"), LATER],
-  [{}, away("failed", "unknown"), yes("mirror")],
-  [{}, away("failed", "arriving", true), yes("mirror")],
+  [{}, away("failed", "unknown"), yes()],
+  [{}, away("failed", "arriving", true), yes()],
   [{}, CRASHED, LATER],
   [HTTP, CRASHED, LATER],
   [{}, NO_PROXY, LATER],
-  [HTTP, NO_PROXY, yes("mirror")],
-  [{}, { ...NO_PROXY, group: [create(VmSpawnRequestSchema, HTTP)] }, yes("mirror")],
-  [{ sleepAfterMs: 1 }, CRASHED, yes("mirror")],
-  [{}, { ...CRASHED, status: "backing-off" }, yes("mirror")],
+  [HTTP, NO_PROXY, yes()],
+  [{}, { ...NO_PROXY, group: [create(VmSpawnRequestSchema, HTTP)] }, yes()],
+  [{ sleepAfterMs: 1 }, CRASHED, yes()],
+  [{}, { ...CRASHED, status: "backing-off" }, yes()],
   [{}, { ...CRASHED, dependencies: "unmoved" }, LATER],
-  [{}, { ...CRASHED, dependencies: "moved" }, yes("mirror")],
-  [{}, { ...NO_PROXY, dependencies: "unmoved" }, yes("mirror")],
-  [{ backup: RESTORED.backup }, {}, yes("none")],
-  [{ backup: RESTORED.backup }, { hasVolumes: true }, yes("backup", 60_000)],
-  [RESTORED, {}, yes("backup", 60_000)],
-  [RESTORED, MIRRORED, yes("mirror")],
-  [{ mounts: [VOLUME] }, MIRRORED, yes("mirror")],
-  [{ mounts: [VOLUME] }, {}, no({ reason: "manual-restore" })],
-  [{ mounts: [VOLUME], backup: {} }, { respawns: false }, no({ reason: "manual-restore" })],
+  [{}, { ...CRASHED, dependencies: "moved" }, yes()],
+  [{}, { ...NO_PROXY, dependencies: "unmoved" }, yes()],
+  [{ backup: BACKED_UP.backup }, {}, yes()],
+  [{ backup: BACKED_UP.backup }, { hasVolumes: true }, no({ reason: "no-mirror" })],
+  [BACKED_UP, {}, no({ reason: "no-mirror" })],
+  [BACKED_UP, MIRRORED, yes()],
+  [{ mounts: [VOLUME] }, MIRRORED, yes()],
+  [{ mounts: [VOLUME] }, {}, no({ reason: "no-mirror" })],
+  [{ mounts: [VOLUME], backup: {} }, { respawns: false }, no({ reason: "no-mirror" })],
   [{ mounts: [VOLUME, FOLDER] }, MIRRORED, PINNED],
-  [RESTORED, { ...MIRRORED, group: [create(VmSpawnRequestSchema, { mounts: [VOLUME, FOLDER] })] }, PINNED],
-  [{ mounts: [{ ...FOLDER, readOnly: true }] }, {}, yes("none")],
-  [{ mounts: [{ ...FOLDER, pinned: false }] }, {}, yes("none")],
-  [{}, { status: "starting" }, yes("none")],
-  [{}, { status: "sleeping" }, yes("none")],
+  [BACKED_UP, { ...MIRRORED, group: [create(VmSpawnRequestSchema, { mounts: [VOLUME, FOLDER] })] }, PINNED],
+  [{ mounts: [{ ...FOLDER, readOnly: true }] }, {}, yes()],
+  [{ mounts: [{ ...FOLDER, pinned: false }] }, {}, yes()],
+  [{}, { status: "starting" }, yes()],
+  [{}, { status: "sleeping" }, yes()],
   [{}, { status: "completed" }, no({ reason: "ended" })],
   [{}, { status: "failed" }, no({ reason: "ended" })],
   [{}, { status: "stopping" }, no({ reason: "ended" })],
-  [RESTORED, { status: "stopped" }, no({ reason: "stopped" })],
+  [BACKED_UP, { status: "stopped" }, no({ reason: "stopped" })],
   [{ replica: { isGlobal: true }, node: "n1" }, {}, no({ reason: "global-service" })],
-  [{ ...RESTORED, node: "n1" }, MIRRORED, no({ reason: "named-node", node: "n1" })],
-  [{ constraints: ["node.name=n1"] }, {}, { ...yes("none"), onlyOn: "n1" }],
-  [{ constraints: ["disk=ssd"] }, {}, yes("none")],
+  [{ ...BACKED_UP, node: "n1" }, MIRRORED, no({ reason: "named-node", node: "n1" })],
+  [{ constraints: ["node.name=n1"] }, {}, { ...yes(), onlyOn: "n1" }],
+  [{ constraints: ["disk=ssd"] }, {}, yes()],
   [{ mounts: [VOLUME], restart: "no" }, {}, no({ reason: "restart-no" })],
-  [{ job: {}, restart: "on-failure" }, {}, yes("none")],
-  [RESTORED, { respawns: false }, no({ reason: "respawn-off" })],
-  [{ replica: {} }, { respawns: false }, yes("none")],
+  [{ job: {}, restart: "on-failure" }, {}, yes()],
+  [BACKED_UP, { ...MIRRORED, respawns: false }, no({ reason: "respawn-off" })],
+  [{ replica: {} }, { respawns: false }, yes()],
 ];
 
-Deno.test("one rule says whether a workload fails over: how and when, or why not", () => {
+Deno.test("one rule says whether a workload fails over: when, or why not", () => {
   for (const [request, facts, expected] of ROWS) {
     const decision = decideFailover(create(VmSpawnRequestSchema, request), { isMirrored: false, ...facts });
     assert.deepEqual({ request, facts, decision }, { request, facts, decision: expected });

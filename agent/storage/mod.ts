@@ -2,7 +2,7 @@
  * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups (backups/), and images (images/).
  * places/ shows volumes at the paths from which they came.
  * It opens in three steps: what is on this disk, what the cluster has recorded about it, and the work with other nodes.
- * After the death of a node, {@linkcode VolumeFailover} brings its volumes here.
+ * After the death of a node, {@linkcode Takeovers} brings its mirrored volumes here.
  */
 
 import { Allowlist } from "../../runtime/allowlist.ts";
@@ -34,7 +34,6 @@ import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.t
 import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
 import { Places, type PlacesOptions } from "./places/mod.ts";
-import { VolumeFailover } from "./volume_failover.ts";
 import { FolderSharers } from "./volumes/folder_sharers.ts";
 import { FolderUpdates } from "./volumes/folder_updates.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
@@ -93,8 +92,6 @@ export interface StorageRecords {
   imageRecords: ImageRecords;
   /** Id under which this node votes on volumes. */
   voterId: string;
-  /** Reports whether the volume with this name has backups. */
-  isBackedUp: (volume: string) => boolean;
 }
 
 /** Opens the records of this wing, and this node's votes on volumes. */
@@ -103,7 +100,6 @@ export async function openStorageRecords(
   { member: { dir, records, network }, makeRoom, later }: StorageRecordsOptions,
 ): Promise<StorageRecords> {
   const backupRecords = new BackupRecords(records);
-  const hasBackups = (id: string) => backupRecords.hasKey(id);
   const { registers } = stack.add(
     await openRegisters({
       nodeId,
@@ -111,7 +107,7 @@ export async function openStorageRecords(
       records,
       network,
       isAlive: (voter) => isAliveVoter(later.membership, voter),
-      hasBackups,
+      hasBackups: (id) => backupRecords.hasKey(id),
       makeRoom,
       log,
     }),
@@ -121,7 +117,6 @@ export async function openStorageRecords(
     backupRecords,
     imageRecords: new ImageRecords(records),
     voterId: registers.voter.id,
-    isBackedUp: (volume) => registers.records.holders(volume).some(({ id }) => hasBackups(id)),
   };
 }
 
@@ -152,7 +147,6 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   takeovers: Takeovers;
   groups: VolumeGroups;
   platforms: ImagePlatforms;
-  volumeFailover: VolumeFailover;
   folderUpdates: FolderUpdates;
   /** See `Mirrors.failedVolumes`. */
   failedVolumes(): string[];
@@ -209,7 +203,6 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     manager,
     volumes,
     registers,
-    apps,
     scopesOf: later.scopesOf,
     registry,
     log,
@@ -274,7 +267,6 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     outdatedVolumes: mirrors.outdatedVolumes,
     groups: mirrors.groups,
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
-    volumeFailover: new VolumeFailover(mirrors.takeovers, backups.lostVolumes),
     async prepareJoin() {
       await places.load();
       const continueRestores = await backups.inPlace.load();

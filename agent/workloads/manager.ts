@@ -175,14 +175,12 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Changes the backup settings of a workload, which keeps running. `policy` is undefined for none. Throws `invalid`. */
   async changeBackups(workload: Workload, policy: BackupPolicy | undefined): Promise<void> {
-    const { queue, closing, options: { engine, volumes } } = this.#context;
+    const { queue, options: { engine } } = this.#context;
     await queue.run(workload.id, async () => {
       if (!workload.record.isComplete || workload.phase === "stopping") return;
       const plan = parseBackup(policy);
       await engine.setLabels(workload.id, backupLabels(policy));
       workload.changeBackups(policy, plan);
-      // Begins the lease that `restore-after` needs.
-      if (workload.phase === "running") await volumes.requireCurrent(workload.spec.mounts, closing.signal);
     });
   }
 

@@ -99,7 +99,7 @@ export interface VolumeUser {
   volumes: readonly string[];
   /** Reports whether a volume belongs to its group, even if no workload mounts it; absent if the group has only `volumes`. */
   isOfGroup?: (name: string) => boolean;
-  /** Whether another node restores its volumes if this one fails. */
+  /** Whether mirrors take over its volumes if this node fails. The volumes then need leases. */
   mayFailOver: boolean;
   /** Whether it has a process, also in a suspended virtual machine. */
   isRunning: boolean;

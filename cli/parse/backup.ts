@@ -9,26 +9,25 @@ import { parseDuration } from "./duration.ts";
 import { printable } from "../output/mod.ts";
 import { parseInteger } from "./values.ts";
 
-/**
- * Maximum delay of a restore after a node's failure, seconds. Less than the 24 hours after which a failed node is removed from
- * the membership.
- */
-const MAX_RESTORE_SECONDS = 23 * 3_600;
+/** Reason why the key `restore-after` is refused, with the way out. */
+const NO_AUTOMATIC_RESTORE =
+  "restore-after is not supported, because a failover to a backup would discard confirmed writes; " +
+  'remove it, and mirror the data with "hypercore up --copies 2" or "hypercore volume set NAME --copies 2"';
 
 /** Backup policy of a spawn request; zeros mean the defaults. */
 export type BackupFields = Omit<BackupPolicy, "$typeName" | "$unknown">;
 
-/** Parses a backup policy: `every=TIME[,stores=N][,keep=N][,restore-after=TIME]`. */
+/** Parses a backup policy: `every=TIME[,stores=N][,keep=N]`. */
 export function parseBackupPolicy(text: string): BackupFields {
-  const policy = { everySeconds: 0, stores: 0, keep: 0, restoreAfterSeconds: 0 };
+  const policy = { everySeconds: 0, stores: 0, keep: 0 };
   for (const part of text.split(",")) {
     const [key] = part.split("=", 1);
     const value = part.slice(key.length + 1);
-    if (key === "every") policy.everySeconds = seconds(value, MIN_BACKUP_SECONDS);
-    else if (key === "restore-after") policy.restoreAfterSeconds = seconds(value, 1, MAX_RESTORE_SECONDS);
+    if (key === "every") policy.everySeconds = parseIntervalSeconds(value);
+    else if (key === "restore-after") throw new Error(NO_AUTOMATIC_RESTORE);
     else if (key === "stores") policy.stores = parseInteger(value, 1, MAX_BACKUP_STORES);
     else if (key === "keep") policy.keep = parseInteger(value, 1, MAX_KEPT_BACKUPS);
-    else throw new Error(`"${printable(key)}" is not one of every, stores, keep and restore-after`);
+    else throw new Error(`"${printable(key)}" is not one of every, stores and keep`);
   }
   if (policy.everySeconds === 0) throw new Error("every=TIME is missing, for example every=15m");
   return policy;
@@ -36,13 +35,13 @@ export function parseBackupPolicy(text: string): BackupFields {
 
 /** Parses the backup policy of an application: like {@linkcode parseBackupPolicy}, or `off`, which has a zero interval. */
 export function parseAppBackup(text: string): BackupFields {
-  return text === "off"
-    ? { everySeconds: 0, stores: 0, keep: 0, restoreAfterSeconds: 0 }
-    : parseBackupPolicy(text);
+  return text === "off" ? { everySeconds: 0, stores: 0, keep: 0 } : parseBackupPolicy(text);
 }
 
-function seconds(text: string, min: number, max = MAX_BACKUP_SECONDS): number {
-  return Math.floor(parseDuration(text, { minMs: min * 1000, maxMs: max * 1000 }) / 1000);
+function parseIntervalSeconds(text: string): number {
+  return Math.floor(
+    parseDuration(text, { minMs: MIN_BACKUP_SECONDS * 1000, maxMs: MAX_BACKUP_SECONDS * 1000 }) / 1000,
+  );
 }
 
 /** Parses a time such as `2026-01-31T12:00:00Z` to milliseconds since the epoch. */

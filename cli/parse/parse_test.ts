@@ -186,8 +186,10 @@ Deno.test("a date means its local midnight, as a time without a zone does", () =
 });
 
 Deno.test("a failed node's workloads are restored before the cluster forgets them", () => {
-  assert.equal(parseBackupPolicy("every=1d,restore-after=23h").restoreAfterSeconds, 82_800);
-  assert.throws(() => parseBackupPolicy("every=1d,restore-after=1d"), /"1d" is not between 1000ms and 23h/);
+  assert.throws(
+    () => parseBackupPolicy("every=1d,restore-after=10m"),
+    /restore-after is not supported.* --copies 2/,
+  );
 });
 
 Deno.test("--publish takes addresses, ranges and protocols as they are listed", () => {

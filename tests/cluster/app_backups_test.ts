@@ -130,18 +130,14 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   });
 
   await t.step("backup settings change without a restart, and are the same in a group", async () => {
-    const backup = { everySeconds: 3_600, keep: 2, restoreAfterSeconds: 600 };
+    const backup = { everySeconds: 3_600, keep: 2 };
     const [{ event }] = await Array.fromAsync(apps.deploy({ application: shop(), backup, dryRun: true }));
     assert.equal(
       event.case === "plan" && event.value.changes[0].fields[0].after,
-      "every=1h,keep=2,restore-after=10m",
+      "every=1h,keep=2",
     );
     assert.equal(await deploy({ application: shop(), backup }), "configure,configure,configure,configure");
     await haveIntervals("3600,3600,3600");
-    await until(
-      "the volumes are leased",
-      () => n3.running.volumeRecords.registers().every(({ leaseMs }) => leaseMs > 0),
-    );
     const worker = { backup: { everySeconds: 7_200 } };
     assert.equal(await deploy({ application: shop({ worker }) }), "keep,configure,configure,keep");
     await haveIntervals("3600,7200,7200");

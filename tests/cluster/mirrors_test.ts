@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import type { Mirrors } from "../../agent/storage/mirrors/mod.ts";
-import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterService, MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { CopyService, MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
@@ -168,6 +169,16 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
   await step("a spawn warns of overridden copies too", async () => {
     await mirrors.set({ name: "notes", copies: 1 });
     assert.match((await spawn()).warnings.join(), /volume notes is NOT mirrored/);
+  });
+
+  await step("a failover takes no volume without mirrors, and creates no empty one", async () => {
+    const { takeovers } = holder.running.features.find((feature) => "takeovers" in feature) as Mirrors;
+    const failOver = (source: string) =>
+      takeovers.failOver({ mounts: [create(MountSchema, { type: "volume", source })] });
+    await untilRecordsAgree(shop.nodes);
+    await assert.rejects(failOver("notes"), /"notes": it has no mirror$/);
+    await assert.rejects(failOver("gone"), /"gone": it was removed or given up$/);
+    await until("the lease has ended", () => voter.running.volumeRecords.registers("notes")[0].leaseMs === 0);
   });
 
   await step("the copies of volume set outlast a workload that had asked for one", async () => {

@@ -52,8 +52,6 @@ export interface End extends Placement {
   isRequested: boolean;
   /** Whether another node has run the service since. */
   hasMoved: boolean;
-  /** Whether only its agent and a majority can renew its lease, as for a volume that fails over to a backup. */
-  needsMajority: boolean;
 }
 
 /** Reports whether nothing justifies an end. `health` has all harms since the process was last seen. */
@@ -63,7 +61,7 @@ export function isNeedless(end: End, health: Health): boolean {
   if (end.hasMoved && harm !== undefined) return false;
   const hasLostCopy = end.copies.some((node) => health.harms.get(node) === "machine");
   // A holder can go on without a copy only if its agent gets the consent of a majority.
-  if ((end.needsMajority || hasLostCopy) && (harm === "agent" || !hasMajority(health))) return false;
+  if (hasLostCopy && (harm === "agent" || !hasMajority(health))) return false;
   return end.copies.filter((node) => health.harms.get(node) !== "machine").length >= end.minCopies;
 }
 

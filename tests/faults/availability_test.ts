@@ -12,7 +12,7 @@ function health(harms: Record<number, Harm>, cordoned: number[] = []) {
 }
 
 function end(placement: Placement, facts: Partial<End> = {}): End {
-  return { ...placement, isRequested: false, hasMoved: false, needsMajority: false, ...facts };
+  return { ...placement, isRequested: false, hasMoved: false, ...facts };
 }
 
 Deno.test("a service must answer while a majority and enough copies are healthy", () => {
@@ -44,7 +44,7 @@ Deno.test("the end of a service on a healthy machine is a violation", () => {
   assert.ok(isNeedless(end(THREE), health({ 1: "machine" })));
   assert.ok(isNeedless(end(TWO, { hasMoved: true }), health({ 2: "machine" })));
   assert.ok(isNeedless(end(PLAIN), health({ 1: "machine", 2: "machine" })));
-  assert.ok(isNeedless(end(PLAIN, { needsMajority: true }), health({ 0: "slow", 1: "agent" })));
+  assert.ok(isNeedless(end(PLAIN), health({ 0: "agent" })));
 });
 
 Deno.test("operations, failovers and failed machines or copies justify an end", () => {
@@ -53,7 +53,6 @@ Deno.test("operations, failovers and failed machines or copies justify an end", 
   assert.ok(!isNeedless(end(TWO), health({ 0: "machine" })));
   assert.ok(!isNeedless(end(TWO), health({ 1: "machine", 2: "agent" })));
   assert.ok(!isNeedless(end({ ...TWO, minCopies: 2 }), health({ 1: "machine" })));
-  assert.ok(!isNeedless(end(PLAIN, { needsMajority: true }), health({ 0: "agent" })));
 });
 
 Deno.test("an outage is each long gap between answers, also at the ends of a round", () => {

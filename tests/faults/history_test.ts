@@ -20,7 +20,7 @@ function check(runs: readonly Write[][], rest: Partial<History> = {}): string {
 }
 
 const FIRST = run("a", [], [10, 20, 30]);
-/** A failover to a backup of the time 15, and its announcement. */
+/** A restore of a backup of the time 15, and its announcement. */
 const [RESTORED, AS_OF_15] = [run("b", [10], [50, 60]), { asOfMs: 15, seenMs: 65 }];
 
 Deno.test("a history with restarts, unconfirmed writes and late answers is valid", () => {

@@ -81,8 +81,16 @@ function readPlan() {
   if (kinds.length === 0) {
     throw new Error(`--only matches none of:\n${all.map(({ name }) => name).join("\n")}`);
   }
-  const services = SERVICE_NAMES.filter((name) => name !== "backed");
-  return { seed, minutes, kinds, isMixed, path, from, logs, size: { nodes, workloads, services } };
+  return {
+    seed,
+    minutes,
+    kinds,
+    isMixed,
+    path,
+    from,
+    logs,
+    size: { nodes, workloads, services: SERVICE_NAMES },
+  };
 }
 
 async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }: Plan): Promise<void> {

@@ -118,7 +118,7 @@ export const KINDS: readonly Kind[] = [
     victims: "holder",
     play: killedForLong,
     mix: "gentle",
-    guest: "backed-group",
+    guest: "plain-group",
   },
   { name: "holder: agent killed during a mount", victims: "holder", play: interruptedMount, mix: "gentle" },
   {
@@ -129,8 +129,8 @@ export const KINDS: readonly Kind[] = [
   },
   { name: "holder: dead with the only copy", victims: "holder", play: noSafeChoice, mix: "gentle" },
   { name: "holder: reinstalled", victims: "all", play: reinstall, mix: "lossless" },
-  { name: "minority: long partition", victims: "minority", play: longPartition, guest: "backed-group" },
-  { name: "minority: any faults", victims: "minority", play: anyFaults, guest: "backed-group" },
+  { name: "minority: long partition", victims: "minority", play: longPartition, guest: "group" },
+  { name: "minority: any faults", victims: "minority", play: anyFaults, guest: "plain-group" },
   { name: "partition and another fault", victims: "all", play: partitionAndFault },
   { name: "cut between holder and mirror", victims: "all", play: cutBetween, mix: "gentle" },
   { name: "two faults during a catch-up", victims: "all", play: twoFaults, mix: "gentle" },
@@ -324,7 +324,7 @@ async function reinstall(stage: Stage, { holder, voter: via, random }: Cast): Pr
   else if (!isRevokedFirst) await revoke();
 }
 
-/** A lease ends in this time, and a volume may fail over to its backup. */
+/** A lease ends in this time. */
 async function longPartition(stage: Stage, cast: Cast): Promise<void> {
   await partition(stage, cast);
   await setTimeout(LONG_MS + cast.random.int(LONG_MS));
@@ -396,7 +396,7 @@ function outageInTurns(stage: Stage, { all, holder, random }: Cast): Promise<voi
   }));
 }
 
-/** PostgreSQL must answer meanwhile. The others may stop with their leases. */
+/** PostgreSQL must answer meanwhile. */
 async function noAgents(stage: Stage, { all }: Cast): Promise<void> {
   await allEnded(all.map((node) => stage.begin("stopped agent", node)));
   await setTimeout(AWAY_MS);

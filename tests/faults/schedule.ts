@@ -195,7 +195,7 @@ export function everyOperation(random: Random, { nodes, services }: Targets): Op
 function operationsOf(service: ServiceName): readonly Operation["kind"][] {
   if (service === "web") return ["deploy", "deploy", ...OF_ANY_SERVICE];
   // `volume set` could give a size to only one of the volumes that it converts.
-  if (service === "backed-group") return OPERATIONS.filter((kind) => kind !== "set-copies");
+  if (service === "plain-group") return OPERATIONS.filter((kind) => kind !== "set-copies");
   return service === "postgres" ? OF_POSTGRES : OPERATIONS;
 }
 

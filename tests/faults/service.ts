@@ -16,15 +16,12 @@ export interface Storage {
   minCopies?: number;
   /** Whether its volume has no size, once all nodes are upgraded. */
   grows?: boolean;
-  /** Whether another node continues with its backup when its own has failed. */
-  isRestored?: boolean;
 }
 
 const [ONE, TWO] = [["data"], ["data", "copy"]];
 const STORAGE = {
   "plain": { folders: ONE, copies: 1 },
-  "backed": { folders: ONE, copies: 1, isRestored: true },
-  "backed-group": { folders: TWO, copies: 1, isRestored: true },
+  "plain-group": { folders: TWO, copies: 1 },
   "postgres": { folders: ONE, copies: 2 },
   "three": { folders: ONE, copies: 3, minCopies: 2, grows: true },
   "group": { folders: TWO, copies: 2 },
@@ -159,7 +156,7 @@ export class Service {
   }
 
   #definition(): object {
-    const { folders, isRestored } = this.storage;
+    const { folders } = this.storage;
     if (this.name === "postgres") {
       const healthcheck = { ...CHECK_TIMES, test: "psql -c 'select 1'" };
       return { ...POSTGRES, image: POSTGRES_IMAGE, volumes: [`data:${DATA}`], healthcheck };
@@ -175,7 +172,7 @@ export class Service {
       ...folders.length > 0
         ? {
           "x-hypercore": {
-            backup: { every: isRestored ? "4m" : "15m", stores: 2, ...isRestored && { restore_after: "1s" } },
+            backup: { every: this.name === "plain-group" ? "4m" : "15m", stores: 2 },
           },
         }
         : {

@@ -209,8 +209,8 @@ export class Services implements AsyncDisposable {
   async needOperator(): Promise<boolean> {
     const listed = await this.#volumes();
     return this.#all.some((service) => {
-      const { storage: { copies, isRestored }, mayBeOff, isOperated } = service;
-      const failsOver = copies > 1 ? !isOperated : isRestored && !mayBeOff;
+      const { storage: { copies }, isOperated } = service;
+      const failsOver = copies > 1 && !isOperated;
       return !failsOver && service.select(listed).some(({ problem }) => problem);
     });
   }
@@ -284,7 +284,7 @@ export class Services implements AsyncDisposable {
   /** Returns a violation for each process that was ended in this round without need. Only after {@linkcode check} has passed. */
   checkEnds(health: Health): Violation[] {
     return this.#all.flatMap((service) => {
-      const { name, storage, volumes, replicas, holders } = service;
+      const { name, volumes, replicas, holders } = service;
       return service.formerReplicas.flatMap(({ id, node, process }) => {
         const now = replicas.find((each) => each.id === id && each.node === node);
         if (now !== undefined && (process === undefined || now.process === process)) return [];
@@ -292,7 +292,6 @@ export class Services implements AsyncDisposable {
           ...volumes.length > 0 ? service.placement(health.members) : { node, copies: [node], minCopies: 1 },
           isRequested: service.isOperated || service.isKilled,
           hasMoved: now === undefined || [...holders].some((holder) => holder !== nodeName(node)),
-          needsMajority: storage.isRestored ?? false,
         };
         const text = `${name} (${id}) was ended on the healthy machine ${nodeName(node)}`;
         return isNeedless(end, health) ? { rule: "of needless ends", text } : [];

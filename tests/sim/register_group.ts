@@ -8,11 +8,11 @@
 import assert from "node:assert/strict";
 import {
   endWait,
-  failOver,
   firstValue,
   handOver,
   nextCopy,
   takeBack,
+  takeOver,
 } from "../../agent/storage/volumes/core/epochs.ts";
 import {
   type Change,
@@ -115,7 +115,7 @@ class GroupScenario {
     return this.#report;
   }
 
-  /** Returns a failover or a move of the group, or a change of one of its volumes. Each is prepared for the present values. */
+  /** Returns a takeover or a move of the group, or a change of one of its volumes. Each is prepared for the present values. */
   #operation(): Changes<unknown> {
     const known = [...this.#registers.values()];
     const to = { holder: `n${this.#random.int(4)}`, holderName: "", copyId: String(++this.#ids) };
@@ -124,7 +124,7 @@ class GroupScenario {
     const together = (updateOf: (value: Register) => Change["update"]) =>
       this.#together(known.map((value) => ({ id: value.id, update: updateOf(value) })));
     return this.#pick([
-      () => together((value) => failOver(value, { ...to, restoredAtMs: 1 })),
+      () => together((value) => takeOver(value, { ...to, restoredAtMs: 1 })),
       () =>
         together((value) => (current) => {
           // The holder has released the volumes, so nobody waits.

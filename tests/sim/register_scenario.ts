@@ -1,6 +1,6 @@
 /**
- * One volume on machines whose agents run the cores of `agent/storage/volumes/core/`, in the order in which the drivers do. Any node tries a
- * failover at any time, as if failure detection were always wrong. The workload must never run on two machines, and never with the
+ * One volume on machines whose agents run the cores of `agent/storage/volumes/core/`, in the order in which the drivers do. Any node takes a
+ * leased volume at any time, as if `node lost` were always wrong. The workload must never run on two machines, and never with the
  * copy of an older epoch after a newer one.
  *
  * @module
@@ -9,7 +9,6 @@ import assert from "node:assert/strict";
 import {
   copyState,
   endWait,
-  failOver,
   firstValue,
   handOver,
   type Holding,
@@ -196,7 +195,7 @@ class Scenario {
     world.loss = loss;
   }
 
-  /** Cuts the holder off with a fault, in the middle of a call or a proposal. Another node then tries a failover. */
+  /** Cuts the holder off with a fault, in the middle of a call or a proposal. Another node then takes the volume. */
   #loseHolder(holder: Machine, fault: (machine: Machine) => void): void {
     const world = this.#world;
     const { machines, random } = world;
@@ -403,7 +402,7 @@ class Scenario {
     yield world.random.float() * 20_000;
   }
 
-  /** A failover, or the restore of a volume that was given up. */
+  /** Continues with other data, as `node lost` does, or restores a volume that was given up. */
   *#restore(machine: Machine): Task {
     if (machine.copy !== undefined) return;
     const { value } = yield* this.#read(machine);
@@ -413,7 +412,12 @@ class Scenario {
       isReleased: false,
       isLeased: false,
     };
-    yield* this.#change(machine, (value.holder === "" ? takeOver : failOver)(value, holding(machine, copy)));
+    const take = takeOver(value, holding(machine, copy));
+    // Without a lease, only the operator can make sure that the holder is off.
+    yield* this.#change(
+      machine,
+      (current) => current.leaseMs > 0 || current.holder === "" ? take(current) : undefined,
+    );
   }
 
   /** Gives up a leased volume. The holder of any other would serve on while it is cut off. */

@@ -26,8 +26,6 @@ export interface RequestRecordsOptions {
   records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   apps: Pick<StoredRequests, "templateOf"> & ServiceGroups & ServiceDependencies;
-  /** Reports whether the volume with this name has backups. */
-  isBackedUp: (volume: string) => boolean;
   /** Returns the complete requests of this node's workloads, by id. */
   ownRequests: () => ReadonlyMap<string, VmSpawnRequest>;
   log: Log;
@@ -103,10 +101,6 @@ export class RequestRecords implements StoredRequests {
       template!
     );
     return groupWith(volumes, templates, requestedVolumes).members;
-  }
-
-  hasBackups({ sourceRequest }: WorkloadState): boolean {
-    return sourceRequest !== undefined && requestedVolumes(sourceRequest).some(this.#options.isBackedUp);
   }
 
   memberIds(): Iterable<string> {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { create, toJsonString } from "@bufbuild/protobuf";
-import { MountSchema, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { toJsonString } from "@bufbuild/protobuf";
+import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { memoryStore } from "../records/testing.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
@@ -26,7 +26,6 @@ async function setUp() {
         groupOf: () => ({ services: [], volumes: [], slotIds: [] }),
       },
       log: { ...silentLog, warn: (message) => void warnings.push(message) },
-      isBackedUp: (volume) => volume === "saved",
       ownRequests: () => new Map(Array.from({ length: 20 }, (_, i) => [`w${i}`, request])),
     });
   return { records, denied, warnings, restart, requests: restart() };
@@ -57,15 +56,6 @@ Deno.test("a request is written again after a change, but not after a restart", 
     kept: [],
   });
   assert.equal(requests.ofNode("a")!.instances.get("w0")!.request.name, "web");
-});
-
-Deno.test("a workload has backups if its volume has, whatever its state says", async () => {
-  const { requests } = await setUp();
-  const hasBackups = (source: string) => {
-    const mounts = [create(MountSchema, { type: "volume", source, target: "/data" })];
-    return requests.hasBackups(workload("w0", { sourceRequest: spawnRequest({ mounts }) }));
-  };
-  assert.deepEqual(["saved", "new"].map(hasBackups), [true, false]);
 });
 
 Deno.test("rule 8: new requests reuse the keys of removed ones", async () => {

@@ -74,8 +74,7 @@ export class UnservedWorkloads {
 
   #canLeave(workload: Workload): boolean {
     const facts = { isMirrored: this.#options.manager.isMirrored(workload), status: workload.phase };
-    const failover = decideFailover(workload.record.request, facts);
-    return failover.failsOver && failover.data !== "backup";
+    return decideFailover(workload.record.request, facts).failsOver;
   }
 
   /** A stop needs the disk and the runtime. Without them, the container is left for later, but its processes are not. */

@@ -183,8 +183,6 @@ export class Observer {
     if (sourceRequest === undefined || !usesHttp(sourceRequest)) return { workedMs: writtenMs };
     if (status === "sleeping") return {};
     const { isUp: isProxied, answeredMs } = core.loneProxy(nodeId);
-    // One that would be restored elsewhere ends with its lease, which its proxy does not show.
-    if (!mirrored && sourceRequest.backup?.restoreAfterSeconds) return { isProxied };
     return { isProxied, workedMs: answeredMs && Math.min(answeredMs, writtenMs ?? Infinity) };
   }
 

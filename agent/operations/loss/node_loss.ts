@@ -287,9 +287,9 @@ export class NodeLoss {
     );
     await using locks = new AsyncDisposableStack();
     try {
-      // The failover may be restoring the same volumes.
+      // A mirror may be taking over the same volumes.
       for (const { state, volumes } of starting) {
-        if (volumes.length > 0) locks.defer(await this.#lock(`restore/${state.id}`, signal));
+        if (volumes.length > 0) locks.defer(await this.#lock(`takeover/${state.id}`, signal));
       }
       for (const volume of group.volumes) {
         const { register: { name }, mirror, stamp } = volume;
@@ -301,16 +301,7 @@ export class NodeLoss {
         report({ text });
       }
       for (const each of group.workloads) await this.#endMove(each, options);
-      await this.#restore(group, starting, options).catch(async (error) => {
-        // The controller of an application restores volumes too, and may have been faster.
-        const { registers } = this.#options;
-        const reads = group.volumes.filter((volume) => !isGone(volume)).map(({ register }) =>
-          registers.read(registers.records.get(register.id)!)
-        );
-        if ((await Promise.all(reads)).some(({ value }) => value.holder !== "" && value.copyId === "")) {
-          throw error;
-        }
-      });
+      await this.#restore(group, starting, options);
     } catch (error) {
       return fail(error);
     }
@@ -501,7 +492,7 @@ export async function restoreAbandoned(
       : restorer.open(register, { ...choice, isExact: true });
     planned.push({ register, ...await backup });
   }
-  if (planned.length > 0) await volumes.restores.failOver(planned, () => {});
+  if (planned.length > 0) await volumes.restores.replaceAbandoned(planned);
 }
 
 export interface ReceivedMovesOptions {

@@ -309,7 +309,6 @@ export class LiveAppsView implements AppsView {
     const { core, enrolled, volumeRecords } = this.#options;
     const registers = volumes.flatMap((name) => volumeRecords.registers(name));
     const holders = this.holdersOf(volumes), mirrored = registers.filter(isMirrored);
-    // A condition restores no backup.
     const ailing = mirrored.length < registers.length
       ? undefined
       : mirrored.find(({ holder }) => startsNothing(core.reads.conditions(holder)))?.holder;

@@ -21,7 +21,8 @@ const REQUESTS = {
   constrained: { replica: {}, constraints: ["node.name=n1"] },
   once: { replica: {}, restart: "no" },
   job: { job: {} },
-  restored: { replica: {}, mounts: [{ type: "volume" }], backup: { restoreAfterSeconds: 60 } },
+  backedUp: { replica: {}, mounts: [{ type: "volume" }], backup: {} },
+  mirrored: { replica: {}, mounts: [{ type: "volume" }] },
 };
 
 /** Hands over the workloads of n1. `move` receives the options of each attempt, and the states of the other nodes. */
@@ -39,10 +40,10 @@ async function scene(
     },
     membership: { self: { tags } },
     manager: {
-      isMirrored: () => false,
+      isMirrored: ({ spec }: { spec: { name?: string } }) => spec.name === "mirrored",
       list: () =>
         Object.entries(REQUESTS).map(([id, request]) => (
-          { id, spec: {}, record: { request: create(VmSpawnRequestSchema, request) } }
+          { id, spec: { name: id }, record: { request: create(VmSpawnRequestSchema, request) } }
         )),
     },
     apps: { adopted: ({ id }: { id: string }) => id === "adopted" ? {} : undefined },
@@ -64,8 +65,8 @@ async function scene(
 Deno.test("a hand-over moves only workloads that would fail over", async () => {
   const moved = async (tags: Record<string, string>) =>
     (await scene(() => {}, { tags })).map(({ only }) => [...only!]);
-  assert.deepEqual(await moved({}), [["replica", "adopted", "restored"]]);
-  assert.deepEqual(await moved({ [TAG.respawn]: "1" }), [["replica", "adopted", "spawned", "restored"]]);
+  assert.deepEqual(await moved({}), [["replica", "adopted", "mirrored"]]);
+  assert.deepEqual(await moved({ [TAG.respawn]: "1" }), [["replica", "adopted", "spawned", "mirrored"]]);
   assert.deepEqual(await scene(() => {}, { others: 0 }), []);
 });
 

@@ -12,7 +12,7 @@ import {
 import type { CreateOptions } from "../../../runtime/engine.ts";
 import { isInRepository, parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { VolumeFailover } from "../../storage/volume_failover.ts";
+import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -48,7 +48,7 @@ export interface LocalNodeOptions {
   policyContext: () => PolicyContext;
   beacon: Pick<NodeBeacon, "metadata" | "observations">;
   receiver: IncomingVolumes;
-  volumeFailover: VolumeFailover;
+  takeovers: Pick<Takeovers, "failOver">;
   apps: Adopters;
   entry: Pick<Entry, "tags" | "handOver">;
   /** Returns the tag that says whose logs this node has. */
@@ -67,7 +67,7 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   id: string;
   /** In a move: id of the node from which the workload's volumes are transferred. */
   dataFrom?: string;
-  /** In a reschedule: id of the failed node whose volumes this node takes over, from mirrors or backups. */
+  /** In a reschedule: id of the failed node whose mirrored volumes this node takes over. */
   lostNodeId?: string;
   /** Whether the workload returns to its node after a failed move or update. The node takes it even if it is cordoned. */
   isReturning?: boolean;
@@ -266,12 +266,12 @@ export class LocalNode {
     await using lease = dataFrom === undefined
       ? undefined
       : await this.#options.receiver.receive(wanted, { ...options, generation, from: dataFrom });
-    if (lostNodeId !== undefined) await this.#pullBeforeTakeover(wanted, options);
-    await using restored = lostNodeId === undefined
-      ? undefined
-      : await this.#options.volumeFailover.takeOver(request, { lostNodeId, signal: options.signal });
+    if (lostNodeId !== undefined) {
+      await this.#pullBeforeTakeover(wanted, options);
+      await this.#options.takeovers.failOver(request, options.signal);
+    }
     // A drain that ended during the transfer did not find the workload here.
-    if (lease !== undefined || restored !== undefined) this.#checkOpen(options);
+    if (lease !== undefined || lostNodeId !== undefined) this.#checkOpen(options);
     const start = lease === undefined ? options : { ...options, ...startOf(lease, options) };
     await manager.spawn(wanted, start).catch((error) => {
       // A start that ends with its lease says only "canceled", which the caller takes for a lost connection.
@@ -279,7 +279,6 @@ export class LocalNode {
       if (lease === undefined) this.#startFailed(request, { ...options, error });
       throw error;
     });
-    restored?.keep();
     return { ...this.#answer(id), tookVolumes: lease !== undefined };
   }
 

@@ -6,7 +6,7 @@
 import { systemRandom } from "../../../gossip/random.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { VolumeFailover } from "../../storage/volume_failover.ts";
+import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
@@ -69,7 +69,7 @@ export interface PlacementOptions {
   checkMounts: PlacerOptions["checkMounts"];
   /** Returns the tag that says whose logs this node has. */
   logTag: () => Record<string, string>;
-  volumeFailover: VolumeFailover;
+  takeovers: Pick<Takeovers, "failOver">;
   discovery: EvictionsOptions["discovery"];
   log: Log;
 }
@@ -91,8 +91,7 @@ export interface Placement extends Feature {
 export function openPlacement(options: PlacementOptions): Placement {
   const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
     options;
-  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, volumeFailover, log } =
-    options;
+  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, takeovers, log } = options;
   const { membership, core, driver, view, states, events, recordSync } = options.cluster;
   const { gate, context: policyContext } = options.policies;
   const { nodeId } = identity, { nodeName } = config, { locks, settings } = options;
@@ -109,7 +108,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     policyContext,
     beacon,
     receiver,
-    volumeFailover,
+    takeovers,
     apps,
     entry: options.entry,
     logTag: options.logTag,

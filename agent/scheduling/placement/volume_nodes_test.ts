@@ -21,7 +21,7 @@ Deno.test("a copy of an image's volume that was set aside does not tie its repli
   assert.deepEqual(volumes.withData(request, [n1, n2]), [n2]);
 });
 
-Deno.test("a copy that was set aside is not of its group, whose failover would need a backup of it", () => {
+Deno.test("a copy that was set aside is not of its group, whose failover would need a mirror of it", () => {
   const group = { services: [], volumes: ["pg"], slotIds: [SLOT] };
   const names = [DATA, ASIDE, "pg", nameWithTime("pg", 0)];
   assert.deepEqual(names.filter((name) => isOfGroup(name, group)), [DATA, "pg"]);

@@ -215,7 +215,7 @@ export class Backups implements AsyncDisposable {
     return names.toSorted().reduce((inner, name) => () => this.#lock.run(name, inner, { signal }), work)();
   }
 
-  /** Schedules an immediate backup of restored volumes. Until it is done, a failover would use the same restore point again. */
+  /** Schedules an immediate backup of restored volumes. Until it is done, `node lost` would use the same restore point again. */
   restored(names: readonly string[]): void {
     this.#expedite(names);
   }

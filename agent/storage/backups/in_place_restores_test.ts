@@ -2,13 +2,11 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
-import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";
 import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { type Connect, takePart } from "./joint_run.ts";
-import { Restorer, type RestorerOptions } from "./restorer.ts";
-import { takeBack } from "../volumes/core/epochs.ts";
+import { isReplaced, takeBack } from "../volumes/core/epochs.ts";
 
 const AT_MS = 1_000;
 /** Names of the volumes, by their holder. */
@@ -234,20 +232,12 @@ Deno.test("no volume is restored if one begins another epoch after its offer", a
   await at.hasEnded("new");
 });
 
-Deno.test("a failover after a restore does not bring back the replaced data", async () => {
+Deno.test("the backups of replaced data stay marked after a restore is acknowledged", async () => {
   await using at = await scene();
-  const times = [AT_MS, AT_MS + 1];
-  const catalogs = () =>
-    Promise.resolve([{ catalog: { backups: times.map((atMs) => ({ atMs: BigInt(atMs) })) } }]);
-  const restorer = new Restorer(fake<RestorerOptions>({ repositories: { catalogs } }));
-  const newestRestorePoint = () => restorer.newestRestorePoint(at.registers(), new AbortController().signal);
-  assert.equal(await newestRestorePoint(), AT_MS + 1);
+  const replacedAt = (atMs: number) => at.registers().filter((register) => isReplaced(register, atMs));
+  assert.deepEqual(replacedAt(AT_MS + 1), []);
   await at.restore();
   await at.hasEnded("old");
   for (const register of at.registers()) await at.nodes.get("n3")!.volumes.restores.acknowledge(register);
-  assert.equal(await newestRestorePoint(), AT_MS);
-  times.shift();
-  await assert.rejects(newestRestorePoint(), /data that a restore has replaced/);
-  times.push(Date.now() + 1);
-  assert.equal(await newestRestorePoint(), times[1]);
+  assert.deepEqual([AT_MS, AT_MS + 1, Date.now() + 1].map(replacedAt), [[], at.registers(), []]);
 });

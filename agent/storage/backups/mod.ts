@@ -1,6 +1,6 @@
 /**
  * Backups of volumes in restic repositories on other nodes, and restores from them.
- * backups.ts decides when this node's volumes are due; restorer.ts, lost_volumes.ts and in_place_restores.ts bring them back.
+ * backups.ts decides when this node's volumes are due; restorer.ts and in_place_restores.ts bring them back.
  * This node also stores the repositories of others (repository_store.ts).
  */
 
@@ -18,7 +18,6 @@ import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
-import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { BackupCustody } from "./backup_custody.ts";
@@ -27,7 +26,6 @@ import { clusterBackups, localBackups } from "./backup_service.ts";
 import { Backups, type BackupScope } from "./backups.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { type Connect, type Participant, takePart } from "./joint_run.ts";
-import { LostVolumes } from "./lost_volumes.ts";
 import { volumeOf } from "./repository.ts";
 import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";
 import { repositoryService } from "./repository_service.ts";
@@ -64,7 +62,6 @@ export interface NodeBackupsOptions {
   manager: WorkloadManager;
   volumes: NodeVolumes;
   registers: Registers;
-  apps: ServiceGroups;
   /** Returns the volumes that are backed up together with those of a workload. */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   registry: Registry;
@@ -79,7 +76,6 @@ export interface NodeBackups extends Feature {
   backups: Backups;
   custody: BackupCustody;
   restorer: Restorer;
-  lostVolumes: LostVolumes;
   inPlace: InPlaceRestores;
   /** Returns the backups of one volume or of all; see {@linkcode listBackups}. */
   list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;
@@ -96,7 +92,6 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     manager,
     volumes,
     registers,
-    apps,
     scopesOf,
     log,
   } = options;
@@ -120,16 +115,6 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     log,
   });
   const restorer = new Restorer({ repositories, backupRecords, registers, volumes, repositoryNodes, restic });
-  const lostVolumes = new LostVolumes({
-    nodeId,
-    restorer,
-    restores: volumes.restores,
-    registers,
-    manager,
-    apps,
-    core,
-    view,
-  });
   const work = ({ order }: JointOrder, participant: Participant) => {
     if (order.case === "backup") return backups.takePart(order.value, participant);
     if (order.case === "restore") return inPlace.takePart(order.value, participant);
@@ -174,7 +159,6 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     backups,
     custody,
     restorer,
-    lostVolumes,
     inPlace,
     list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
     clientApis: [clientApi(BackupService, {

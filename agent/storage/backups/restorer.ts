@@ -1,13 +1,11 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
-import { isReplaced } from "../volumes/core/epochs.ts";
-import type { Register } from "../volumes/core/register.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
 import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_records.ts";
-import { commonTimes, newestBackup } from "./catalog.ts";
+import { newestBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import type { ReadableSnapshot, Restic } from "./restic.ts";
 import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
@@ -67,31 +65,6 @@ export class Restorer {
       await volumes.restores.revive({ register, content, atMs, newestMs });
     } else await volumes.create(name, content, { isImage: wantsImage(register?.mirroring) });
     return { name, atMs };
-  }
-
-  /**
-   * Returns the time of the newest restore point for which all these volumes have a reachable backup, in milliseconds since the epoch.
-   * Ignores backups of data that a restore has replaced. Throws `not-found` if there is none.
-   */
-  async newestRestorePoint(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
-    const times = await Promise.all(volumes.map(async (register) => {
-      const { id, name } = register;
-      const catalogs = await this.#options.repositories.catalogs(id, signal);
-      const all = timesIn(catalogs);
-      const own = all.filter((atMs) => !isReplaced(register, atMs));
-      if (own.length > 0) return own;
-      const reason = all.length === 0
-        ? "no backup of it can be reached"
-        : "all reachable backups contain data that a restore has replaced; `node lost` uses them anyway, and gives up the present data";
-      throw new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
-    }));
-    const atMs = commonTimes(times).at(-1);
-    if (atMs !== undefined) return atMs;
-    const names = volumes.map(({ name }) => `"${name}"`).join(" and ");
-    throw new RuntimeError(
-      "not-found",
-      `Cannot restore volumes ${names}: they have no common restore point`,
-    );
   }
 
   /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none. */

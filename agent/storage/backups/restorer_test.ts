@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
+import { isReplaced } from "../volumes/core/epochs.ts";
 import { volumeScene } from "../volumes/testing.ts";
 import { Restorer, type RestorerOptions } from "./restorer.ts";
 
@@ -16,7 +17,7 @@ function restorerOf(times: readonly number[]): Restorer {
   }));
 }
 
-Deno.test("a failover skips the data that earlier restores have replaced", async () => {
+Deno.test("a register knows which backups have data that restores have replaced", async () => {
   await using at = await volumeScene();
   let nowMs = 0;
   const { volumes, registers } = await at.start("n1", { nowMs: () => nowMs });
@@ -36,10 +37,8 @@ Deno.test("a failover skips the data that earlier restores have replaced", async
   await restore(10_000);
   nowMs = 45_000;
   await restore(30_000);
-  const newestOf = (...times: number[]) => restorerOf(times).newestRestorePoint([register()], signal);
-  assert.equal(await newestOf(10_000, 20_000, 30_000, 40_000), 30_000);
-  assert.equal(await newestOf(10_000, 20_000), 10_000);
-  await assert.rejects(newestOf(20_000), /data that a restore has replaced; `node lost`/);
+  const replaced = [10_000, 20_000, 30_000, 40_000].filter((atMs) => isReplaced(register(), atMs));
+  assert.deepEqual(replaced, [20_000, 40_000]);
 });
 
 Deno.test("no older backup stands in for a chosen one whose node has failed since", async () => {

@@ -180,14 +180,14 @@ export function keepersOf(
       ?.first(`image/${digest}`, IMAGE_HOLDERS) ?? [];
 }
 
-/** Reports whether a workload can start elsewhere after its node has failed: by itself, or when its volumes are restored. */
+/** Reports whether a workload can start elsewhere after its node has failed: by itself, or when `node lost` restores its volumes. */
 function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): boolean {
   const request = workload.sourceRequest!;
   if (hasEnded(workload) || !isPortable(request)) return false;
   // `start` replaces a stopped replica of a lost node, and `node lost` continues any workload with its volumes.
   const respawns = isRespawning || requestedVolumes(request).length > 0;
   const failover = failoverOf(workload, { status: "running", respawns });
-  return failover.failsOver || (failover.reason === "manual-restore" && request.backup !== undefined);
+  return failover.failsOver || (failover.reason === "no-mirror" && request.backup !== undefined);
 }
 
 function architectureOf({ member }: NodeSummary): string | undefined {

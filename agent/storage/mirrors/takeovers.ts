@@ -43,16 +43,34 @@ export class Takeovers {
   }
 
   /**
-   * Takes the volumes of a failed node's workload and of its group, all or none. Does nothing if none is mirrored. Throws `precondition`
-   * if that would lose writes or their holder still serves them, and `unavailable` without a majority. `signal` ends only the wait for its turn.
+   * Takes the volumes of a failed node's workload and of its group, all or none. Throws `precondition` if that would lose
+   * writes, if their holder still serves them or if one no longer exists, and `unavailable` without a majority. `signal` ends only the wait for its turn.
    */
   async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">, signal?: AbortSignal): Promise<void> {
-    const { groups, apps, takeoverQueue: queue } = this.#context;
-    const known = groups.ofWorkload(requestedVolumes(request), request.replica);
-    if (!known.some(isMirrored)) return;
+    const { groups, nodeId } = this.#context;
+    const names = requestedVolumes(request);
+    const known = groups.ofWorkload(names, request.replica);
+    if (known.some(isMirrored)) await this.#takeInTurn(known, { replica: request.replica, signal });
+    else {
+      // The failed node may have given up the mirrors without publishing that.
+      const plain = (await this.#read(known)).find(({ holder }) => holder !== nodeId);
+      if (plain !== undefined) throw refusal(plain.name, { action: "take over", reason: "it has no mirror" });
+    }
+    // The start would create an empty volume in its place.
+    const missing = names.find((name) => groups.own(name) === undefined);
+    if (missing !== undefined) {
+      throw refusal(missing, { action: "take over", reason: "it was removed or given up" });
+    }
+  }
+
+  async #takeInTurn(
+    known: readonly Register[],
+    { replica, signal }: Pick<VmSpawnRequest, "replica"> & { signal?: AbortSignal },
+  ): Promise<void> {
+    const { apps, takeoverQueue: queue } = this.#context;
     const takeover = {
       group: known.map(({ id }) => id).sort()[0],
-      dependencies: request.replica === undefined ? 0 : apps.dependenciesOf(request.replica).length,
+      dependencies: replica === undefined ? 0 : apps.dependenciesOf(replica).length,
     };
     let isMounted = false;
     queue.add(takeover, performance.now());

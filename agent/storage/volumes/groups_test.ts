@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
-import { firstValue, nextCopy } from "./core/epochs.ts";
+import { abandon, firstValue, nextCopy } from "./core/epochs.ts";
 import { changeJointly, decidedValue } from "./core/joint_steps.ts";
 import type { Register } from "./core/register.ts";
 import { MAX_JOINT_ATTEMPTS } from "./registers.ts";
@@ -19,7 +19,7 @@ const CONTENT = {
 const { signal } = new AbortController();
 
 /** Three nodes, of which n1 holds the volumes of a group. */
-async function scene({ mayFailOver }: { mayFailOver: boolean }) {
+async function scene({ mayFailOver = false } = {}) {
   const at = await volumeScene();
   const isOfGroup = (name: string) => NAMES.includes(name);
   const users = () => [{ id: "db", volumes: ["db"], isOfGroup, mayFailOver, isRunning: false }];
@@ -80,7 +80,7 @@ Deno.test("a joint step takes as many rounds for twelve volumes as for two", () 
 });
 
 Deno.test("a joint step that meets a dead node's promises does not wait for that node", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   for (const base of registersOn(at.n1)) {
     for (const { registers } of [at.n2, at.n3]) {
       await registers.vote({ base, ballot: { round: 9, proposer: "n1" } });
@@ -94,27 +94,28 @@ Deno.test("a joint step that meets a dead node's promises does not wait for that
   await step;
 });
 
-Deno.test("a failover that is cut off at any moment takes all volumes of a group or none", async () => {
+Deno.test("a restore that is cut off at any moment takes all volumes of a group or none", async () => {
   const outcomes = new Set<string>();
   for (let count = 1, isCut = true; isCut; count += 2) {
     await using at = await scene({ mayFailOver: true });
     await at.stop("n1");
+    for (const known of registersOn(at.n2)) await at.n2.registers.change(known, abandon);
     cutAfter(at, count);
     const restores = registersOn(at.n2).map((register) => ({ register, content: CONTENT, atMs: 1_000 }));
     // The wait for the old lease is not of interest.
     const isTaken = until("n2 has both", () => at.away.size > 0 || at.n2.notes.length === NAMES.length);
-    const failover = at.n2.volumes.restores.failOver(restores, () => {}).catch(() => {});
+    const restoring = at.n2.volumes.restores.replaceAbandoned(restores).catch(() => {});
     await isTaken;
     isCut = at.away.size > 0;
     await at.stop("n2");
-    await failover;
+    await restoring;
     outcomes.add(await holders(await at.start("n1", { users: at.users })));
   }
   assert.deepEqual([...outcomes], ["n1,n1", "n2,n2"]);
 });
 
 Deno.test("a move takes no volume of a group after its node has taken one back", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await send(at);
   const n1 = await at.start("n1");
   await n1.volumes.requireCurrent([{ ...MOUNTS[0], name: "files" } as ContainerMount]);
@@ -123,14 +124,14 @@ Deno.test("a move takes no volume of a group after its node has taken one back",
 });
 
 Deno.test("a group that stays takes back the volumes that no workload mounts", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await send(at);
   await at.n1.volumes.requireCurrent(MOUNTS);
   assert.equal((await at.n1.volumes.handover.describe("files", signal))?.epoch, 2);
 });
 
 Deno.test("the voters end a joint step whose node is gone", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await send(at);
   cutAfter(at, 5);
   await assert.rejects(at.n2.volumes.handover.accept(NAMES, "n1"), /no majority/);
@@ -145,7 +146,7 @@ Deno.test("the voters end a joint step whose node is gone", async () => {
 Deno.test("a step that is cut off ends alike for all volumes, also without most voters", async () => {
   const outcomes = new Set<string>();
   for (let count = 1, isCut = true; isCut; count += 2) {
-    await using at = await scene({ mayFailOver: false });
+    await using at = await scene();
     await send(at);
     await at.stop("n1");
     cutAfter(at, count);
@@ -168,7 +169,7 @@ Deno.test("a completed volume shows the outcome of a step whose decision is lost
 });
 
 Deno.test("a holder ends a joint step most of whose voters were revoked", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await send(at);
   cutAfter(at, 5);
   await assert.rejects(at.n2.volumes.handover.accept(NAMES, "n1"), /no majority/);
@@ -179,7 +180,7 @@ Deno.test("a holder ends a joint step most of whose voters were revoked", async 
 });
 
 Deno.test("rule 8: a joint step that other nodes keep undoing gives up", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await send(at);
   const { records } = at.n2.registers, { publish } = records, { random } = Math;
   const steps = new Set<string>();

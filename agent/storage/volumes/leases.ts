@@ -16,8 +16,8 @@ import type { VolumeCopies } from "./volume_copies.ts";
  */
 export const LEASE_MS = 25_000;
 /**
- * Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. A
- * mirrored volume needs it only if a mirror fails meanwhile. Workloads are killed when it ends, unless heartbeats renew it.
+ * Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. It
+ * is needed only if a mirror fails meanwhile. Workloads are killed when it ends, unless heartbeats renew it.
  */
 const RESTART_LEASE_MS = 120_000;
 /** Number of attempts to get that lease. Each voter must write it to its disk, which can be slow for a moment. */
@@ -52,7 +52,7 @@ interface Lease {
 }
 
 /**
- * Renews the leases of volumes that may fail over (see `core/lease.ts`), and stops their workloads before a lease expires. The fence,
+ * Renews the leases of mirrored volumes (see `core/lease.ts`), and stops their workloads before a lease expires. The fence,
  * a watchdog outside the agent, kills them if the agent does not. One call to a voter renews all leases of this node.
  */
 export class Leases implements AsyncDisposable {

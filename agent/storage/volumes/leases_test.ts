@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
+import { abandon } from "./core/epochs.ts";
 import { PLAIN } from "./core/mirroring.ts";
 import { LEASE_MS } from "./leases.ts";
 import { MemoryFence, volumeScene } from "./testing.ts";
@@ -76,11 +77,12 @@ Deno.test("answered heartbeats renew the lease of a mirrored volume without a ma
   await assert.rejects(volumes.requireCurrent(PG), /cannot renew its lease/);
 });
 
-Deno.test("a failover waits until the lease of the old holder has ended", async () => {
+Deno.test("a restore by node lost waits until the lease of the old holder has ended", async () => {
   await using at = await scene(1_000);
   const fill = (dir: string) => Deno.mkdir(`${dir}/data`);
   const content = { workload: "", target: "", fill };
-  await at.n2.volumes.restores.failOver([{ register: at.register(), content, atMs: 1 }], () => {});
+  const register = await at.n2.registers.change(at.register(), abandon);
+  await at.n2.volumes.restores.replaceAbandoned([{ register, content, atMs: 1 }]);
   assert(at.leftMs() < 0);
 });
 

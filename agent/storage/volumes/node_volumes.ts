@@ -172,9 +172,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { store, nowMs, log } = this.#options;
     const copies = this.copies;
     const created: string[] = [];
-    const starts: (() => void)[] = [];
     const undo = async () => {
-      for (const cancel of starts.splice(0)) cancel();
       for (const name of created) {
         if (isShared(name)) continue;
         await this.remove(name).catch((error) =>
@@ -198,8 +196,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         if (found?.takenFrom === undefined) own.push(name);
         else await allDone([this.#leases.forget(name), copies.places?.beforeStart(found)]);
       }
-      const requireAll = (names: string[]) =>
-        allDone(names.map(async (name) => starts.push(await this.#require(name, signal))));
+      const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));
       await requireAll(own);
       await requireAll(await this.#restOfGroup(mounts));
       if (takenFrom === undefined) {
@@ -488,20 +485,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
   }
 
-  /** Resolves once a process may start with a volume. Returns a function to call if the start fails. */
-  async #require(name: string, signal: AbortSignal | undefined): Promise<() => void> {
-    if (isAnonymous(name)) return () => {};
+  /** Resolves once a process may start with a volume. */
+  async #require(name: string, signal: AbortSignal | undefined): Promise<void> {
+    if (isAnonymous(name)) return;
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
-    const cancel = this.restores.noteStart(name);
-    try {
-      await this.#leases.require(volume);
-      if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
-      await this.copies.places?.beforeStart(volume);
-      return cancel;
-    } catch (error) {
-      cancel();
-      throw error;
-    }
+    await this.#leases.require(volume);
+    if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
+    await this.copies.places?.beforeStart(volume);
   }
 
   /** Throws `precondition` if a member has, or may have, a volume with this name. */

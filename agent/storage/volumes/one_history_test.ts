@@ -2,19 +2,16 @@ import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
 import { abandon, nextCopy } from "./core/epochs.ts";
-import type { Restore } from "./restores.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
-import { withImage } from "./core/restore_steps.ts";
-import { copiesOf } from "./core/mirroring.ts";
 
 const PG: ContainerMount[] = [{ type: "volume", name: "pg", target: "/data", isReadOnly: false }];
 const { signal } = new AbortController();
 
 /** Three nodes, of which n1 holds the volume `pg` with the text "first". Its workload is not running. */
-async function scene({ mayFailOver = true } = {}) {
+async function scene() {
   const at = await volumeScene();
-  const users = () => [{ id: "db", volumes: ["pg"], mayFailOver, isRunning: false }];
+  const users = () => [{ id: "db", volumes: ["pg"], mayFailOver: false, isRunning: false }];
   const [n1, n2, n3] = [await at.start("n1", { users }), await at.start("n2"), await at.start("n3")];
   await n1.volumes.create("pg", contentWith("first"));
   await until("the volume is usable", () => n1.volumes.acquire(PG).catch(() => undefined));
@@ -33,8 +30,15 @@ function registerOn({ registers }: VolumeNode) {
   return registers.records.registers("pg")[0];
 }
 
-function backupFor(node: VolumeNode): Restore {
-  return { register: registerOn(node), content: contentWith("backup"), atMs: 1_000 };
+function restoreOn(node: VolumeNode): Promise<void> {
+  const backup = { register: registerOn(node), content: contentWith("backup"), atMs: 1_000 };
+  return node.volumes.restores.replaceAbandoned([backup]);
+}
+
+/** Abandons the volume and restores it on a node, as `node lost` does. */
+async function declareLost(node: VolumeNode): Promise<void> {
+  await node.registers.change(registerOn(node), abandon);
+  await restoreOn(node);
 }
 
 /** Returns the names and texts of a node's volumes, with `*` for the time in a name. */
@@ -62,7 +66,7 @@ async function send(from: VolumeNode, to: VolumeNode): Promise<void> {
 Deno.test("an outdated copy is never mounted, and is set aside after its workloads have stopped", async () => {
   await using at = await scene();
   await at.stop("n1");
-  await at.n2.volumes.restores.failOver([backupFor(at.n2)], () => {});
+  await declareLost(at.n2);
   assert.match(at.n2.notes.join(), /"pg" is restored as of 1970-01-01T00:00:01/);
   await at.stop("n2");
   const n1 = await at.start("n1");
@@ -72,12 +76,14 @@ Deno.test("an outdated copy is never mounted, and is set aside after its workloa
   await assert.rejects(n1.volumes.acquire(PG), /its data is on "n2"/);
 });
 
-Deno.test("of concurrent failovers one succeeds, and the other leaves nothing", async () => {
+Deno.test("of concurrent restores one succeeds, and the other leaves nothing", async () => {
   await using at = await scene();
   await at.stop("n1");
   const nodes = [at.n2, at.n3];
+  await at.n2.registers.change(registerOn(at.n2), abandon);
+  await at.n3.registers.read(registerOn(at.n3));
   const results = await Promise.allSettled(
-    nodes.map((node) => node.volumes.restores.failOver([backupFor(node)], () => {})),
+    nodes.map((node) => restoreOn(node)),
   );
   const winners = nodes.filter((_, i) => results[i].status === "fulfilled");
   assert.equal(winners.length, 1);
@@ -85,54 +91,20 @@ Deno.test("of concurrent failovers one succeeds, and the other leaves nothing", 
   await until("the other copy is deleted", async () => (await loser.store.list()).length === 0);
 });
 
-Deno.test("a failover whose workload does not start gives the volume back", async () => {
+Deno.test("a restore without a majority changes nothing, and blocks no later one", async () => {
   await using at = await scene();
   await at.stop("n1");
-  const backup = backupFor(at.n2);
-  await at.n2.volumes.restores.failOver([backup], () => {});
-  await (await at.n2.volumes.acquire(PG)).undo();
-  await at.n2.volumes.restores.giveBack([backup.register], () => false);
-  assert.deepEqual(await at.n2.store.list(), []);
-  const n1 = await at.start("n1");
-  await n1.volumes.requireCurrent(PG);
-  const { restoredAtMs, replacedUntilMs } = registerOn(n1);
-  assert.deepEqual([await textsOn(n1), restoredAtMs, replacedUntilMs], ["pg=first", 0, 0]);
-});
-
-Deno.test("a disk image that is given back is the volume's copy again", async () => {
-  await using at = await scene();
-  await at.stop("n1");
-  await at.n2.registers.change(registerOn(at.n2), (value) => withImage(value, { sizeBytes: 1, mirrors: [] }));
-  const backup = backupFor(at.n2);
-  await at.n2.volumes.restores.failOver([backup], () => {});
-  await at.n2.volumes.restores.giveBack([backup.register], () => false);
-  assert.deepEqual(copiesOf(registerOn(at.n2)).map(({ id }) => id), [backup.register.copyId]);
-});
-
-Deno.test("a restored copy that any workload has used is not given back", async () => {
-  await using at = await scene();
-  await at.stop("n1");
-  const backup = backupFor(at.n2);
-  await at.n2.volumes.restores.failOver([backup], () => {});
-  await at.n2.volumes.acquire(PG);
-  await (await at.n2.volumes.acquire(PG)).undo();
-  await at.n2.volumes.restores.giveBack([backup.register], () => false);
-  assert.deepEqual([await textsOn(at.n2), registerOn(at.n2).holder], ["pg=backup", "n2"]);
-});
-
-Deno.test("a failover without a majority changes nothing, and blocks no later one", async () => {
-  await using at = await scene();
-  await at.stop("n1");
+  await at.n2.registers.change(registerOn(at.n2), abandon);
   at.away.add("n3");
-  await assert.rejects(at.n2.volumes.restores.failOver([backupFor(at.n2)], () => {}), /no majority of the 3/);
+  await assert.rejects(restoreOn(at.n2), /no majority of the 3/);
   at.away.clear();
-  await at.n2.volumes.restores.failOver([backupFor(at.n2)], () => {});
+  await restoreOn(at.n2);
   assert.equal(await textsOn(at.n2), "pg=backup");
 });
 
-Deno.test("a volume that never fails over starts on its holder without a majority", async () => {
-  await using at = await scene({ mayFailOver: false });
-  await assert.rejects(at.n2.volumes.restores.failOver([backupFor(at.n2)], () => {}), /Cannot restore/);
+Deno.test("a plain volume stays with its holder, and starts there without a majority", async () => {
+  await using at = await scene();
+  await assert.rejects(restoreOn(at.n2), /Cannot restore/);
   at.away.add("n1");
   const n1 = await at.start("n1");
   await n1.volumes.requireCurrent(PG);
@@ -186,19 +158,19 @@ Deno.test("a backup that ends during a handover does not defeat the move", async
   assert.deepEqual(await at.n2.volumes.handover.accept(["pg"], "n1"), ["pg"]);
 });
 
-Deno.test("a moved copy that loses against a failover is kept, because it has the newest data", async () => {
+Deno.test("a moved copy that loses against a restore is kept, because it has the newest data", async () => {
   await using at = await scene();
   await send(at.n1, at.n2);
   await at.stop("n1");
   assert.equal(await at.n2.volumes.handover.areDecided(["pg"], "n1"), false);
-  await at.n3.volumes.restores.failOver([backupFor(at.n3)], () => {});
+  await declareLost(at.n3);
   assert(await at.n2.volumes.handover.areDecided(["pg"], "n1"));
   assert.deepEqual(await at.n2.volumes.handover.accept(["pg"], "n1"), []);
   await has(at.n2, "pg-*=moved");
 });
 
 Deno.test("the copy of an undecided move counts once its sender is declared lost", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await send(at.n1, at.n2);
   await at.stop("n1");
   const { handover } = at.n2.volumes;
@@ -218,7 +190,7 @@ Deno.test("a volume that is given up without a majority stays given up when all 
   await assert.rejects(at.n2.volumes.giveUp(registerOn(at.n2)), /no majority/);
   await at.n2.registers.force(registerOn(at.n2), abandon);
   await assert.rejects(at.n2.volumes.acquire(PG), /its data is on "n1"/);
-  await at.n2.volumes.restores.failOver([backupFor(at.n2)], () => {});
+  await restoreOn(at.n2);
   await at.start("n3");
   await has(await at.start("n1"), "pg-*=first");
   await at.n2.volumes.requireCurrent(PG);
@@ -249,7 +221,7 @@ Deno.test("a single node that has lost its votes can still remove its volumes", 
 });
 
 Deno.test("a machine that joins with an old copy makes no new volume of it before the records", async () => {
-  await using at = await scene({ mayFailOver: false });
+  await using at = await scene();
   await at.stop("n1");
   await at.n2.registers.records.withdraw(registerOn(at.n2).id);
   at.disks.delete("n1");

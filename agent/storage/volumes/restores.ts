@@ -1,7 +1,7 @@
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
-import { type Epoch, failOver, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
-import { hasImage, PLAIN, wantsImage } from "./core/mirroring.ts";
+import { type Epoch, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
+import { PLAIN, wantsImage } from "./core/mirroring.ts";
 import type { Mirroring, Register, Update } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
@@ -51,36 +51,28 @@ export interface RestoresOptions {
 /** Restores volumes from backups on this node, and makes it their holder. Waits until the leases of former holders have expired. */
 export class Restores {
   readonly #options: RestoresOptions;
-  /** Number of workload starts with each restored copy, by volume name. */
-  readonly #starts = new Map<string, { count: number; isReturning?: boolean }>();
 
   constructor(options: RestoresOptions) {
     this.#options = options;
   }
 
   /**
-   * Takes volumes from their failed holder, all or none. All are copied first; then `requireLost` can still refuse, and nothing has changed. Throws
-   * `unavailable` without a majority of the voters, and `precondition` if another node was faster.
+   * Restores volumes that `node lost` has abandoned, all or none. Throws `unavailable` without a majority of the voters, and
+   * `precondition` if a copy of one of them counts, as when another node was faster.
    */
-  async failOver(restores: readonly Restore[], requireLost: () => void): Promise<void> {
+  async replaceAbandoned(restores: readonly Restore[]): Promise<void> {
     const { registers } = this.#options.copies.cluster;
-    await this.#restore(restores, {
-      check: requireLost,
-      step: failOver,
-      change: (changes) => registers.changeAll(changes),
-    });
+    await this.#restore(restores, (changes) => registers.changeAll(changes));
   }
 
   /** Brings a removed volume back under its name. Throws `precondition` if the name is taken. */
   async revive(restore: Restore): Promise<void> {
     const { copies: { cluster: { registers } }, requireUnused } = this.#options;
-    const check = () => requireUnused(restore.register.name);
-    await check();
-    // Nobody replaces the voters of a removed volume, so they may be gone.
-    await this.#restore([restore], {
-      check,
-      step: takeOver,
-      change: ([{ known, update }]) => registers.force(known, update),
+    await requireUnused(restore.register.name);
+    await this.#restore([restore], async ([{ known, update }]) => {
+      await requireUnused(known.name);
+      // Nobody replaces the voters of a removed volume, so they may be gone.
+      await registers.force(known, update);
     });
   }
 
@@ -132,71 +124,6 @@ export class Restores {
     });
   }
 
-  /**
-   * Records that a process is about to start with a volume, so that its failover is not undone. Returns a function to call if the
-   * start fails. Throws `unavailable` if the failover is being undone.
-   */
-  noteStart(name: string): () => void {
-    const starts = this.#starts.get(name) ?? { count: 0 };
-    if (starts.isReturning) {
-      throw new RuntimeError("unavailable", `Cannot use volume "${name}": its failover is being undone`);
-    }
-    starts.count++;
-    return () => void starts.count--;
-  }
-
-  /**
-   * Undoes a failover whose workload has not started: all its volumes go back to their holders in `befores`, whose data is newer if they
-   * return. The restored copies are deleted, or set aside if `isUsed` reports that a workload waits for them. Does nothing if any
-   * process has started with one of the copies, because that may have confirmed writes.
-   */
-  async giveBack(befores: readonly Register[], isUsed: () => boolean): Promise<void> {
-    const { store, copies } = this.#options;
-    const { registers } = copies.cluster;
-    const names = befores.map(({ name }) => name);
-    const starts = names.map((name) => this.#starts.get(name));
-    if (starts.some((each) => each?.count !== 0)) return;
-    for (const each of starts) each!.isReturning = true;
-    await copies.lockAll(names, async () => {
-      // Block mounts first: a proposal that times out can still commit later, and would discard what was written meanwhile.
-      for (const name of names) await store.mark(name, "released", true);
-      for (const name of names) await copies.mirrors?.close(name);
-      const stored = await Promise.all(names.map((name) => store.get(name)));
-      await registers.changeAll(
-        befores.map(({ id, generation, epoch, keptSpans, ...before }, i) => {
-          const { holder, holderName, copyId, restoredAtMs, replacedAfterMs, replacedUntilMs } = before;
-          const to = {
-            holder,
-            holderName,
-            copyId,
-            restoredAtMs,
-            replacedAfterMs,
-            replacedUntilMs,
-            keptSpans,
-          };
-          const known = registers.records.get(id)!;
-          const update: Update = (current) => {
-            // A restored image is mounted before any process starts, which begins further epochs.
-            const isUnchanged = hasImage(current) && current.mirroring!.sinceEpoch === epoch + 1 &&
-              current.copyId === stored[i]?.copy?.id;
-            const next = takeOver({ generation, epoch: isUnchanged ? current.epoch : epoch + 1 }, to)(
-              current,
-            );
-            return next && hasImage(befores[i]) ? { ...next, mirroring: before.mirroring } : next;
-          };
-          return { known, update };
-        }),
-      );
-      for (const [i, { id, name, copyId }] of befores.entries()) {
-        if (registers.records.get(id)?.copyId !== copyId) continue;
-        if (stored[i]?.isMirrored) await copies.mirrors?.images.retire(stored[i]);
-        if (!isUsed()) await copies.discard(name);
-      }
-    }).finally(() =>
-      names.forEach((name, i) => this.#starts.get(name) === starts[i] && this.#starts.delete(name))
-    );
-  }
-
   /** Clears the notice that a volume was restored, for `volume acknowledge`. */
   async acknowledge(register: Register): Promise<void> {
     // Not a later restore, which the operator has not seen.
@@ -209,13 +136,10 @@ export class Restores {
     );
   }
 
+  /** Copies the data of volumes that have no current copy, and then calls `commit` with the changes of their registers. */
   async #restore(
     restores: readonly Restore[],
-    { check, step, change }: {
-      step: typeof takeOver;
-      check: () => Promise<void> | void;
-      change: (changes: { known: Register; update: Update }[]) => Promise<unknown>;
-    },
+    commit: (changes: { known: Register; update: Update }[]) => Promise<unknown>,
   ): Promise<void> {
     const { store, copies, requireFree, nowMs } = this.#options;
     const names = restores.map(({ register }) => register.name);
@@ -229,14 +153,13 @@ export class Restores {
         images.push(
           await createCopy({ ...volume, isProvisional: true }, { store, copies, content, mirroring }),
         );
-        this.#starts.set(name, { count: 0 });
         volumes.push(volume);
       }
-      await check();
-      await change(restores.map(({ register, atMs, newestMs = 0 }, i) => ({
+      await commit(restores.map(({ register, atMs, newestMs = 0 }, i) => ({
         known: register,
         update(current) {
-          const next = step(register, {
+          if (current.copyId !== "") return undefined;
+          const next = takeOver(register, {
             ...copies.holding(volumes[i].copy!),
             ...rewind(current, { atMs, untilMs: Math.max(newestMs, nowMs()) }),
           })(current);

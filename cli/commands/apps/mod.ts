@@ -41,7 +41,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(impliedOption("--remove-orphans"))
     .addOption(
       onlyFlag(parsed(
-        "--backup <every=…,stores=…,keep=…,restore-after=…>",
+        "--backup <every=…,stores=…,keep=…>",
         "back up its volumes from now on, e.g. every=1h; until --backup off",
         parseAppBackup,
       )),

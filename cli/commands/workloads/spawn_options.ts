@@ -441,7 +441,7 @@ function addResourceOptions(command: Command) {
     .addOption(collected("--tmpfs <path[:options]>", "mount a tmpfs, e.g. /run:exec,size=64m", parseTmpfs))
     .addOption(
       parsed(
-        "--backup <every=…,stores=…,keep=…,restore-after=…>",
+        "--backup <every=…,stores=…,keep=…>",
         "back up its volumes to other nodes, e.g. every=15m (stores=1, keep=24)",
         parseBackupPolicy,
       ),

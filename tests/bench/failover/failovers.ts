@@ -75,14 +75,14 @@ export async function failoversBench(): Promise<string> {
   ].join("\n");
 }
 
-/** Starts two workloads that need a lease: with a mirrored volume, and with one that fails over to a backup. Returns their ids. */
+/** Starts two workloads with mirrored volumes, which need leases. Returns their ids. */
 async function startResidents(agent: LiveAgent): Promise<string[]> {
   const { name } = agent;
   const spawn = (...args: string[]) =>
     agent.spawn("--image-ref", BENCH_IMAGE, "--cpu", "0.1", "--mem", "32", "--node", name, ...args);
   return [
     await spawn("--volume", `mirrored-${name}:/data:copies=2`),
-    await spawn("--volume", `leased-${name}:/data`, "--backup", "every=1h,restore-after=1m"),
+    await spawn("--volume", `mirrored-${name}-backed-up:/data:copies=2`, "--backup", "every=1h"),
   ];
 }
 

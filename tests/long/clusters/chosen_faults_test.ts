@@ -15,7 +15,7 @@ function partition([, victim]: readonly number[]): PlannedRound {
     victims: [victim],
     steps: [
       { atMs: 0, action: { kind: "move-service", service: "plain", via } },
-      { atMs: 0, action: { kind: "deploy", service: "backed", via: other, isBroken: false } },
+      { atMs: 0, action: { kind: "deploy", service: "plain-group", via: other, isBroken: false } },
       { atMs: 500, action: { kind: "move", workload: "w1", via } },
       { atMs: 1_000, action: { kind: "fault", name: "cut cable", node: victim, forMs: 10_000 } },
       { atMs: 2_000, action: { kind: "spawn", workload: "w11", via: victim, isRetryable: true } },
@@ -57,6 +57,6 @@ function outage(): PlannedRound {
 // The rounds are chosen, because a random one can take minutes.
 Deno.test("rules 1 to 8 hold and databases lose no write in a minute of faults", async () => {
   const seed = crypto.getRandomValues(new Uint32Array(1))[0];
-  const size = { nodes: NODES.length, workloads: 10, services: ["backed", "plain"] } as const;
+  const size = { nodes: NODES.length, workloads: 10, services: ["plain-group", "plain"] } as const;
   await assertRounds({ seed, size, rounds: [partition, crashes, outage] });
 });

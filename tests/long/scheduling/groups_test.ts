@@ -4,10 +4,12 @@ import { fromJson, type JsonValue } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { ContainerSpec, CreateOptions } from "../../../runtime/engine.ts";
+import { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_store.ts";
 import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
-import { clientOf, isolate, startNodes, type TestNode } from "../../cluster/nodes.ts";
+import { clientOf, isolate, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
 
 /** An engine that creates the directories of the volumes that it mounts, and whose health checks fail for the images in `ill`. */
 class MountingEngine extends MemoryEngine {
@@ -44,9 +46,13 @@ type Services = Record<string, { volumes: string[]; template?: object; [key: str
 /** Three nodes with the application "shop". Each service has the image `SERVICE:1`; that of `db` declares a volume. */
 async function startShop() {
   const engines = new Map(["n1", "n2", "n3"].map((name) => [name, new MountingEngine()]));
+  const blockStores = new Set<MemoryBlockStore>();
   const cluster = await startNodes(
     [...engines.keys()],
-    (name) => ({ isEnrolled: true, parts: { engine: engines.get(name) } }),
+    (name) => ({
+      isEnrolled: true,
+      parts: { engine: engines.get(name), blocks: new MemoryBlockStore(blockStores) },
+    }),
   );
   const { nodes } = cluster;
   for (const { name, dataDir } of nodes) {
@@ -116,6 +122,22 @@ async function startShop() {
     );
   };
   return { ...cluster, engines, apps, admin, finish, cordon, deploy, scale, has, lists, idOf, move };
+}
+
+/** Declares a node lost as soon as its failure is detected. Returns the plan. */
+async function declareLost(via: TestNode, { name }: TestNode) {
+  const loss = clientOf(via, LossService);
+  const plan = await until(
+    "the failure is detected",
+    () =>
+      loss.planLoss({ nodes: [name] }).catch((error) => {
+        assert.match(error.message, /it is alive|still reaches it/);
+        return undefined;
+      }),
+  );
+  const steps = await Array.fromAsync(loss.declareLost({ nodes: [name] }));
+  assert.deepEqual(steps.filter(({ failed }) => failed), []);
+  return plan;
 }
 
 const on = (node: string) => ({ constraints: [`node.name=${node}`] });
@@ -235,11 +257,9 @@ Deno.test("services that share volumes are placed, moved and drained together", 
   });
 
   await t.step("a shutdown hands over a group that would fail over", async () => {
-    await deploy({
-      db: { ...DB, template: { backup: { restoreAfterSeconds: 3_600 } } },
-      app: APP,
-      backup: BACKUP,
-    });
+    await deploy({ db: DB, app: APP, backup: BACKUP });
+    await lists(3);
+    await clientOf(n3, MirrorService).set({ name: "shop_db", copies: 3 });
     await lists(3);
     await cordon("n2");
     await n3.running.shutDown();
@@ -247,15 +267,15 @@ Deno.test("services that share volumes are placed, moved and drained together", 
   });
 });
 
-Deno.test("a group fails over to one node, with all its volumes as of one moment", async () => {
+Deno.test("node lost restores a group on one node, with all volumes as of one moment", async () => {
   await using shop = await startShop();
-  const { nodes, nodes: [n1, n2, n3], engines, cordon, deploy, scale, has, lists } = shop;
+  const { nodes, nodes: [n1, n2, n3], cordon, deploy, scale, has, lists } = shop;
   const volumes = ["db", "files", "archive"];
   const write = (text: string) =>
     Promise.all(volumes.map((volume) => Deno.writeTextFile(file(n3, volume), text)));
   await cordon("n1", "n2");
   // Only the database has the setting, and only a service that does not run links it with the application.
-  const backup = { everySeconds: 86_400, restoreAfterSeconds: 1 };
+  const backup = { everySeconds: 86_400 };
   await deploy({ db: { ...DB, template: { backup } }, app: APP, backup: BACKUP });
   await cordon();
   await scale({ backup: 0 });
@@ -263,34 +283,16 @@ Deno.test("a group fails over to one node, with all its volumes as of one moment
   await write("backed up");
   await n3.call("hypercore.v1.BackupService/Create", { volume: "shop_db" });
   await write("lost");
-  await until(
-    "the others know the backups and the leases",
-    () =>
-      nodes.every(({ running: { cluster, volumeRecords } }) =>
-        cluster.core.list().every(({ workload }) => workload.backupAtMs > 0n) &&
-        volumeRecords.registers().every(({ leaseMs }) => leaseMs > 0)
-      ),
-  );
+  await untilRecordsAgree(nodes);
 
-  await until("all have the same records, with the requests", () => {
-    const stores = nodes.map(({ running }) => running.records);
-    return stores[2].list("request/").length >= 2 &&
-      new Set(stores.map(({ table }) => table.digest)).size === 1;
-  });
-
-  const heal = isolate(n3, [n1, n2]);
-  const { holder } = await until(
-    "a node has taken over",
-    () => n1.running.volumeRecords.registers().find(({ restoredAtMs }) => restoredAtMs > 0),
-    180_000,
-  );
+  isolate(n3, [n1, n2]);
+  await declareLost(n1, n3);
+  const [{ holder }] = n1.running.volumeRecords.registers("shop_db");
   const successor = nodes.find(({ identity }) => identity.nodeId === holder)!;
-  await has(successor, WITHOUT_BACKUP, { among: [n1, n2], deadlineMs: 180_000 });
-  assert.deepEqual((await engines.get("n3")!.list()).filter(({ status }) => status === "running"), []);
+  await has(successor, WITHOUT_BACKUP, { among: [n1, n2] });
   for (const volume of volumes) assert.equal(await Deno.readTextFile(file(successor, volume)), "backed up");
   const records = successor.running.volumeRecords;
   assert.equal(new Set(records.holders().map(({ restoredAtMs }) => restoredAtMs)).size, 1);
-  heal();
 });
 
 Deno.test("node lost ends undecided moves with the newest data, and creates no empty volume", async () => {
@@ -319,17 +321,7 @@ Deno.test("node lost ends undecided moves with the newest data, and creates no e
   const received = JSON.parse(await Deno.readTextFile(description));
   await Deno.writeTextFile(description, JSON.stringify({ ...received, createdAtMs: 1 }));
 
-  const loss = clientOf(n1, LossService);
-  const plan = await until(
-    "the failure is detected",
-    () =>
-      loss.planLoss({ nodes: ["n3"] }).catch((error) => {
-        assert.match(error.message, /it is alive|still reaches it/);
-        return undefined;
-      }),
-  );
-  const steps = await Array.fromAsync(loss.declareLost({ nodes: ["n3"] }));
-  assert.deepEqual(steps.filter(({ failed }) => failed), []);
+  const plan = await declareLost(n1, n3);
   for (const volume of volumes.slice(0, 3)) assert.equal(await Deno.readTextFile(file(n2, volume)), "moved");
   assert.deepEqual(plan.volumes.filter(({ movedTo }) => movedTo !== "n2").map(({ name }) => name), [
     "shop_wiki",

@@ -530,7 +530,7 @@ export class ClusterCore {
     return this.#context.probes.failed.filter((each) => each !== "network" || this.hasWorseLink);
   }
 
-  /** Ids of the members whose volumes the next agent does not restore until it has seen them, if this one is stopped now. */
+  /** Ids of the members that the next agent takes for stopped, not failed, until it has seen them, if this one is stopped now. */
   get leftBehind(): string[] {
     return this.#context.absent.leftBehind;
   }

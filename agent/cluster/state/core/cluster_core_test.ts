@@ -1,10 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import {
-  BackupPolicySchema,
-  MountSchema,
-  ReplicaSchema,
-} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MountSchema, ReplicaSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MACHINE_PROBE_MS } from "./limits.ts";
 import { Bench, local, member, spawnRequest, START_MS, workload } from "./testing.ts";
 
@@ -152,27 +148,6 @@ Deno.test("rule 4c: by default only replicas are rescheduled, and only with a ma
     const started = ["b", "c"].flatMap((id) => bench.seen(id, "reschedule").map((effect) => effect.id));
     assert.deepEqual([...new Set(started)], expected);
   }
-});
-
-Deno.test("rule 5c: a workload with a backup is rescheduled only after the chosen time", () => {
-  const bench = new Bench();
-  const [a] = ["a", "b", "c"].map((id) => bench.add(id));
-  const volume = create(MountSchema, { type: "volume", source: "pg", target: "/data" });
-  const backup = create(BackupPolicySchema, { everySeconds: 900, restoreAfterSeconds: 300 });
-  const sourceRequest = spawnRequest({ mounts: [volume], backup });
-  const workloads = [
-    workload("backedup0000", { sourceRequest, backupAtMs: 1n }),
-    workload("notbackedup0", { sourceRequest }),
-  ];
-  bench.feed("a", a.localChanged(bench.nowMs, local(workloads)));
-  bench.advance(1_000);
-  bench.cut.add("a");
-  bench.setStatus("a", "failed");
-  const started = () => ["b", "c"].flatMap((id) => bench.seen(id, "reschedule").map((effect) => effect.id));
-  bench.advance(299_000);
-  assert.deepEqual(started(), []);
-  bench.advance(60_000);
-  assert.deepEqual([...new Set(started())], ["backedup0000"]);
 });
 
 Deno.test("rule 3d: after a partition the losing instance ends once the winner is running", () => {

@@ -221,8 +221,6 @@ export interface StoredRequests {
   dependenciesOf(service: { application: string; service: string }): string[];
   /** Returns the templates of the services that share volumes with a replica, directly or through others. */
   sharersOf(state: WorkloadState): VmSpawnRequest[];
-  /** Reports whether a workload's volumes have backups. Its state tells that only some seconds after each start. */
-  hasBackups(state: WorkloadState): boolean;
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */
   memberIds(): Iterable<string>;
 }

@@ -254,7 +254,7 @@ export class Failover implements RescheduleView {
     if (this.#context.instances.of(id).every(({ state }) => this.#serving.hasHaltedLater(state))) {
       return undefined;
     }
-    // The workloads of an absent node are known only from the records. It is awaited if it may just have shut down.
+    // The workloads of an absent node are known only from the records.
     const absent = this.#context.absent.get(best.nodeId);
     const view = this.#context.table.get(best.nodeId), isGivenUp = this.#isGivenUp(best);
     const failedMs = isGivenUp ? 0 : (absent ?? view)?.deadMs;
@@ -264,14 +264,9 @@ export class Failover implements RescheduleView {
       writes: "ceased",
     });
     if (!failover.failsOver) return undefined;
-    const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
-    if (failover.data === "backup" && !hasBackup) return undefined;
-    // Neither a clean shutdown nor a condition may cause a restore, which would lose writes.
-    const isAlive = isGivenUp || (view?.life === "stale" && view.hasBadLink);
-    if (failover.data === "backup" && (absent?.isAwaited || isAlive)) return undefined;
     const deadMs = failedMs ?? view?.heardMs ?? 0;
     // Nobody may have seen an absent node fail: it can be the last one to start.
-    const waitMs = Math.max(failover.afterMs, absent === undefined ? 0 : QUORUM_REGAINED_MS);
+    const waitMs = absent === undefined ? 0 : QUORUM_REGAINED_MS;
     const generations = this.#context.instances.of(id).map(({ state }) => state.generation);
     const generation = generations.reduce((a, b) => a > b ? a : b);
     return { id, from: best.nodeId, deadMs, generation, waitMs };
@@ -481,7 +476,7 @@ function isRestorableByOperator(state: WorkloadState): boolean {
   if (replica !== undefined || (backup === undefined && state.backupAtMs === 0n)) return false;
   // A stopped workload keeps its request.
   const failover = failoverOf(state, state.status === "stopped" ? { status: "running" } : {});
-  return failover.failsOver || failover.reason === "manual-restore";
+  return failover.failsOver || failover.reason === "no-mirror";
 }
 
 function hasVolumes({ sourceRequest }: WorkloadState): boolean {
@@ -490,8 +485,8 @@ function hasVolumes({ sourceRequest }: WorkloadState): boolean {
 
 /**
  * Reports whether a workload needs no stored request, because its application's revision has it. If its node becomes absent, the
- * application's controller starts it as a missing replica. That does not apply to a replica with volumes: the controller restores
- * no backups of a node that it has not seen fail, and the revision lacks the volumes that the image declares.
+ * application's controller starts it as a missing replica. That does not apply to a replica with volumes: the controller cannot
+ * ask mirrors whether their holder still writes, and the revision lacks the volumes that the image declares.
  */
 function isInRevision(state: WorkloadState): boolean {
   return state.sourceRequest?.replica !== undefined && !hasVolumes(state);

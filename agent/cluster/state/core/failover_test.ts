@@ -15,15 +15,13 @@ import type { ProbeResults } from "./liveness/conditions.ts";
 
 const ID = "aaaaaaaaaaaa";
 const DIGEST = `sha256:${"a".repeat(64)}`;
-const RESTORE_MS = 600_000;
 const replica = create(ReplicaSchema, { application: "shop", service: "web", slot: 1 });
 const mounts = [create(MountSchema, { type: "volume", source: "pg", target: "/data" })];
-const backup = create(BackupPolicySchema, { restoreAfterSeconds: RESTORE_MS / 1000 });
+const backup = create(BackupPolicySchema, { everySeconds: 900 });
 
 const withSecret = (init: Parameters<typeof spawnRequest>[0] = {}) =>
   workload(ID, { sourceRequest: spawnRequest({ env: ["KEY=***"], imageDigest: DIGEST, ...init }) });
-const database = () =>
-  workload(ID, { sourceRequest: spawnRequest({ replica, mounts, backup }), backupAtMs: 1n });
+const database = () => workload(ID, { sourceRequest: spawnRequest({ replica, mounts }), mirrored: true });
 
 /** Starts or restarts the agent of a node with these workloads. */
 function start(bench: Bench, id: string, workloads: WorkloadState[] = []): void {
@@ -98,7 +96,7 @@ Deno.test("a failed takeover is repeated if the old node returns and gives the w
 
 Deno.test("a mirrored replica stays if a service of its group has a pinned folder", () => {
   for (const pinned of [true, false]) {
-    const bench = cluster([{ ...database(), mirrored: true }]);
+    const bench = cluster([database()]);
     const folder = create(MountSchema, { type: "bind", source: "/srv", pinned });
     bench.requests.sharersOf = () => [spawnRequest({ mounts: [...mounts, folder] })];
     fail(bench, "a");
@@ -119,11 +117,11 @@ Deno.test("rule 4e: a replica without volumes is rescheduled from its revision",
 });
 
 Deno.test("rule 4e: a replica whose request is not stored yet gets that of its revision", () => {
-  const bench = cluster([{ ...withSecret({ replica, mounts, backup }), status: "starting", backupAtMs: 1n }]);
-  bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"], mounts, backup }));
+  const bench = cluster([{ ...withSecret({ replica, mounts }), status: "starting", mirrored: true }]);
+  bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"], mounts }));
   assert.deepEqual(stored(bench, "a"), []);
   fail(bench, "a");
-  bench.advance(RESTORE_MS + 8_000);
+  bench.advance(8_000);
   assert.deepEqual(started(bench)[0]?.request.env, ["KEY=template"]);
 });
 
@@ -198,9 +196,11 @@ Deno.test("after a clean shutdown of all nodes, volumes wait for a late node", (
       bench.add(id, { respawnQuorum: "majority", ...restarted });
       run(bench, id, []);
     }
-    const isRestored = () => started(bench).some(({ id }) => id === ID);
-    bench.advance(RESTORE_MS + 60_000);
-    assert.deepEqual([started(bench).length > 0, isRestored()], [true, false]);
+    // Mirrors that have restarted cannot tell whether their holder still writes.
+    bench.mirrors.idleMs = "unknown";
+    const hasFailedOver = () => started(bench).some(({ id }) => id === ID);
+    bench.advance(AGENT_GRACE_MS / 2);
+    assert.deepEqual([started(bench).length > 0, hasFailedOver()], [true, false]);
     assert(bench.cores.get("b")!.leftBehind.includes("a"), "also after another restart");
     if (end === "revoked") revoke(bench, "a");
     else {
@@ -208,18 +208,18 @@ Deno.test("after a clean shutdown of all nodes, volumes wait for a late node", (
       bench.advance(5_000);
       fail(bench, "a");
     }
-    bench.advance(RESTORE_MS + 60_000);
-    assert(isRestored(), end);
+    bench.advance(AGENT_GRACE_MS / 3);
+    assert(hasFailedOver(), end);
   }
 });
 
-Deno.test("rule 4f: after an outage the time until a restore begins with the majority", () => {
+Deno.test("rule 4f: after an outage the wait for a late node begins with the majority", () => {
   for (const isBack of [false, true]) {
     const bench = cluster([database()]);
     outage(bench, ["b"]);
-    bench.advance(2 * RESTORE_MS);
+    bench.advance(2 * AGENT_GRACE_MS);
     start(bench, "c");
-    bench.advance(RESTORE_MS - 1_000);
+    bench.advance(QUORUM_REGAINED_MS - 1_000);
     assert.deepEqual(started(bench), []);
     if (isBack) start(bench, "a", [database()]);
     bench.advance(30_000);
@@ -228,25 +228,20 @@ Deno.test("rule 4f: after an outage the time until a restore begins with the maj
   }
 });
 
-Deno.test("a workload that has just started fails over with the earlier backups of its volume", () => {
-  for (const isOutage of [false, true]) {
-    const bench = cluster([{ ...database(), backupAtMs: 0n }]);
-    bench.requests.backedUp.add(ID);
-    if (isOutage) outage(bench, ["b", "c"]);
-    else {
-      bench.cut.add("a");
-      bench.setStatus("a", "failed");
-    }
-    bench.advance(RESTORE_MS + 60_000);
-    assert.notDeepEqual(started(bench), []);
+Deno.test("rule 4h: a workload with only a backup waits, whatever happens to its node", () => {
+  const backedUp = workload(ID, { sourceRequest: spawnRequest({ mounts, backup }), backupAtMs: 1n });
+  const faults: ((bench: Bench) => void)[] = [
+    (bench) => run(bench, "a", [{ ...backedUp, givenUp: "no disk" }]),
+    (bench) => probed(bench, "a", { failed: ["network"] }),
+    (bench) => fail(bench, "a"),
+    (bench) => outage(bench, ["b", "c"]),
+  ];
+  for (const fault of faults) {
+    const bench = cluster([backedUp]);
+    fault(bench);
+    bench.advance(2 * AGENT_GRACE_MS);
+    assert.deepEqual([started(bench), bench.cores.get("b")!.list().length], [[], 1]);
   }
-});
-
-Deno.test("after an outage a workload whose volumes never had a backup waits for its node", () => {
-  const bench = cluster([{ ...database(), backupAtMs: 0n }]);
-  outage(bench, ["b", "c"]);
-  bench.advance(RESTORE_MS + 60_000);
-  assert.deepEqual([started(bench), bench.cores.get("b")!.list().length], [[], 1]);
 });
 
 Deno.test("rule 4f: nodes that start in a minority of all members replace nothing", () => {
@@ -264,11 +259,9 @@ Deno.test("rule 4f: the workloads of a revoked node are rescheduled", () => {
   for (const others of [["b"], ["b", "c"]]) {
     const bench = cluster([database()], others);
     fail(bench, "a");
-    bench.advance(RESTORE_MS / 2);
     revoke(bench, "a");
-    bench.advance(RESTORE_MS / 2 - 1_000);
     assert.deepEqual(started(bench), []);
-    bench.advance(RESTORE_MS);
+    bench.advance(60_000);
     assert.equal(started(bench)[0]?.from, "a");
   }
 });
@@ -451,19 +444,6 @@ Deno.test("rule 4g: a workload that is given up waits for a node whose own probe
   probed(bench, "c", {});
   bench.advance(2 * TAKEOVER_MS);
   assert.deepEqual(started(bench).map(({ id, from }) => [id, from]), [[ID, "a"]]);
-});
-
-Deno.test("rule 4h: no condition restores a backup, but the death of its node does", () => {
-  for (const condition of ["disk", "network"] as const) {
-    const bench = cluster([{ ...database(), givenUp: condition === "disk" ? "no disk" : "" }]);
-    probed(bench, "a", { failed: [condition] });
-    bench.advance(RESTORE_MS + 60_000);
-    assert.deepEqual(bench.cores.get("b")!.reads.conditions("a"), [condition]);
-    assert.deepEqual(started(bench), []);
-    fail(bench, "a");
-    bench.advance(RESTORE_MS + 60_000);
-    assert.notDeepEqual(started(bench), []);
-  }
 });
 
 Deno.test("a bad link that all nodes have prevents neither admissions nor the failover of a dead node", () => {

@@ -87,10 +87,7 @@ export class SharedRequests implements StoredRequests {
   /** Templates of replicas, by workload id. */
   readonly templates = new Map<string, VmSpawnRequest>();
   readonly members = new Set<string>();
-  /** Ids of the workloads whose volumes have backups. */
-  readonly backedUp = new Set<string>();
 
-  hasBackups = ({ id }: WorkloadState) => this.backedUp.has(id);
   nodeIds = () => this.nodes.keys();
   ofNode = (nodeId: string) => this.nodes.get(nodeId);
   dependenciesOf = (): string[] => [];
@@ -109,7 +106,6 @@ export class SharedRequests implements StoredRequests {
     for (const state of wanted) {
       const request = requestOf(state.id) ?? state.sourceRequest!;
       const known = before.get(state.id);
-      if (state.backupAtMs > 0n) this.backedUp.add(state.id);
       instances.set(state.id, { state: known?.state ?? { ...state, backupAtMs: 0n }, request });
     }
     this.#set(nodeId, { name: `name-${nodeId}`, hasLeft: false, instances });

@@ -103,7 +103,7 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
 /** Why a service does not fail over, as the end of a sentence. */
 const OBSTACLES: Partial<Record<Outcome, string>> = {
   "pinned-folder": "its data is in a folder there",
-  "manual-restore": "its data is there and has no mirror",
+  "no-mirror": "its data is there and has no mirror",
   "global-service": "each node has its own replica",
   "named-node": "it is bound to that node",
   "restart-no": `its restart policy is "no"`,

@@ -176,11 +176,9 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   const why = `${reason}${others.length === 0 ? "" : `; also at risk: ${someOf(others)}`}`;
   if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
   if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
-  if (lacksFiles) return `${cause}, ${who} may return without some files${lossText(named)}: ${why}`;
+  if (lacksFiles) return `${cause}, ${who} may return without some files: ${why}`;
   if (reason !== undefined) return `${cause}, ${who} return${s} only if a download succeeds: ${reason}`;
-  const afterMs = named.reduce((most, { afterMs = 0 }) => Math.max(most, afterMs), 0);
-  const after = afterMs === 0 ? "" : ` after ${durationText(afterMs)}`;
-  return `${cause}, ${who} return${s} automatically${after}${lossText(named)}`;
+  return `${cause}, ${who} return${s} automatically`;
 }
 
 /** Like {@linkcode fateText}, in words that are the same for all applications with this fate. */

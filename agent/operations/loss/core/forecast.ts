@@ -35,7 +35,7 @@ import { adviseNodeLost } from "../../../spec/advice.ts";
  * What becomes of a workload when a node dies, from the best to the worst:
  *
  * - `serves`: replicas on other nodes answer in its place
- * - `returns`: another node starts it, with the backups of its volumes; or its own does, once they have `min_copies` again
+ * - `returns`: another node starts it, with the mirrors of its volumes; or its own does, once they have `min_copies` again
  * - `waits`: it is down until the node returns or an operator acts
  * - `lost`: no other node has its data
  */
@@ -57,9 +57,9 @@ export interface Fate extends Partial<Obstacle> {
   outcome: typeof OUTCOMES[number];
   /** Whether it returns without the files of a path that it mounts from its node. */
   lacksFiles?: boolean;
-  /** Time for which the node is awaited before its volumes are restored or its mirrors take over, milliseconds. */
+  /** Time for which the node is awaited before its mirrors take over, milliseconds. */
   afterMs?: number;
-  /** The most changes that a restore loses, as a duration in milliseconds. */
+  /** The most changes that a restore by the operator loses, as a duration in milliseconds. */
   maxLossMs?: number;
 }
 
@@ -112,8 +112,8 @@ export class Forecast {
     const fates = groups.flatMap((group) => {
       const requests = group.map(({ request }) => request);
       const decisions = group.map(({ request, state: { sourceRequest, mirrored, status } }) =>
-        // Only the state has the volumes that the image declares, and backup settings that have changed since the start.
-        decideFailover({ ...request, backup: sourceRequest!.backup }, {
+        // Only the state has the volumes that the image declares.
+        decideFailover(request, {
           hasVolumes: requestedVolumes(sourceRequest!).length > 0,
           isMirrored: mirrored,
           status,
@@ -182,17 +182,7 @@ export class Forecast {
     const { backup } = state.sourceRequest!;
     const everyMs = backup === undefined ? 0 : (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
     const maxLossMs = Math.max(everyMs, this.#snapshot.nowMs - Math.min(...newest));
-    if (obstacle !== undefined || !failover.failsOver) {
-      return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
-    }
-    return {
-      workload,
-      nodeId,
-      outcome: "returns",
-      maxLossMs,
-      afterMs: failover.afterMs,
-      ...this.#lackOfFiles(workload),
-    };
+    return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle ?? noMirror(workload) };
   }
 
   /** Returns why a workload may not find the files of a path on the node that takes it over; undefined if it will. */
@@ -287,7 +277,7 @@ export class Forecast {
         voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter) &&
         !this.#snapshot.nodes.get(voter.nodeId)?.conditions?.includes("disk")
       );
-      if ((register.leaseMs > 0 || isMirrored(register)) && left.length >= majorityOf(register)) continue;
+      if (left.length >= majorityOf(register)) continue;
       const reason = `too few other nodes can vote on a failover of volume ${register.name}`;
       return { reason, remedy: `${ADD_NODE}; ${lost}`, blamed: register.voters.map(({ nodeId }) => nodeId) };
     }
@@ -362,7 +352,7 @@ export class Forecast {
       const reason = `too few nodes are left to confirm which node may use volume ${register.name}`;
       for (const { nodeId } of live) {
         // Heartbeats renew the lease for as long as all copies in sync answer.
-        if (isMirrored(register) && !isInSyncOn(register, nodeId)) continue;
+        if (!isInSyncOn(register, nodeId)) continue;
         fates.set(nodeId, { workload, nodeId, outcome: "waits", reason, remedy: ADD_NODE });
       }
     }
@@ -373,9 +363,10 @@ export class Forecast {
 
 /** Puts into words why a workload does not fail over to any of the present nodes; undefined if it does. */
 function ownObstacle(
-  { request, folderOwner }: WorkloadInfo,
+  workload: WorkloadInfo,
   failover: FailoverDecision,
 ): Obstacle | undefined {
+  const { request, folderOwner } = workload;
   const onlyOn = (node: string) => ({
     reason: `it may run only on ${node}`,
     remedy: "do not restrict it to one node",
@@ -400,15 +391,10 @@ function ownObstacle(
       return onlyOn(failover.node);
     case "restart-no":
       return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
-    case "manual-restore": {
+    case "no-mirror": {
       // `node lost` would not start it elsewhere either.
       const node = namedNode(request);
-      if (node !== undefined) return onlyOn(node);
-      const setting = request.replica === undefined
-        ? "restore-after in --backup"
-        : "restore-after in deploy --backup, or restore_after in its x-hypercore backup";
-      const remedy = `set ${setting}; if the node does not return, ${adviseNodeLost()}`;
-      return { reason: "its volumes are not restored automatically", remedy };
+      return node === undefined ? noMirror(workload) : onlyOn(node);
     }
     case "respawn-off":
       return {
@@ -416,6 +402,18 @@ function ownObstacle(
         remedy: "run the agents with --respawn-on-node-failure",
       };
   }
+}
+
+/** Returns the obstacle for a workload whose volumes have one copy. For an application, `copiesAdvice` says how to mirror them. */
+function noMirror({ request }: WorkloadInfo): Obstacle {
+  const reason = "its volumes have no mirror";
+  const lost = `if the node does not return, ${adviseNodeLost()}`;
+  if (request.replica !== undefined) return { reason, remedy: lost };
+  const [name] = requestedVolumes(request);
+  return {
+    reason,
+    remedy: `with three nodes or more, run "hypercore volume set ${name} --copies 2"; ${lost}`,
+  };
 }
 
 /** Returns a function that tells why a node does not take a workload, regardless of its capacity. */

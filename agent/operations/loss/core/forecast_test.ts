@@ -9,7 +9,7 @@ const VM = { runtime: { name: "vm" } };
 const KVM = { runtime: { name: "vm", options: { accelerator: "kvm" } } };
 const READER = { mounts: [{ type: "bind", source: "/media", readOnly: true }] };
 const WITH_QEMU = { capabilities: ["runtime:vm/qemu"] };
-const AUTOMATIC = { backup: { everySeconds: 900, restoreAfterSeconds: 600 } };
+const BACKED_UP = { backup: { everySeconds: 900 } };
 
 /** Returns the lines of all applications and workloads. */
 function linesOf(scene: Scene): string[] {
@@ -22,7 +22,19 @@ function linesOf(scene: Scene): string[] {
 }
 
 function database(scene: Scene, backups: Record<string, number[] | undefined> = { n2: [20, 5] }) {
-  return scene.run("shop/db.1", AUTOMATIC, { volumes: [scene.volume("pg", backups)] });
+  return scene.run("shop/db.1", BACKED_UP, { volumes: [scene.volume("pg", backups)] });
+}
+
+/** Gives the volume of a workload a mirror on n2, which also has its image. */
+function mirrored(scene: Scene, workload = database(scene)) {
+  const [{ register }] = workload.volumes;
+  const copies = [[register.copyId, "n1"], ["mirror", "n2"]]
+    .map(([id, nodeId]) => ({ id, nodeId, nodeName: nodeId, isInSync: true }));
+  register.mirroring = { ...PLAIN, wanted: 2, copies };
+  register.leaseMs = 25_000;
+  workload.state.mirrored = true;
+  scene.set(["n2"], { probe: { imageDigests: [""] } });
+  return workload;
 }
 
 Deno.test("check predicts for each kind of workload what the death of its node does", () => {
@@ -34,18 +46,18 @@ Deno.test("check predicts for each kind of workload what the death of its node d
       /^returns: if n1/,
       (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" }).state.health = "unhealthy"],
     ],
-    [/^returns: if n1 dies, db returns automatically after 10m \(a restore loses at most 15m\)$/, database],
-    [/^returns: .* at most 40m/, (s) => database(s, { n2: [40], n1: [1] })],
+    [/^returns: if n1 dies, db returns automatically$/, mirrored],
+    [
+      /^waits: if n1 dies, db stays down \(a restore loses at most 15m\): its volumes have no mirror$/,
+      database,
+    ],
+    [/^waits: .* at most 40m/, (s) => database(s, { n2: [40], n1: [1] })],
     [/^lost: if n1 dies, db loses data: volume pg has no backup on another node$/, (s) => database(s, {})],
     [/^lost/, (s) => database(s, { n1: [1], n2: undefined })],
     [/^lost: .* folder \/srv/, (s) => web(s, { mounts: [{ type: "bind", source: "/srv" }] })],
     [
       /^waits: .* folder \/srv/,
       (s) => web(s, { mounts: [{ type: "bind", source: "/srv", readOnly: true, pinned: true }] }),
-    ],
-    [
-      /^waits: .* at most 15m.* not restored automatically/,
-      (s) => database(s).request.backup!.restoreAfterSeconds = 0,
     ],
     [/^waits: .* cannot run virtual machines with qemu/, (s) => web(s, VM)],
     [/^returns/, (s) => [web(s, VM), s.set(["n3"], WITH_QEMU)]],
@@ -69,10 +81,10 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* 1 of 2 members are not a majority/, web, 2],
     [/^returns/, (s) => [web(s), s.set(["n2"], { probe: { needsNoMajority: true } })], 2],
     [/^waits: .* 1 of 3 members/, (s) => [web(s), s.set(["n3"], { life: "unreachable" })]],
-    [/^waits: .* too few other nodes can vote/, (s) => database(s).volumes[0].register.leaseMs = 0],
+    [/^waits: .* too few other nodes can vote/, (s) => mirrored(s).volumes[0].register.voters.pop()],
     [
       /^waits: if n1 dies, .* too few other nodes can vote/,
-      (s) => [database(s), s.set(["n3"], { life: "unreachable" })],
+      (s) => [mirrored(s), s.set(["n3"], { life: "unreachable" })],
       5,
     ],
     [/^returns/, (s) => s.run("solo")],
@@ -91,10 +103,13 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* cordoned/, (s) => [web(s), s.set(OTHERS, { isCordoned: true })]],
     [/^waits: .* constraint "disk=ssd"/, (s) => web(s, { constraints: ["disk=ssd"] })],
     [/^waits: .* not in Europe/, (s) => web(s, {}, { judge: () => () => "not in Europe" })],
-    [/^waits: .* lacks restic/, (s) => [database(s), s.set(OTHERS, { probe: { hasRestic: false } })]],
+    [/^waits: .* lacks restic/, (s) => [mirrored(s), s.set(OTHERS, { probe: { hasRestic: false } })]],
     [/^waits: .* 2048 MiB/, (s) => web(s, { memory: 2048 })],
     [/^waits: .* 8 vCPUs/, (s) => web(s, { cores: 8 })],
-    [/^down: down now: db, without n2, n3$/, (s) => [database(s), s.set(OTHERS, { life: "unreachable" })]],
+    [
+      /^down: down now: db, without n2, n3$/,
+      (s) => [mirrored(s).state.status = "restarting", s.set(OTHERS, { life: "unreachable" })],
+    ],
     [/^down: down now: web, without n1$/, (s) => [web(s), s.set(["n1"], { life: "unreachable" })]],
   ];
   for (const [expected, prepare, size = 3] of rows) {
@@ -113,14 +128,16 @@ Deno.test("the workloads of a dead node compete for room, and a group needs it o
   );
   const shared = new Scene(3);
   const volumes = [shared.volume("files", { n2: [1] })];
-  for (const name of ["shop/a.1", "shop/b.1"]) shared.run(name, { ...AUTOMATIC, memory: 600 }, { volumes });
-  assert.match(linesOf(shared)[0], /a, b stay down .* 1200 MiB/);
+  for (const name of ["shop/a.1", "shop/b.1"]) {
+    mirrored(shared, shared.run(name, { memory: 600 }, { volumes }));
+  }
+  assert.match(linesOf(shared)[0], /a, b stay down: .* 1200 MiB/);
 });
 
 Deno.test("the line of an application names all services that lose data, and a backup of all of them", () => {
   const scene = new Scene(3);
   database(scene, {});
-  scene.run("shop/web.1", AUTOMATIC, { volumes: [scene.volume("uploads", {})] });
+  scene.run("shop/web.1", BACKED_UP, { volumes: [scene.volume("uploads", {})] });
   const [{ text, remedy }] = ownerFindings(scene, new Forecast(scene).ofNode("n1"));
   assert.match(text, /db loses data: volume pg has no backup on another node; also at risk: web$/);
   assert.match(remedy, /run "hypercore backup shop"$/);
@@ -128,7 +145,7 @@ Deno.test("the line of an application names all services that lose data, and a b
 
 Deno.test("the death of a voter stops a database elsewhere whose lease needs its vote", () => {
   const scene = new Scene(5);
-  database(scene);
+  mirrored(scene);
   assert.deepEqual(new Forecast(scene).ofNode("n2"), []);
   scene.set(["n3"], { life: "unreachable" });
   assert.match(new Forecast(scene).ofNode("n2")[0].reason!, /confirm which node may use volume pg/);
@@ -136,7 +153,7 @@ Deno.test("the death of a voter stops a database elsewhere whose lease needs its
 
 Deno.test("a mirrored database that runs needs its mirror or a majority", () => {
   const scene = new Scene(5);
-  const { state, volumes: [{ register }] } = database(scene);
+  const { state, volumes: [{ register }] } = mirrored(scene);
   const copyOn = (nodeId: string, id: string) => ({ id, nodeId, nodeName: nodeId, isInSync: true });
   register.mirroring = {
     ...PLAIN,
@@ -155,11 +172,7 @@ Deno.test("a mirrored database that runs needs its mirror or a majority", () => 
 
 Deno.test("a database waits after a death that leaves too few nodes for its min_copies", () => {
   const scene = new Scene(3);
-  const { state, volumes: [{ register }] } = database(scene);
-  const copies = [[register.copyId, "n1"], ["mirror", "n2"]]
-    .map(([id, nodeId]) => ({ id, nodeId, nodeName: nodeId, isInSync: true }));
-  register.mirroring = { ...PLAIN, wanted: 2, minCopies: 2, copies };
-  state.mirrored = true;
+  mirrored(scene).volumes[0].register.mirroring!.minCopies = 2;
   const outcomes = () => ["n1", ...OTHERS].map((id) => new Forecast(scene).ofNode(id)[0]?.outcome);
   assert.deepEqual(outcomes(), ["returns", "returns", undefined]);
   scene.set(["n3"], { tags: { ...scene.nodes.get("n3")!.tags, copies: "no" } });

@@ -92,8 +92,7 @@ function fatesOf(
 }
 
 function nextOf(fate: Fate, snapshot: Snapshot): Next {
-  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, reason, afterMs = 0, maxLossMs } =
-    fate;
+  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, reason, afterMs = 0 } = fate;
   const register = volumes.at(0)?.register, name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
     // Another node has taken its volumes already.
@@ -111,11 +110,6 @@ function nextOf(fate: Fate, snapshot: Snapshot): Next {
   const caveat = reason === undefined ? "" : `, but ${reason}`;
   if (register === undefined) return { outcome: "switches", text: `starting on another node${caveat}` };
   const after = durationText(afterMs);
-  if (!state.mirrored) {
-    const loss = maxLossMs === undefined ? "" : `, which loses up to ${durationText(maxLossMs)} of changes`;
-    const text = `to be restored from a backup once ${name} has been away for ${after}${loss}${caveat}`;
-    return { outcome: "switches", text };
-  }
   const mirrors = liveMirrors(snapshot, register).map(({ nodeName }) => nodeName).join(" or ");
   const wait = afterMs === 0 ? "" : ` (after ${after} if ${name} still runs it without its agent)`;
   return { outcome: "switches", text: `switching to the copy on ${mirrors}${wait}${caveat}` };

@@ -3,8 +3,6 @@ import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { outageOf } from "./outage.ts";
 import { Scene } from "./testing.ts";
 
-const RESTORED = { backup: { everySeconds: 900, restoreAfterSeconds: 600 } };
-
 /** Adds the replica shop/db.1, whose volume has copies on n1 and n2. */
 function mirrored(scene: Scene, fields = {}, minCopies = 1) {
   const volume = scene.volume("pg"), { register } = volume;
@@ -46,8 +44,7 @@ Deno.test("an outage says for each kind of workload what happens next", () => {
     [/^waits: .* no other copy in sync/, (s) => mirrored(s).copies[1].isInSync = false],
     [/^waits: waiting for its data on n1 \(volume pg has no backup on another node\)$/, plain],
     [/^waits: waiting for its data on n1/, (s) => plain(s, {}, {}, { nodeId: undefined })],
-    [/^waits: .* not restored automatically$/, (s) => plain(s, {}, { n2: [5] })],
-    [/^switches: .* away for 10m, which loses up to 15m/, (s) => plain(s, RESTORED, { n2: [5] })],
+    [/^waits: .* its volumes have no mirror$/, (s) => plain(s, {}, { n2: [5] })],
   ];
   for (const [expected, arrange] of rows) {
     const scene = new Scene(3);

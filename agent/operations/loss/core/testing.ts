@@ -59,7 +59,7 @@ export class Scene implements Snapshot {
     }
   }
 
-  /** Adds a leased volume of n1, with the first three nodes as voters. `backups` has the ages of its backups by node, in minutes. */
+  /** Adds a plain volume of n1, with the first three nodes as voters. `backups` has the ages of its backups by node, in minutes. */
   volume(
     name: string,
     backups: Record<string, number[] | undefined> = {},
@@ -74,7 +74,7 @@ export class Scene implements Snapshot {
       nodeId,
       timesMs: ages?.map((minutes) => NOW_MS - minutes * 60_000),
     }));
-    const volume = { register: { ...first, leaseMs: 25_000, ...fields }, places };
+    const volume = { register: { ...first, ...fields }, places };
     this.volumes.push(volume);
     return volume;
   }

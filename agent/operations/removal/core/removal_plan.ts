@@ -6,7 +6,6 @@
 import { ownerByName } from "../../../../runtime/volumes/names.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
-import { needsLease } from "../../../spec/failover.ts";
 import { howToLeave } from "../../../spec/folders.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
 import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
@@ -265,18 +264,13 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   }
 }
 
-function planTwoNodes({ changes, obstacles }: RemovalPlan, { volumes, workloads }: Snapshot): void {
-  const restored = workloads.filter(({ state }) => needsLease(state.sourceRequest!, { isMirrored: false }));
-  const names = [
-    ...volumes.filter(({ register }) => isMirrored(register)),
-    ...restored.flatMap((each) => each.volumes),
-  ]
-    .map(({ register }) => register.name);
+function planTwoNodes({ changes, obstacles }: RemovalPlan, { volumes }: Snapshot): void {
+  const names = volumes.filter(({ register }) => isMirrored(register)).map(({ register }) => register.name);
   if (names.length === 0) changes.push("two nodes remain: if one of them fails, the other is NO majority");
   else {
     obstacles.push(
       `volume ${someOf(names)} could no longer fail over, which needs three nodes; add a node first, ` +
-        `or do without: "hypercore volume set NAME --copies 1", which deletes the mirrors, and backups without restore-after`,
+        `or do without: "hypercore volume set NAME --copies 1", which deletes the mirrors`,
     );
   }
 }

@@ -129,7 +129,7 @@ function roll(situation: Situation): AppStep[] {
 /**
  * Returns the next steps after a failed rollout, which keep the old replicas running.
  *
- * If the node with the volumes of a stopped old replica has failed, only the rescheduling of its successor restores them. The
+ * If the node with the mirrored volumes of a stopped old replica has failed, only the rescheduling of its successor takes them over. The
  * successor is therefore stopped only once it has started elsewhere, or the old replica has.
  */
 function rollBack(situation: Situation): AppStep[] {

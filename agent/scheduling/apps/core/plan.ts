@@ -142,12 +142,11 @@ function routingTexts({ port, routes }: HttpRouting): { routes: string; users: s
 }
 
 /** Formats backup settings as `--backup` takes them. */
-function backupText({ everySeconds, stores, keep, restoreAfterSeconds }: BackupPolicy): string {
+function backupText({ everySeconds, stores, keep }: BackupPolicy): string {
   const parts = [
     everySeconds > 0 && `every=${intervalText(everySeconds)}`,
     stores > 0 && `stores=${stores}`,
     keep > 0 && `keep=${keep}`,
-    restoreAfterSeconds > 0 && `restore-after=${intervalText(restoreAfterSeconds)}`,
   ];
   return parts.filter(Boolean).join(",");
 }

@@ -338,13 +338,20 @@ Deno.test("an update and its rollback follow volumes that have moved off a live 
   }
 });
 
-Deno.test("the volumes of a node that fails during an update are restored for the old replica", () => {
+/** Gives the volumes of a bench's replicas mirrors. */
+function mirror(bench: AppBench): void {
+  bench.hasMirrors = true;
+  for (const { workload } of bench.instances.values()) workload.mirrored = true;
+}
+
+Deno.test("the old replica gets the mirrors of a node that fails during an update", () => {
   const mounts = [{ type: "volume", source: "data", target: "/data" }];
   const db = (image: string) => ({
     image,
-    template: { imageRef: image, mounts, backup: { restoreAfterSeconds: 600 } },
+    template: { imageRef: image, mounts },
   });
   const bench = deployed({ db: db("db:v1") });
+  mirror(bench);
   bench.controller = "n2";
   bench.deploy({ db: db("db:slow") });
   bench.advance(2_000);
@@ -353,7 +360,7 @@ Deno.test("the volumes of a node that fails during an update are restored for th
   bench.kill("n1");
   bench.advance(600_000);
   assert.deepEqual([bench.phase, bench.running, bench.stopped.has(id)], ["failed", [], false]);
-  // The cluster reschedules the new replica, with its backup.
+  // The cluster reschedules the new replica, with a mirror.
   bench.dataOn = "n3";
   for (const status of ["starting", "running"]) {
     assert.equal(bench.stopped.has(id), false);
@@ -369,13 +376,14 @@ Deno.test("the volumes of a node that fails during an update are restored for th
 });
 
 /** Returns a bench whose node n1 is down in the middle of an update: its old replica has stopped, and the new one has not started. */
-function interruptedUpdate(restoreAfterSeconds: number, { isDeclared = false } = {}): AppBench {
+function interruptedUpdate({ isMirrored = true, isDeclared = false } = {}): AppBench {
   const mounts = isDeclared ? [] : [{ type: "volume", source: "data", target: "/data" }];
   const db = (image: string) => ({
     image,
-    template: { imageRef: image, mounts, backup: { restoreAfterSeconds } },
+    template: { imageRef: image, mounts },
   });
   const bench = deployed({ db: db("db:v1") });
+  if (isMirrored) mirror(bench);
   if (isDeclared) {
     bench.declaredBy = () => ["slot"];
     for (const { workload } of bench.instances.values()) {
@@ -391,23 +399,24 @@ function interruptedUpdate(restoreAfterSeconds: number, { isDeclared = false } =
   return bench;
 }
 
-Deno.test("volumes are restored also if their node fails while no replica has them", () => {
+Deno.test("mirrors take over also if their holder fails while no replica has them", () => {
   for (const isDeclared of [false, true]) {
-    const bench = interruptedUpdate(600, { isDeclared });
+    const bench = interruptedUpdate({ isDeclared });
+    bench.advance(MISSING_MS - 1_000);
+    assert.deepEqual([bench.running, bench.dataOn], [[], "n1"]);
     bench.advance(600_000);
-    assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", [], "n1"]);
-    bench.advance(2 * MISSING_MS);
-    assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
+    assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", ["db.1 v1"], "n2"]);
   }
 });
 
-Deno.test("the restore of volumes does not wait for a replica that is never rescheduled", () => {
+Deno.test("the takeover of volumes does not wait for a replica that is never rescheduled", () => {
   const mounts = [{ type: "volume", source: "data", target: "/data" }];
   const service = (image: string, restart = "") => ({
     image,
-    template: { imageRef: image, mounts, restart, backup: { restoreAfterSeconds: 600 } },
+    template: { imageRef: image, mounts, restart },
   });
   const bench = deployed({ db: service("db:v1"), tool: service("tool:v1", "no") });
+  mirror(bench);
   for (const [id, instance] of bench.instances) {
     if (instance.workload.sourceRequest!.restart === "no") {
       bench.instances.set(id, { ...instance, nodeId: "n1" });
@@ -416,12 +425,12 @@ Deno.test("the restore of volumes does not wait for a replica that is never resc
   bench.controller = "n2";
   bench.dataOn = "n1";
   bench.kill("n1");
-  bench.advance(600_000 + 4 * MISSING_MS);
+  bench.advance(4 * MISSING_MS);
   assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
 });
 
-Deno.test("volumes are restored also if their node fails while the old replica is stopping", () => {
-  const bench = interruptedUpdate(600);
+Deno.test("mirrors take over also if their holder fails while the old replica is stopping", () => {
+  const bench = interruptedUpdate();
   const [[id, stopping]] = bench.instances;
   bench.advance(200);
   // The node has not published the end of the stop.
@@ -431,9 +440,9 @@ Deno.test("volumes are restored also if their node fails while the old replica i
   assert.deepEqual([stopping.workload.status, bench.running], ["stopping", ["db.1 v1"]]);
 });
 
-Deno.test("a replica whose volumes must not be restored starts soon after their node is back", () => {
+Deno.test("a replica whose volumes have no mirrors starts soon after their node is back", () => {
   for (const hasLeft of [false, true]) {
-    const bench = interruptedUpdate(hasLeft ? 1 : 0);
+    const bench = interruptedUpdate({ isMirrored: false });
     if (hasLeft) bench.left.add("n1");
     bench.advance(2 * MAX_RETRY_MS);
     assert.deepEqual(bench.running, []);

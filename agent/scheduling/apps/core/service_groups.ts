@@ -114,28 +114,24 @@ function volumesOf({ template }: Service): string[] {
 
 /**
  * Returns the services with the backup settings that apply in their templates. Services that share volumes get the same: the strictest
- * that any of them declares. Without any, they get `fallback`. If a pinned folder keeps one of them on its node, none fails over.
+ * that any of them declares. Without any, they get `fallback`.
  */
 export function withBackups(services: readonly Service[], fallback: BackupPolicy | undefined): Service[] {
   const groups = groupsOf(services, ({ template }) => requestedVolumes(template!));
   return services.map((service) => {
     const group = groups.find(({ members }) => members.includes(service))?.members ?? [service];
     const declared = group.flatMap(({ declaredBackup }) => declaredBackup ?? []);
-    const wanted = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
-    const stays = service.isGlobal || (group.length > 1 && group.some(isTied));
-    const backup = wanted && stays ? { ...wanted, restoreAfterSeconds: 0 } : wanted;
+    const backup = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
     return { ...service, template: { ...service.template!, backup } };
   });
 }
 
 function strictest(policies: readonly BackupPolicy[]): BackupPolicy {
   const plans = policies.map((policy) => parseBackup(policy)!);
-  const delays = plans.map((plan) => plan.restoreAfterSeconds).filter((seconds) => seconds > 0);
   return create(BackupPolicySchema, {
     everySeconds: Math.min(...plans.map(({ everySeconds }) => everySeconds)),
     stores: Math.max(...plans.map(({ stores }) => stores)),
     keep: Math.max(...plans.map(({ keep }) => keep)),
-    restoreAfterSeconds: delays.length === 0 ? 0 : Math.min(...delays),
   });
 }
 

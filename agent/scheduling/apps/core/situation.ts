@@ -71,7 +71,7 @@ export type AppStep =
   }
   /**
    * Starts a replica. If a node already has the replica's data, `to` is the id of that node. With `lostNodeId`, the volumes of this
-   * failed node are restored from their backups first.
+   * failed node are taken over by their mirrors first.
    */
   | {
     kind: "start";

@@ -97,7 +97,7 @@ export class StartPlan {
 
   /**
    * Starts a replica of the serving revision that no node has. While the node with its volumes is unreachable, it waits. If that node
-   * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start restores them.
+   * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start lets their mirrors take over.
    */
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, instances, absentHolder, declaredBy } = this.#situation;
@@ -145,7 +145,7 @@ export class StartPlan {
     this.start(replica, holder && this.#predecessor(replica) === undefined ? holder : undefined);
   }
 
-  /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
+  /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose mirrored volumes it takes over. */
   start(replica: DesiredReplica, lostNodeId?: string): void {
     const { nowMs, memory, rollout, isCordoned } = this.#situation;
     const { id, release } = replica;

@@ -65,6 +65,8 @@ export class AppBench implements AppsView {
   controller = "n1";
   /** Node with the volumes, which the placement must choose; by default it chooses the first live one. */
   dataOn: string | undefined;
+  /** Whether the volumes are mirrored. */
+  hasMirrors = false;
   /** Number of replicas for which the cluster has room. */
   room = Infinity;
   /** Number of the next steps `files` that fail. */
@@ -185,7 +187,9 @@ export class AppBench implements AppsView {
 
   absentHolder(volumes: readonly string[]) {
     const nodeId = volumes.length > 0 ? this.dataOn : undefined;
-    if (nodeId !== undefined && this.down.has(nodeId)) return { nodeId, hasFailed: !this.left.has(nodeId) };
+    if (nodeId !== undefined && this.down.has(nodeId)) {
+      return { nodeId, hasFailed: !this.left.has(nodeId), hasMirrors: this.hasMirrors };
+    }
   }
 
   #coreOf(nodeId: string): AppsCore {
@@ -286,6 +290,7 @@ export class AppBench implements AppsView {
       id,
       generation: BigInt(generation),
       sourceRequest: request,
+      mirrored: this.hasMirrors,
       createdAtMs: BigInt(this.nowMs),
     };
     const set = (init: Omit<Partial<WorkloadState>, "$typeName">) => {

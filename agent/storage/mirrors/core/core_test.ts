@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { abandon, endWait, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
+import { abandon, endWait, firstValue, remove } from "../../volumes/core/epochs.ts";
 import { copiesOf, copyAlarm, minCopiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import {
@@ -71,9 +71,8 @@ Deno.test("of a holder that drops its mirror and that mirror, only one succeeds"
   }
 });
 
-Deno.test("a mirrored volume does not fail over to a backup", () => {
-  const value = { ...volume("b"), leaseMs: 1 };
-  assert.equal(failOver(value, { holder: "c", holderName: "c", copyId: "c" })(value), undefined);
+Deno.test("a volume whose mirror is away reports the missing copy", () => {
+  const value = volume("b");
   assert.equal(
     mirrorProblem(value, (id) => id === "b" ? "away" : "well"),
     "it has 1 of 2 copies in sync, b is missing",

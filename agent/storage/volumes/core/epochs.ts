@@ -6,7 +6,7 @@
  * @module
  */
 import type { VolumeCopy } from "../../../../runtime/volumes/mod.ts";
-import { hasImage, isMirrored } from "./mirroring.ts";
+import { hasImage } from "./mirroring.ts";
 import type { Register, Span, Update, Voter } from "./register.ts";
 
 /** The fields of a register that name a node and its copy. */
@@ -72,7 +72,7 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   return { ...next, replacedAfterMs, keptSpans: kept.slice(-MAX_KEPT_SPANS) };
 }
 
-/** Reports whether the backup of `atMs` is of a timeline that a restore has discarded. An automatic failover never uses such a backup. */
+/** Reports whether the backup of `atMs` is of a timeline that a restore has discarded. `node lost` uses one only if it has no other. */
 export function isReplaced(
   { replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
   atMs: number,
@@ -99,17 +99,6 @@ export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">)
   return (current) =>
     current.holder === holder && current.copyId === copyId
       ? { ...current, epoch: current.epoch + 1 }
-      : undefined;
-}
-
-/**
- * Fails a volume over to a restored backup. Unless the volume was abandoned, this is refused if it has no lease (its holder would keep
- * running) or is mirrored (it must lose no write).
- */
-export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
-  return (current) =>
-    (current.leaseMs > 0 && !isMirrored(current)) || current.copyId === ""
-      ? takeOver(after, to)(current)
       : undefined;
 }
 

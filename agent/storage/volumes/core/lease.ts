@@ -1,11 +1,11 @@
 /**
- * Leases of volumes that may fail over.
+ * Leases of mirrored volumes, which end the workloads of a holder that may have been replaced.
  *
  * The holder renews a lease by a quorum read of the register. If the read still names it, any takeover commits after the read began.
- * The holder may therefore serve for `leaseMs` from that time, and a new holder waits longer than that after its takeover. The voters
- * need no timers, and clocks only need to run at about the same rate.
+ * The holder may therefore serve for `leaseMs` from that time, and a new holder without a copy in sync (`node lost`) waits longer
+ * than that after its takeover. The voters need no timers, and clocks only need to run at about the same rate.
  *
- * The lease of a mirrored volume is also renewed by a heartbeat: a write that all copies in the data path have answered. Only such a
+ * A lease is also renewed by a heartbeat: a write that all copies in the data path have answered. Only such a
  * copy can take over, and it closes its export before it mounts. So none had mounted when the write was sent.
  *
  * @module
@@ -35,8 +35,8 @@ export function leaseEndMs(
 }
 
 /**
- * Reports whether the heartbeats of a node's copy renew its lease, by the latest value that it knows. They do not while a plain
- * directory is being converted, because that can still fail over to a backup.
+ * Reports whether the heartbeats of a node's copy renew its lease, by the latest value that it knows. They do not during a
+ * conversion from or to a plain directory, when no mirror answers them.
  */
 export function isRenewedByWrites(value: Register, own: Pick<Register, "holder" | "copyId">): boolean {
   return isMirrored(value) && value.holder === own.holder && value.copyId === own.copyId;

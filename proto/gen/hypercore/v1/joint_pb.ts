@@ -234,7 +234,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   keptAs: { [key: string]: string };
 
   /**
-   * Restore: why workloads do not serve afterwards, or have no backup for a failover. Backup: what it may lack.
+   * Restore: why workloads do not serve afterwards, or have no backup of the restored data. Backup: what it may lack.
    *
    * @generated from field: repeated string problems = 8;
    */
