@@ -453,11 +453,13 @@ class Supervisor implements ReplaceableProxy {
     const handle = new WorkerHandle({
       createWorker: createWorker ?? newWorker,
       onDeath: (reason, last) => this.#onDeath(slot, handle, { reason, last }),
-      onStale: this.options.onStale,
-      verify: this.#passwords.verify,
-      onAccess: accessLog?.write,
-      onWanted: (address) => this.sleeping.requested(address),
-      onNotice: ({ level, message, fields }) => this.options.log[level](message, fields),
+      supervisor: {
+        stale: (route) => this.options.onStale?.(route),
+        notice: ({ level, message, fields }) => this.options.log[level](message, fields),
+        access: (lines) => accessLog?.write(lines),
+        wanted: (address) => this.sleeping.requested(address),
+        verify: this.#passwords.verify,
+      },
     });
     slot.handle = handle;
     await handle.start({

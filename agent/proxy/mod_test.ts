@@ -13,9 +13,10 @@ import {
   TestUpstream,
 } from "./testing/support.ts";
 import { writeCertificate } from "./testing/certificate.ts";
+import { StubWorker } from "./testing/stub_worker.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import type { PortFailure } from "./types.ts";
-import type { WorkerCall, WorkerMessage, WorkerRoutes } from "./workers/proxy_worker.ts";
+import type { WorkerRoutes } from "./workers/proxy_worker.ts";
 
 const LAST_GET = "GET / HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
 const SHORT = { shutdownGraceMs: 200 };
@@ -35,32 +36,6 @@ async function refused(port: number): Promise<void> {
       throw error;
     }
   });
-}
-
-/** A worker that only records and answers requests. */
-class StubWorker extends EventTarget {
-  readonly requests: string[] = [];
-
-  /** `respond` returns the failures to reply with; undefined for no reply. */
-  constructor(private readonly respond: (request: WorkerCall) => PortFailure[] | undefined) {
-    super();
-  }
-
-  postMessage(request: WorkerCall): void {
-    this.requests.push(request.type);
-    const failures = this.respond(request);
-    if (failures) this.send({ type: "result", id: request.id, result: failures });
-  }
-
-  send(data: WorkerMessage): void {
-    this.dispatchEvent(new MessageEvent("message", { data }));
-  }
-
-  crash(): void {
-    this.dispatchEvent(new ErrorEvent("error", { message: "crash" }));
-  }
-
-  terminate(): void {}
 }
 
 Deno.test("ports open and close with the route table; requests in flight finish", async () => {
@@ -144,7 +119,7 @@ Deno.test("a port stays open if its listener cannot be replaced", async () => {
   const createWorker = () =>
     fake<Worker>(
       new StubWorker((request) => {
-        if (request.type !== "update") return [];
+        if (request.method !== "update") return [];
         opened.push((request.args[0] as WorkerRoutes).ports);
         return failures;
       }),
@@ -225,7 +200,7 @@ Deno.test("a crashed worker is restarted with its route table, and its counters 
   });
   assert.match(await exchangeRaw(proxied.port, LAST_GET), /^HTTP\/1\.1 200 /);
   await until("the request is counted", async () => (await proxied.proxy.stats()).requests["2xx"] === 1);
-  workers[0].postMessage({ type: "stats", id: -1, args: [], crash: true });
+  workers[0].postMessage({ method: "stats", args: [], crash: true });
   await until("a new worker starts", () => workers.length === 2);
   await until("the new worker serves", async () => {
     try {
@@ -253,7 +228,7 @@ Deno.test("an unhandled exception is logged and counted, and ends only one conne
   const request = "GET / HTTP/1.1\r\nHost: app.test\r\n\r\n";
   await client.send(request);
   await client.until(/\r\n\r\n.*\r\n\r\n/s);
-  worker!.postMessage({ type: "stats", id: -1, args: [], fault: true });
+  worker!.postMessage({ method: "stats", args: [], fault: true });
   await until("the fault is counted", async () => (await proxied.proxy.stats()).faults === 1);
   await client.send(request);
   await client.until(/^HTTP\/1\.1 200 /);

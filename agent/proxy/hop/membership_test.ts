@@ -336,7 +336,7 @@ Deno.test("a restarted worker serves the hop port", async () => {
     },
   });
   const [, ofB] = workers;
-  ofB.postMessage({ type: "stats", id: -1, args: [], crash: true });
+  ofB.postMessage({ method: "stats", args: [], crash: true });
   await until("a new worker starts", () => workers.length === 3);
   await nodes.a.serve(nodes.b.asUpstream());
   await until(

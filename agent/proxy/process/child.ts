@@ -5,7 +5,7 @@ import { signalProcess } from "../../../runtime/lib/command.ts";
 import { directories, removeAll } from "../../../runtime/lib/files.ts";
 import { parseStat, PROXY_USER } from "../../../runtime/lib/processes.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
-import { setReplyTimeout, starvedMsOf } from "../workers/reply_timeout.ts";
+import { setReplyTimeout, starvedMsOf } from "../rpc/reply_timeout.ts";
 import { SOCKET_FILE, STAT_FILE } from "./protocol.ts";
 import { ERRORS_FILE, type ProxyProgram, spawnSandboxed } from "./sandbox.ts";
 
@@ -91,7 +91,8 @@ export class ProxyChild {
     Deno.chmodSync(path, 0o666);
     if (program !== undefined) this.#spawn(program);
     const { promise: failed, reject } = Promise.withResolvers<never>();
-    stack.defer(this.setTimeout(() => reject(new Error("it does not answer")), timeoutMs));
+    const timeout = { timeoutMs, starvedMs: this.starvedMs };
+    stack.defer(setReplyTimeout(() => reject(new Error("it does not answer")), timeout));
     const check = () => {
       if (this.#parent?.hasEnded ?? this.pid === undefined) reject(new Error("it has ended"));
     };
@@ -99,10 +100,8 @@ export class ProxyChild {
     return await Promise.race([listener.accept(), failed]);
   }
 
-  /** Starts a timeout without the time in which the process waits for a CPU. Returns a function that cancels it. */
-  setTimeout(onTimeout: () => void, timeoutMs: number): () => void {
-    return setReplyTimeout(onTimeout, { timeoutMs, starvedMs: () => starvedMsOf(`/proc/${this.pid}`) });
-  }
+  /** Returns the total time for which the process's main thread has waited for a CPU, milliseconds. */
+  readonly starvedMs = (): number => starvedMsOf(`/proc/${this.pid}`);
 
   /** Ends the process, with all that it has started, and removes its folder. It gets `graceMs` to finish its requests. */
   async stop(graceMs = STOP_MS): Promise<void> {

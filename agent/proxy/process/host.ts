@@ -1,9 +1,10 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { type ArgumentsOf, Link } from "../rpc/link.ts";
+import { MAX_MESSAGE_BYTES, SocketTransport } from "../rpc/socket_transport.ts";
 import type { ProxyOptions, ReplaceableProxy } from "../types.ts";
 import { ProxyCalls } from "./calls.ts";
-import { type ArgumentsOf, Link, MAX_MESSAGE_BYTES } from "./link.ts";
 import { type AgentCalls, type FixedOptions, MAX_UNATTENDED_MS } from "./protocol.ts";
 
 /** Interval at which a proxy without an agent looks for one, milliseconds. */
@@ -99,7 +100,8 @@ export class ProxyHost {
       const conn = await this.options.connect().catch(() => undefined);
       if (this.#isEnding) return conn?.close();
       if (conn !== undefined) {
-        this.#link = new Link(conn, { serve: (method, args) => this.#serve(method, args), isTrusted: true });
+        const transport = new SocketTransport(conn, { isTrusted: true });
+        this.#link = new Link(transport, (method, args) => this.#serve(method, args));
         await this.#link.closed;
         this.#link = undefined;
         await this.#calls?.setNames({ isUpdating: false, probes: [] });

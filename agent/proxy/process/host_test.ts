@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { Link } from "../rpc/link.ts";
+import { SocketTransport } from "../rpc/socket_transport.ts";
 import type { ReplaceableProxy } from "../types.ts";
 import { type HostCalls, MAX_BACKLOG_CHARS, ProxyHost } from "./host.ts";
-import { Link } from "./link.ts";
 import { MAX_RETIRED_MS, MAX_UNATTENDED_MS } from "./protocol.ts";
 import { DENO_FLAGS } from "./sandbox.ts";
 import { pipe } from "./test_pipe.ts";
@@ -30,7 +31,7 @@ async function start(time: FakeTime, { isAlone }: { isAlone: boolean }) {
     const [near, far] = pipe();
     waiting.push(far);
     const serve = (method: string, args: unknown[]) => method === "log" && state.logged.push(args[1]);
-    const link = new Link<HostCalls>(near, { serve, isTrusted: false });
+    const link = new Link<HostCalls>(new SocketTransport(near, { isTrusted: false }), serve);
     await Promise.all([link.call("start", { bindHosts: [], workers: 1 }), time.tick(200)]);
     return link;
   };

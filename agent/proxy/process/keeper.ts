@@ -3,9 +3,10 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { Link } from "../rpc/link.ts";
+import { SocketTransport } from "../rpc/socket_transport.ts";
 import { ProxyChild } from "./child.ts";
 import type { HostCalls } from "./host.ts";
-import { Link } from "./link.ts";
 import { Predecessors } from "./predecessors.ts";
 import type { AgentCalls, FixedOptions } from "./protocol.ts";
 import { CALL_MS, ProxyProcess } from "./proxy_process.ts";
@@ -123,10 +124,8 @@ export class ProxyKeeper {
     how: Parameters<ProxyChild["connect"]>[0],
     agent = this.options.agent,
   ): Promise<ProxyProcess> {
-    const link = new Link<HostCalls>(await child.connect(how), {
-      serve: checkedCalls(agent),
-      isTrusted: false,
-    });
+    const transport = new SocketTransport(await child.connect(how), { isTrusted: false });
+    const link = new Link<HostCalls>(transport, checkedCalls(agent));
     const process = new ProxyProcess(child, link, this.#hangMs);
     await process.call("start", this.options.fixed);
     return process;

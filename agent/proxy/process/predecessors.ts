@@ -1,8 +1,8 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import type { ArgumentsOf } from "../rpc/link.ts";
 import type { RouteChanges } from "../types.ts";
 import type { HostCalls } from "./host.ts";
-import type { ArgumentsOf } from "./link.ts";
 import { MAX_RETIRED_MS } from "./protocol.ts";
 import type { ProxyProcess } from "./proxy_process.ts";
 import { parsePorts } from "./reports.ts";

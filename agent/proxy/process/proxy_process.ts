@@ -1,6 +1,6 @@
+import type { ArgumentsOf, Link } from "../rpc/link.ts";
 import type { ProxyChild } from "./child.ts";
 import type { HostCalls } from "./host.ts";
-import type { ArgumentsOf, Link } from "./link.ts";
 
 /** Timeout for the start of a process and for all calls but pings, which can wait for the start of a worker, milliseconds. */
 export const CALL_MS = 120_000;
@@ -12,7 +12,6 @@ export class ProxyProcess {
   /** Like {@linkcode Link.call}, but ends the link if the process hangs. */
   call<Name extends keyof HostCalls>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>): Promise<unknown> {
     const timeoutMs = name === "ping" ? this.hangMs : CALL_MS;
-    const cancel = this.child.setTimeout(() => this.link.close(`it does not answer "${name}"`), timeoutMs);
-    return this.link.call(name, ...args).finally(cancel);
+    return this.link.callWithin({ timeoutMs, starvedMs: this.child.starvedMs }, name, ...args);
   }
 }

@@ -2,19 +2,24 @@ import assert from "node:assert/strict";
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { Link, LinkClosed } from "../rpc/link.ts";
+import { MAX_MESSAGE_BYTES, SocketTransport } from "../rpc/socket_transport.ts";
 import { sumStats } from "../telemetry/counters.ts";
-import { Link, LinkClosed, MAX_MESSAGE_BYTES } from "./link.ts";
 import type { AgentCalls } from "./protocol.ts";
 import { checkedCalls, MAX_REPORTS_PER_SECOND, parseFailures, parseRequests, parseStats } from "./reports.ts";
 import { pipe } from "./test_pipe.ts";
 
+/** Returns the link of an agent that ignores all valid calls. */
+function agentLink(conn: Pick<Deno.Conn, "read" | "write" | "close">) {
+  const agent = { log() {}, access() {}, stale() {}, wanted() {}, ports() {} };
+  const transport = new SocketTransport(conn, { isTrusted: false });
+  return new Link<{ ping(): void; set(...args: unknown[]): void }>(transport, checkedCalls(agent));
+}
+
 Deno.test("the agent's calls arrive whole, with maps, sets and infinite numbers", async () => {
   const [near, far] = pipe(1), sent = [new Map([["ü", new Set([Infinity])]]), undefined];
-  new Link(far, { serve: (_, args) => assert.deepEqual(args, sent), isTrusted: true });
-  await new Link<{ set(...args: unknown[]): void }>(near, { serve() {}, isTrusted: false }).call(
-    "set",
-    ...sent,
-  );
+  new Link(new SocketTransport(far, { isTrusted: true }), (_, args) => assert.deepEqual(args, sent));
+  await agentLink(near).call("set", ...sent);
 });
 
 Deno.test("a malformed or oversized message of the proxy ends its link", async () => {
@@ -28,17 +33,21 @@ Deno.test("a malformed or oversized message of the proxy ends its link", async (
     '{"method":"wanted"}',
     `{"method":"access","args":["${"x".repeat(MAX_MESSAGE_BYTES)}"]}`,
   ];
-  const agent = { log() {}, access() {}, stale() {}, wanted() {}, ports() {} };
   for (const line of lines) {
     const [near, far] = pipe();
-    const link = new Link<{ ping(): void }>(near, {
-      serve: checkedCalls(fake<AgentCalls>(agent)),
-      isTrusted: false,
-    });
+    const link = agentLink(near);
     const refused = assert.rejects(link.call("ping"), LinkClosed);
     await writeAll(far, new TextEncoder().encode(`${line}\n{"id":1}\n`));
     await refused;
   }
+});
+
+Deno.test("a proxy that calls the agent but reads no replies loses its link", async () => {
+  const [near, far] = pipe();
+  const link = agentLink({ ...near, write: () => new Promise(() => {}) });
+  link.notify("set", "x".repeat(MAX_MESSAGE_BYTES));
+  await writeAll(far, new TextEncoder().encode('{"id":1,"method":"wanted","args":[""]}\n'));
+  assert.equal(await link.closed, "it reads no replies");
 });
 
 Deno.test("results of the proxy keep only the expected keys and types", () => {

@@ -1,22 +1,12 @@
 import { Mutex } from "async-mutex";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { Link } from "../rpc/link.ts";
+import { workerTransport } from "../rpc/thread_transport.ts";
 import type { Verify } from "./password_checks.ts";
 
 /** Timeout for a check, including the start of the thread, milliseconds. */
 const CHECK_TIMEOUT_MS = 60_000;
-
-/** Asks for the check of a password: a worker asks the main thread, which asks the password thread. */
-export interface PasswordQuestion {
-  type: "password";
-  password: string;
-  hash: string;
-}
-
-/** Answers the last {@linkcode PasswordQuestion}. `isRight` is undefined if the check has failed. */
-export interface PasswordAnswer {
-  type: "passwordChecked";
-  isRight: boolean | undefined;
-}
 
 /**
  * The thread that computes the password hashes of all workers, so that guesses stall no event loop and occupy at most one CPU. It starts
@@ -24,8 +14,7 @@ export interface PasswordAnswer {
  */
 export class PasswordThread implements Disposable {
   readonly #queue = new Mutex();
-  #worker?: Worker;
-  #answer?: (isRight: boolean | undefined) => void;
+  #link?: Link<{ verify: Verify }>;
   #isDisposed = false;
 
   constructor(private readonly options: { createWorker(): Worker; log: Log }) {}
@@ -33,45 +22,31 @@ export class PasswordThread implements Disposable {
   readonly verify: Verify = (password, hash) =>
     this.#queue.runExclusive(async () => {
       if (this.#isDisposed) return undefined;
-      const { promise, resolve } = Promise.withResolvers<boolean | undefined>();
-      this.#answer = resolve;
-      const timer = setTimeout(() => this.#fail("it does not answer"), CHECK_TIMEOUT_MS);
       try {
-        (this.#worker ??= this.#start()).postMessage(
-          { type: "password", password, hash } satisfies PasswordQuestion,
-        );
+        return await this.#open().callWithin({ timeoutMs: CHECK_TIMEOUT_MS }, "verify", password, hash) ===
+          true;
       } catch (error) {
-        this.#fail(String(error));
+        if (!this.#isDisposed) this.#fail(reasonOf(error));
+        return undefined;
       }
-      return await promise.finally(() => clearTimeout(timer));
     });
 
   [Symbol.dispose](): void {
     this.#isDisposed = true;
-    this.#end();
+    this.#link?.close("the proxy has stopped");
   }
 
-  #start(): Worker {
-    const worker = this.options.createWorker();
-    worker.addEventListener("message", ({ data }: MessageEvent<PasswordAnswer>) => {
-      if (worker === this.#worker) this.#answer?.(data.isRight);
-    });
-    worker.addEventListener("error", (event) => {
-      event.preventDefault();
-      this.#fail(event.message);
-    });
-    return worker;
+  /** Returns the link to the thread, which it starts if none runs. */
+  #open(): Link<{ verify: Verify }> {
+    if (this.#link === undefined || this.#link.isClosed) {
+      this.#link = new Link(workerTransport(this.options.createWorker()), () => {});
+    }
+    return this.#link;
   }
 
   /** Ends the thread. The next check starts another. */
   #fail(reason: string): void {
     this.options.log.error("the proxy's thread for passwords has failed", { reason });
-    this.#end();
-  }
-
-  #end(): void {
-    this.#worker?.terminate();
-    this.#worker = undefined;
-    this.#answer?.(undefined);
+    this.#link?.close(reason);
   }
 }

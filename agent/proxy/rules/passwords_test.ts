@@ -1,7 +1,12 @@
 import assert from "node:assert/strict";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { StubWorker } from "../testing/stub_worker.ts";
 import { ANN, basic, BOB } from "../testing/users.ts";
 import { MAX_REMEMBERED, MAX_WAITING_CHECKS, PasswordChecks } from "./password_checks.ts";
 import { checkUser, verifyPassword } from "./password_hash.ts";
+import { PasswordThread } from "./password_thread.ts";
 
 const from = (client: string, users = [ANN, BOB]) => ({ users, holder: { client, workload: "app" } });
 
@@ -67,6 +72,17 @@ Deno.test("a client that guesses delays another by one check, and is refused bey
   assert(await passwords.accepts(basic("ann:right"), from("192.0.2.1")));
   assert.deepEqual(order.slice(0, 2), ["0", "right"]);
   assert.deepEqual((await Promise.all(guesses)).filter(Boolean), [429, 429]);
+});
+
+Deno.test("a thread that throws or hangs fails its check, and is replaced", async () => {
+  using time = new FakeTime();
+  const workers = [new Error("bad hash"), undefined, true].map((result) => new StubWorker(() => result));
+  let started = 0;
+  using thread = new PasswordThread({ createWorker: () => fake<Worker>(workers[started++]), log: silentLog });
+  const checks = Promise.all(workers.map(() => thread.verify("sesame", "hash")));
+  await time.tick(120_000);
+  assert.deepEqual(await checks, [undefined, undefined, true]);
+  assert.deepEqual(workers.map(({ isTerminated }) => isTerminated), [true, true, false]);
 });
 
 Deno.test("a failed check admits nobody, and the oldest password is forgotten at the limit", async () => {

@@ -1,11 +1,11 @@
 import { isDeepStrictEqual } from "node:util";
-import type { Verify } from "../rules/password_checks.ts";
-import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.ts";
-import type { Notice } from "../telemetry/notices.ts";
-import type { ProxyStats, StaleRoute } from "../types.ts";
-import type { ProxyWorker, WorkerCall, WorkerMessage, WorkerSettings } from "./proxy_worker.ts";
-import { setReplyTimeout, starvedMsOf, watchStarvation } from "./reply_timeout.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { Link } from "../rpc/link.ts";
+import { type ReplyTimeout, starvedMsOf, watchStarvation } from "../rpc/reply_timeout.ts";
+import { workerTransport } from "../rpc/thread_transport.ts";
+import type { ProxyStats } from "../types.ts";
+import type { ProxyWorker, SupervisorCalls, WorkerSettings } from "./proxy_worker.ts";
 
 /** Timeout for a worker's reply, in milliseconds. After that, the worker counts as crashed; see `setReplyTimeout`. */
 const REPLY_TIMEOUT_MS = 15_000;
@@ -15,18 +15,17 @@ const START_TIMEOUT_MS = 60_000;
 const SAMPLE_MS = 1_000;
 /** Number of samples that are skipped after one without a change, so that an idle worker sleeps. */
 const IDLE_SKIPS = 4;
+/** The only reason for the end of a worker that is no failure. */
+const STOPPED = "it has been stopped";
+
+/** What the main thread can call in a worker. `start` comes first, and returns the thread's directory below /proc. */
+type WorkerMethod = "start" | keyof ProxyWorker;
 
 export interface WorkerHandleOptions {
   createWorker(): Worker;
   /** Called if the worker crashes or does not respond. `last` contains its last fetched counters, up to five seconds old. */
   onDeath(reason: string, last?: ProxyStats): void;
-  onStale?(route: StaleRoute): void;
-  onNotice(notice: Notice): void;
-  /** Called with lines of the access log. */
-  onAccess?(lines: string): void;
-  /** Called when a request arrives for the sleeping workload with this address, so that the agent wakes the workload. */
-  onWanted(address: string): void;
-  verify: Verify;
+  supervisor: SupervisorCalls;
 }
 
 /** The methods of an object in another thread. A call resolves with undefined if the thread crashes. */
@@ -40,46 +39,35 @@ type Remote<T> = {
 export class WorkerHandle {
   /** The worker's methods. A crash during a call is not an error, because the next worker gets all settings. */
   readonly remote = this.#remote(REPLY_TIMEOUT_MS);
-  readonly #worker: Worker;
-  /** Functions that end the pending calls, by id. */
-  readonly #waiting = new Map<number, (result: unknown) => void>();
-  readonly #sampler: Disposable;
-  #nextId = 1;
-  /** Reason why the thread has ended; undefined while it runs. */
-  #ended?: string;
+  readonly #link: Link<Record<WorkerMethod, (...args: unknown[]) => unknown>>;
   #started = false;
   #last?: ProxyStats;
   #skips = 0;
   /** The worker's directory below /proc, once it has reported that. */
   #thread?: string;
 
-  constructor(private readonly options: WorkerHandleOptions) {
-    this.#worker = options.createWorker();
-    this.#worker.addEventListener("message", ({ data }: MessageEvent<WorkerMessage>) => {
-      if (data.type === "stale") options.onStale?.(data.route);
-      else if (data.type === "thread") this.#thread = data.directory;
-      else if (data.type === "notice") options.onNotice(data.notice);
-      else if (data.type === "wanted") options.onWanted(data.address);
-      else if (data.type === "access") options.onAccess?.(data.lines);
-      else if (data.type === "result") this.#waiting.get(data.id)?.(data.result);
-      else void this.#verify(data);
+  constructor({ createWorker, supervisor, onDeath }: WorkerHandleOptions) {
+    this.#link = new Link(
+      workerTransport(createWorker()),
+      (method, args) => Reflect.apply(supervisor[method as keyof SupervisorCalls], supervisor, args),
+    );
+    const sampler = everyTick(SAMPLE_MS, () => void this.#sample());
+    void this.#link.closed.then((reason) => {
+      sampler[Symbol.dispose]();
+      if (reason !== STOPPED) onDeath(reason, this.#last);
     });
-    this.#worker.addEventListener("error", (event) => {
-      event.preventDefault();
-      this.#die(event.message);
-    });
-    this.#worker.addEventListener("messageerror", () => this.#die("a message could not be read"));
-    this.#sampler = everyTick(SAMPLE_MS, () => void this.#sample());
   }
 
   get isStarted(): boolean {
-    return this.#started && this.#ended === undefined;
+    return this.#started && !this.#link.isClosed;
   }
 
   /** Throws an Error if the worker crashes during its start. */
   async start(settings: WorkerSettings): Promise<void> {
-    await this.#call("start", [settings], START_TIMEOUT_MS);
-    if (this.#ended !== undefined) throw new Error(`the worker died: ${this.#ended}`);
+    // A worker reports its thread only after it has loaded its modules, which is most of its start.
+    const timeout = { timeoutMs: START_TIMEOUT_MS, starvedMs: watchStarvation() };
+    this.#thread = await this.#call("start", [settings], timeout) as string | undefined;
+    if (this.#link.isClosed) throw new Error(`the worker died: ${await this.#link.closed}`);
     this.#started = true;
   }
 
@@ -98,7 +86,7 @@ export class WorkerHandle {
   /** Waits up to `graceMs` for requests in flight, then terminates the thread. */
   async stop(graceMs: number): Promise<void> {
     await this.#remote(graceMs + REPLY_TIMEOUT_MS).stop();
-    this.#end("it has been stopped");
+    this.#link.close(STOPPED);
   }
 
   async #sample(): Promise<void> {
@@ -109,49 +97,17 @@ export class WorkerHandle {
     this.#skips = isDeepStrictEqual(await this.stats(), before) ? IDLE_SKIPS : 0;
   }
 
-  async #verify({ password, hash }: PasswordQuestion): Promise<void> {
-    const answer: PasswordAnswer = {
-      type: "passwordChecked",
-      isRight: await this.options.verify(password, hash),
-    };
-    if (this.#ended === undefined) this.#worker.postMessage(answer);
-  }
-
   #remote(timeoutMs: number): Remote<ProxyWorker> {
+    const timeout = { timeoutMs, starvedMs: () => starvedMsOf(this.#thread) };
     return new Proxy({} as Remote<ProxyWorker>, {
-      get: (_target, name: keyof ProxyWorker) => (...args: unknown[]) => this.#call(name, args, timeoutMs),
+      get: (_target, name: keyof ProxyWorker) => (...args: unknown[]) => this.#call(name, args, timeout),
     });
   }
 
-  async #call(type: WorkerCall["type"], args: unknown[], timeoutMs: number): Promise<unknown> {
-    if (this.#ended !== undefined) return undefined;
-    const id = this.#nextId++;
-    const { promise, resolve } = Promise.withResolvers();
-    this.#waiting.set(id, resolve);
-    const cancel = setReplyTimeout(() => this.#die(`no reply to "${type}" in ${timeoutMs} ms`), {
-      timeoutMs,
-      // A worker reports its thread only after it has loaded its modules, which is most of its start.
-      starvedMs: type === "start" ? watchStarvation() : () => starvedMsOf(this.#thread),
-    });
-    try {
-      this.#worker.postMessage({ type, id, args });
-      return await promise;
-    } finally {
-      cancel();
-      this.#waiting.delete(id);
-    }
-  }
-
-  #die(reason: string): void {
-    if (this.#ended !== undefined) return;
-    this.#end(reason);
-    this.options.onDeath(reason, this.#last);
-  }
-
-  #end(reason: string): void {
-    this.#ended = reason;
-    this.#sampler[Symbol.dispose]();
-    this.#worker.terminate();
-    for (const resolve of this.#waiting.values()) resolve(undefined);
+  /** An exception in the worker ends it too, because it may have applied half of a change. */
+  #call(method: WorkerMethod, args: unknown[], timeout: ReplyTimeout): Promise<unknown> {
+    return this.#link.callWithin(timeout, method, ...args).catch((error) =>
+      this.#link.close(reasonOf(error))
+    );
   }
 }

@@ -3,9 +3,10 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
+import { StubWorker } from "../testing/stub_worker.ts";
 import type { ProxyStats } from "../types.ts";
 import { WorkerHandle } from "./handle.ts";
-import type { WorkerCall } from "./proxy_worker.ts";
+import type { SupervisorCalls } from "./proxy_worker.ts";
 
 const SETTINGS = {
   limits: DEFAULT_LIMITS,
@@ -13,34 +14,36 @@ const SETTINGS = {
   bindHosts: [],
   workers: 1,
 };
-const CALLBACKS = { onNotice() {}, onWanted() {}, verify: () => Promise.resolve(false) };
-
-/** A worker that reports its counters once and then crashes. */
-class CrashingWorker extends EventTarget {
-  #reports = 0;
-
-  postMessage({ type, id }: WorkerCall): void {
-    const reply = (result?: ProxyStats) =>
-      this.dispatchEvent(new MessageEvent("message", { data: { type: "result", id, result } }));
-    if (type !== "stats") reply();
-    else if (this.#reports++ === 0) reply(new Counters().snapshot());
-    else this.dispatchEvent(new ErrorEvent("error", { message: "crash" }));
-  }
-
-  terminate(): void {}
-}
 
 Deno.test("the counters of a worker that crashes while they are fetched are reported once", async () => {
+  const reports = [new Counters().snapshot()];
+  const worker: StubWorker = new StubWorker(({ method }) =>
+    method === "stats" ? reports.pop() ?? worker.crash() : ""
+  );
   const reported: (ProxyStats | undefined)[] = [];
   const handle = new WorkerHandle({
-    createWorker: () => fake<Worker>(new CrashingWorker()),
+    createWorker: () => fake<Worker>(worker),
     onDeath: (_reason, last) => reported.push(last),
-    ...CALLBACKS,
+    supervisor: fake<SupervisorCalls>({}),
   });
   await handle.start(SETTINGS);
   assert.ok(await handle.stats());
   reported.push(await handle.stats());
   assert.equal(reported.filter((stats) => stats !== undefined).length, 1);
+});
+
+Deno.test("a worker whose method throws is ended and reported", async () => {
+  const reasons: string[] = [];
+  const worker = new StubWorker(({ method }) => method === "start" ? "" : new Error("half done"));
+  const handle = new WorkerHandle({
+    createWorker: () => fake<Worker>(worker),
+    onDeath: (reason) => reasons.push(reason),
+    supervisor: fake<SupervisorCalls>({}),
+  });
+  await handle.start(SETTINGS);
+  assert.equal(await handle.remote.closeReplaced(), undefined);
+  assert.deepEqual(reasons, ["half done"]);
+  assert.ok(worker.isTerminated);
 });
 
 Deno.test("a start does not time out while the process waits for a CPU", async () => {
@@ -56,7 +59,7 @@ Deno.test("a start does not time out while the process waits for a CPU", async (
   const handle = new WorkerHandle({
     createWorker: () => fake<Worker>({ addEventListener() {}, postMessage() {}, terminate() {} }),
     onDeath: () => isDead = true,
-    ...CALLBACKS,
+    supervisor: fake<SupervisorCalls>({}),
   });
   const failure = assert.rejects(handle.start(SETTINGS), /no reply to "start"/);
   await time.tick(starvedUntilMs);

@@ -20,9 +20,9 @@ import { trustedProxies } from "../routing/forwarded.ts";
 import { candidates, RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
 import { WaitingRequests } from "../routing/waiting.ts";
+import type { Link } from "../rpc/link.ts";
 import { Clients } from "../rules/clients.ts";
 import { PasswordChecks, type Verify } from "../rules/password_checks.ts";
-import type { PasswordQuestion } from "../rules/password_thread.ts";
 import { Shares } from "../io/shares.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { AccessLog, type AccessLogOptions } from "../telemetry/access_log.ts";
@@ -68,23 +68,16 @@ export interface WorkerRoutes {
   ports: readonly number[];
 }
 
-/** Message to a worker: `start`, or a call of one of its methods. The worker answers with a `result` of the same `id`. */
-export type WorkerCall =
-  | { type: "start"; id: number; args: [WorkerSettings] }
-  | { type: keyof ProxyWorker; id: number; args: unknown[] };
-
-/** Message from a worker to the main thread. */
-export type WorkerMessage =
-  | { type: "result"; id: number; result: unknown }
-  /** Sent first; see `ownThread`. */
-  | { type: "thread"; directory: string | undefined }
-  | { type: "stale"; route: StaleRoute }
-  | { type: "notice"; notice: Notice }
+/** What a worker can call in the main thread. */
+export interface SupervisorCalls {
+  stale(route: StaleRoute): void;
+  notice(notice: Notice): void;
   /** Complete lines of the access log. */
-  | { type: "access"; lines: string }
+  access(lines: string): void;
   /** A request has arrived for the sleeping workload with this address, so the agent must wake the workload. */
-  | { type: "wanted"; address: string }
-  | PasswordQuestion;
+  wanted(address: string): void;
+  verify: Verify;
+}
 
 /**
  * A proxy thread with its own event loop, listeners, upstream connections and counters. The main thread calls its methods through
@@ -108,20 +101,14 @@ export class ProxyWorker {
   /** Addresses of this node's workloads that accept relayed connections. */
   #relayedAddresses: string[] = [];
 
-  constructor(
-    settings: WorkerSettings,
-    { post, verify }: {
-      post: (message: WorkerMessage) => void;
-      verify: Verify;
-    },
-  ) {
+  constructor(settings: WorkerSettings, supervisor: Link<SupervisorCalls>) {
     const slices = new TimeSlices();
     slices.shorten();
     const { limits, bindHosts } = settings;
     const now = () => performance.now();
     const buffers = new BufferPool();
     const counters = new Counters();
-    const notices = new Notices({ counters, now, post: (notice) => post({ type: "notice", notice }) });
+    const notices = new Notices({ counters, now, post: (notice) => supervisor.notify("notice", notice) });
     const deadlines = new Deadlines({
       sweepMs: sweepMs(limits),
       now,
@@ -149,8 +136,10 @@ export class ProxyWorker {
     const workloads = new LocalWorkloads({
       limits,
       now,
-      onRequest: (address) => post({ type: "wanted", address }),
+      onRequest: (address) => supervisor.notify("wanted", address),
     });
+    const verify: Verify = (password, hash) =>
+      supervisor.call("verify", password, hash) as ReturnType<Verify>;
     const total = new Shares(limits.maxTotal);
     const context = this.#context = {
       limits,
@@ -159,11 +148,11 @@ export class ProxyWorker {
       closer,
       counters,
       accessLog: settings.accessLog &&
-        new AccessLog(settings.accessLog, (lines) => post({ type: "access", lines })),
+        new AccessLog(settings.accessLog, (lines) => supervisor.notify("access", lines)),
       notices,
       upstreams: new UpstreamPool({ limits, buffers, deadlines, hops, workloads }),
       workloads,
-      stale: new StaleRoutes({ now, report: (route) => post({ type: "stale", route }) }),
+      stale: new StaleRoutes({ now, report: (route) => supervisor.notify("stale", route) }),
       waiting: new WaitingRequests(limits, counters),
       total,
       streams: new Shares(limits.maxOpenStreams, total),

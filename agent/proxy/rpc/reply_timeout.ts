@@ -1,13 +1,17 @@
 /** Step in which the timeout is counted, milliseconds. A stall of the main thread counts as one step, however long it is. */
 const STEP_MS = 1_000;
 
-/**
- * Calls `onTimeout` once a worker has had `timeoutMs` to reply. Time in which it waits for a CPU does not count: a new worker would
- * wait too, and its start adds load. `starvedMs` returns the total of that time. Returns a function that cancels the timeout.
- */
+/** The time that a thread or process gets to reply. */
+export interface ReplyTimeout {
+  timeoutMs: number;
+  /** Returns the total time for which it has waited for a CPU. That does not count: a new one would wait too, and its start adds load. */
+  starvedMs?(): number;
+}
+
+/** Calls `onTimeout` once the time for a reply is used up. Returns a function that cancels the timeout. */
 export function setReplyTimeout(
   onTimeout: () => void,
-  { timeoutMs, starvedMs }: { timeoutMs: number; starvedMs: () => number },
+  { timeoutMs, starvedMs = () => 0 }: ReplyTimeout,
 ): () => void {
   let passedMs = 0, firstStarvedMs: number | undefined;
   const timer = setInterval(() => {

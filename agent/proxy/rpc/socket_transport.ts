@@ -1,0 +1,95 @@
+import { Mutex } from "async-mutex";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
+import type { Message, Receiver, Transport } from "./link.ts";
+
+/** Maximum size of a message of the proxy, bytes. Also the size of unsent messages from which a socket counts as congested. */
+export const MAX_MESSAGE_BYTES = 8 << 20;
+const READ_BYTES = 64 << 10;
+const NEWLINE = 10;
+
+export interface SocketTransportOptions {
+  /** Whether the other side is the agent. Only its messages may have any size, and contain maps, sets and infinite numbers. */
+  isTrusted: boolean;
+}
+
+/** Carries messages between the agent and the proxy's process, as lines of JSON. The two may be of different builds. */
+export class SocketTransport implements Transport {
+  readonly #writing = new Mutex();
+  #unsentBytes = 0;
+  #receiver!: Receiver;
+
+  constructor(
+    private readonly conn: Pick<Deno.Conn, "read" | "write" | "close">,
+    private readonly options: SocketTransportOptions,
+  ) {}
+
+  get isCongested(): boolean {
+    return this.#unsentBytes > MAX_MESSAGE_BYTES;
+  }
+
+  start(receiver: Receiver): void {
+    this.#receiver = receiver;
+    this.#read().then(() => "the connection has ended", reasonOf).then(receiver.onEnd);
+  }
+
+  send(message: Message): void {
+    const bytes = new TextEncoder().encode(`${JSON.stringify(message, tagged)}\n`);
+    this.#unsentBytes += bytes.length;
+    this.#writing.runExclusive(() => writeAll(this.conn, bytes))
+      .then(() => this.#unsentBytes -= bytes.length, (error) => this.#receiver.onEnd(reasonOf(error)));
+  }
+
+  close(): void {
+    this.conn.close();
+  }
+
+  async #read(): Promise<void> {
+    const { isTrusted } = this.options;
+    for await (const line of lines(this.conn, isTrusted ? Infinity : MAX_MESSAGE_BYTES)) {
+      const message: Message = JSON.parse(line, isTrusted ? untagged : undefined);
+      if ("method" in message) {
+        if (!isTrusted && message.id !== undefined && this.isCongested) {
+          throw new Error("it reads no replies");
+        }
+        // In an array, JSON has null for undefined.
+        message.args = message.args.map((each) => each ?? undefined);
+      }
+      this.#receiver.onMessage(message);
+    }
+  }
+}
+
+/** Yields the complete lines of a connection. Throws at one of more than `maxBytes`. */
+async function* lines(conn: Pick<Deno.Conn, "read">, maxBytes: number): AsyncGenerator<string> {
+  const buffer = new Uint8Array(READ_BYTES);
+  const decoder = new TextDecoder();
+  let line = "";
+  let lineBytes = 0;
+  for (let count; (count = await conn.read(buffer)) !== null;) {
+    for (let rest = buffer.subarray(0, count); rest.length > 0;) {
+      const end = rest.indexOf(NEWLINE) + 1;
+      const part = rest.subarray(0, end || rest.length);
+      rest = rest.subarray(part.length);
+      if ((lineBytes += part.length) > maxBytes) throw new Error("a message is too large");
+      line += decoder.decode(part, { stream: end === 0 });
+      if (end === 0) continue;
+      yield line;
+      [line, lineBytes] = ["", 0];
+    }
+  }
+}
+
+/** Replaces the values that JSON lacks. No name of a header or host can be taken for a tag, which has a space. */
+function tagged(_key: string, value: unknown): unknown {
+  if (value instanceof Map) return { "a map": [...value] };
+  if (value instanceof Set) return { "a set": [...value] };
+  return value === Infinity ? { "an infinity": true } : value;
+}
+
+function untagged(_key: string, value: unknown): unknown {
+  if (typeof value !== "object" || value === null) return value;
+  if ("a map" in value) return new Map(value["a map"] as [unknown, unknown][]);
+  if ("a set" in value) return new Set(value["a set"] as unknown[]);
+  return "an infinity" in value ? Infinity : value;
+}
