@@ -5,41 +5,14 @@ import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
-import { END_WAITING_VOLUMES, IS_RENEWED } from "../mirror/watchdog.ts";
 import { PLACE_PREFIX } from "../places/place_store.ts";
-import { END_PLACE } from "../places/watchdog.ts";
 import { readIfThere } from "./lost_processes.ts";
+import watchdog from "./watchdog.sh" with { type: "text" };
 
-/**
- * Script of the watchdog. Its arguments are the file of deadlines (see {@linkcode linesOf}), the parent of the containers' cgroups, the
- * state directory, and the path of a heartbeat's record in a copy's directory. Times are seconds in /proc/uptime, rounded down. It
- * wakes when a second begins; at any other moment, a container could outlive its lease by up to a second.
- *
- * It also ends the mirrored volumes that keep waiting after their lease, because their processes would not die.
- */
-const WATCHDOG = /* sh */ `${IS_RENEWED}${END_WAITING_VOLUMES}${END_PLACE}
-while [ -e "$1" ]; do
-  read -r now rest </proc/uptime
-  now=\${now%.*} expired=
-  while read -r deadline id copy seconds; do
-    [ "$now" -ge "$deadline" ] || continue
-    is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
-    expired="$expired($copy)"
-    case $id in ${PLACE_PREFIX}*) ;; *) [ -d "$2/$id" ] || continue ;; esac
-    # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
-    grep -qx "$deadline $id $copy $seconds" "$1" || continue
-    is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
-    case $id in ${PLACE_PREFIX}*) end_place "$id" "$3/mirrors/$copy" & continue ;; esac
-    pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
-    [ -z "$pids" ] || kill -9 $pids
-  done <"$1"
-  [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
-  read -r later rest </proc/uptime
-  [ "\${later%.*}" = "$now" ] || continue
-  # Hundredths until the next whole second. The 1 keeps the shell from reading 08 as octal.
-  pause=$((200 - 1\${later#*.}))
-  sleep "$((pause / 100)).$((pause / 10 % 10))$((pause % 10))"
-done`;
+/** The watchdog's script without its comments, because it appears in the list of processes. */
+const WATCHDOG = watchdog.replace(/^ *#.*\n/gm, "");
+/** Time without progress after which a volume counts as stalled, seconds. A running agent drops a failed mirror sooner. */
+export const WAIT_SECONDS = 10;
 
 /** The end of the lease on one of a container's volumes. */
 export interface Deadline {
@@ -138,6 +111,8 @@ export class WatchdogFence implements Fence {
       `${root}/${containerdNamespace}`,
       await Deno.realPath(stateDir),
       heartbeatRecord(),
+      PLACE_PREFIX,
+      String(WAIT_SECONDS),
     ];
     const env = { PATH: "/usr/bin:/bin" };
     const child = spawn("/bin/sh", args, { detached: true, cwd: "/", env, stdio: "ignore" });

@@ -32,7 +32,7 @@ Deno.test("ShellCheck finds no fault in the scripts within TypeScript", async (t
   const scripts = sourceFiles().flatMap((file) =>
     Array.from(Deno.readTextFileSync(file).matchAll(EMBEDDED), ([, name, shell]) => ({ file, name, shell }))
   );
-  assert.ok(scripts.some(({ file }) => file === "runtime/container/fence.ts"));
+  assert.ok(scripts.some(({ file }) => file === "runtime/mirror/space_guard.ts"));
   assert.match(shellcheck(["--shell=sh", "-"], 'kill "$misspelled"'), /SC2154/);
   for (const { file, name, shell } of scripts) {
     await t.step(`${name} in ${file}`, async () => {

@@ -1,5 +1,4 @@
-import type { Deadlines, Fence } from "../../../runtime/container/fence.ts";
-import { WAIT_SECONDS } from "../../../runtime/mirror/watchdog.ts";
+import { type Deadlines, type Fence, WAIT_SECONDS } from "../../../runtime/container/fence.ts";
 import type { DataPath } from "./data_path.ts";
 import { scheduler } from "./os/scheduler.ts";
 

@@ -1,0 +1,77 @@
+# Ends containers and folders in place when the lease of one of their volumes expires, whether or not the agent runs. fence.ts starts it.
+#
+#   $1  the file of deadlines, with a line DEADLINE ID COPY_ID LEASE_SECONDS for each volume
+#   $2  the parent of the containers' cgroups
+#   $3  the state directory
+#   $4  the path of a heartbeat's record in a copy's directory
+#   $5  the prefix of the ids of folders in place
+#   $6  the seconds without progress after which a volume counts as stalled
+#
+# Times are seconds in /proc/uptime, rounded down. It wakes when a second begins; at any other moment, a container could outlive its lease
+# by up to a second.
+# shellcheck shell=sh
+place_prefix=$5
+stall_seconds=$6
+
+# is_renewed RECORD NOW_SECONDS LEASE_SECONDS: reads the record of a heartbeat (runtime/mirror/heartbeat.ts), and so never waits for the
+# volume. It checks the last argument, because an error in arithmetic would end the shell.
+is_renewed() {
+  case $3 in '' | 0* | *[!0-9]*) return 1 ;; esac
+  read -r sent <"$1" && [ "$sent" -gt $(($2 - $3)) ]
+}
+
+# end_waiting_volumes STATE_DIR NOW_SECONDS "(COPY_ID)…": kills the front end of each of these copies whose loop device has had requests
+# since an earlier call, and has completed none; see the kernel's Documentation/block/stat.rst. Without an agent their processes would
+# not die, and each `sync` of the machine would wait for ever.
+end_waiting_volumes() {
+  [ "$2" -ge "${next_look:-0}" ] || return
+  next_look=$(($2 + stall_seconds)) waited=$waiting waiting=
+  for loop in /sys/block/loop*/loop; do
+    read -r file <"$loop/backing_file" && read -r reads _ _ _ writes _ _ _ pending _ <"$loop/../stat" || continue
+    case $file in "$1"/mirrors/*/device) [ "$pending" -gt 0 ] || continue ;; *) continue ;; esac
+    dir=${file%/device}
+    case $3 in *"(${dir##*/})"*) front=$dir/front ;; *) continue ;; esac
+    read -r pid <"$front/ready" && [ "/proc/$pid/cwd" -ef "$front" ] || continue
+    waiting="$waiting($pid $reads $writes)"
+    case $waited in *"($pid $reads $writes)"*) kill -9 "$pid" ;; esac
+  done
+}
+
+# end_place ID COPY_DIR: uncovers the failing mount of a folder in place (runtime/places/covers.ts). If the volume is mirrored, it also ends
+# its front end, after which nothing waits for a mirror, and shuts its file system down without a flush (FS_IOC_SHUTDOWN), so that open
+# files fail too. It does nothing if the folder is not covered.
+end_place() {
+  covers=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
+    grep -a "^[0-9]* $failing " /proc/self/mountinfo
+  done)
+  [ -n "$covers" ] || return
+  read -r pid <"$2/front/ready" && [ "/proc/$pid/cwd" -ef "$2/front" ] && kill -9 "$pid"
+  printf '%s\n' "$covers" | sed 's/\\/\\0/g' | while read -r cover _ _ _ path _; do
+    { grep -qx "mnt_id:.$cover" /proc/self/fdinfo/3 && umount -ncil /proc/self/fd/3; } 3<"$(printf %b "$path/.")"
+  done
+  perl -e 'open(ROOT, "<", "$ARGV[0]/root") && (stat ROOT)[0] != (stat "$ARGV[0]/..")[0] &&
+    ioctl(ROOT, 0x8004587D, $flags = pack("L", 2))' "$2"
+}
+
+while [ -e "$1" ]; do
+  read -r now rest </proc/uptime
+  now=${now%.*} expired=
+  while read -r deadline id copy seconds; do
+    [ "$now" -ge "$deadline" ] || continue
+    is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
+    expired="$expired($copy)"
+    case $id in "$place_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
+    # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
+    grep -qx "$deadline $id $copy $seconds" "$1" || continue
+    is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
+    case $id in "$place_prefix"*) end_place "$id" "$3/mirrors/$copy" & continue ;; esac
+    pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
+    [ -z "$pids" ] || kill -9 $pids
+  done <"$1"
+  [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
+  read -r later rest </proc/uptime
+  [ "${later%.*}" = "$now" ] || continue
+  # Hundredths until the next whole second. The 1 keeps the shell from reading 08 as octal.
+  pause=$((200 - 1${later#*.}))
+  sleep "$((pause / 100)).$((pause / 10 % 10))$((pause % 10))"
+done
