@@ -1,8 +1,8 @@
-# Entry points only: the work is done by tools/ and the tasks of deno.json.
+# Entry points only: the work is done by tools/.
 PREFIX ?= /usr/local
 UNITDIR ?= /etc/systemd/system
 DESTDIR ?=
-# The tasks of test-long. Only the command line sets it, not the environment.
+# What test-long runs: folders or files of tests/long/. Only the command line sets it, not the environment.
 NAME =
 
 .PHONY: build compile release demo demo-stop test test-system test-long test-machine bench install uninstall clean

@@ -37,6 +37,12 @@ Deno.test("the command lines in the documentation have valid flags and arguments
   }
 });
 
+Deno.test("tools/README.md names each tool", () => {
+  const index = Deno.readTextFileSync("tools/README.md");
+  const names = Array.from(Deno.readDirSync("tools"), ({ name }) => name);
+  assert.deepEqual(names.filter((name) => !index.includes(`\`${name}`)), ["README.md"]);
+});
+
 Deno.test("links lead to existing headings, and pictures exist", () => {
   const wrong = PAGES.flatMap((page) => {
     const text = readDocument(page),

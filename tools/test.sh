@@ -5,12 +5,13 @@ source "$(dirname "$0")/env.sh"
 cd "$root"
 tier=${1-}
 obstacle=$(container_obstacle)
-case $tier in
+case $* in
+  long) tools/setup.sh build >&2 ;; # only lists the names
   unit)
     if [ -z "$obstacle" ]; then tools/setup.sh story; else tools/setup.sh build; fi
     set -- unit "$obstacle"
     ;;
-  system | long)
+  system | long\ *)
     [ -z "$obstacle" ] || die "cannot run the $tier tests, because $obstacle"
     [ "$(os_release ID)" = debian ] || [ -n "${DEBIAN_MIRROR-}" ] ||
       die "the $tier tests download Debian's kernel and containerd; set DEBIAN_MIRROR to the URL of a Debian mirror"

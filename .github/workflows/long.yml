@@ -1,4 +1,4 @@
-# Runs each task of `make test-long` once a week, on a runner of its own.
+# Runs each test of `make test-long` once a week, on a runner of its own.
 name: Long tests
 
 on:
@@ -13,13 +13,14 @@ jobs:
   list:
     runs-on: ubuntu-24.04
     outputs:
-      names: ${{ steps.tasks.outputs.names }}
+      names: ${{ steps.tests.outputs.names }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - id: tasks
-        run: jq -r '"names=\(.tasks | map_values(objects | select(.description | startswith("Long test"))) | keys)"' deno.json >>"$GITHUB_OUTPUT"
+      - id: tests
+        shell: bash
+        run: make -s test-long | jq -nrR '"names=\([inputs])"' >>"$GITHUB_OUTPUT"
 
   long:
     needs: list

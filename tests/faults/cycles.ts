@@ -22,7 +22,7 @@ const LOG_CHARACTERS = 100_000;
 const SCRIPT = new URL("./cycles_inside.ts", import.meta.url);
 
 /**
- * `deno task cycles [--count 1000]` lets workloads start, sleep, wake and stop, and replaces a replica with a volume, while the
+ * `tests/long/cycles.sh [--count 1000]` lets workloads start, sleep, wake and stop, and replaces a replica with a volume, while the
  * agent is killed at random times. Exits with 1 if anything of them is left. Needs root.
  */
 async function main(): Promise<void> {

@@ -28,7 +28,7 @@ const LATEST = 1.3;
 const LOG_CHARACTERS = 10_000;
 
 /**
- * `deno task power-cuts [--path two-trip|one-trip] [--catch-ups] [--snapshots] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
+ * `tests/long/power-cuts.sh [--path two-trip|one-trip] [--catch-ups] [--snapshots] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
  * both paths, after cutting that of an agent. `--catch-ups` and `--snapshots` select only the cuts during those.
  * Exits with 1 if anything confirmed is missing or damaged. Needs root.
  */

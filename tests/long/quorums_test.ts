@@ -1,4 +1,4 @@
-/** `deno task quorums`: etcd and Redis with Sentinels from Debian's packages, deployed from Compose files to three nodes. */
+/** `make test-long NAME=quorums`: etcd and Redis with Sentinels from Debian's packages, deployed from Compose files to three nodes. */
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { debianLayer } from "../support/debian_layer.ts";

@@ -1,4 +1,4 @@
-/** `deno task rabbitmq`: Debian's RabbitMQ, from a Compose file without a word for Hypercore, on a mirrored volume of three nodes. */
+/** `make test-long NAME=rabbitmq`: Debian's RabbitMQ, from a Compose file without a word for Hypercore, on a mirrored volume of three nodes. */
 import assert from "node:assert/strict";
 import { globSync } from "node:fs";
 import { debianLayer } from "../support/debian_layer.ts";

@@ -1,5 +1,5 @@
 /**
- * `deno task arm64`: tests the released file on Debian 13 for arm64. The steps reach the system calls whose numbers and flags differ
+ * `make test-long NAME=arm64`: tests the released file on Debian 13 for arm64. The steps reach the system calls whose numbers and flags differ
  * from those of x86-64. The other two nodes have this host's CPU, so the volume also moves between architectures.
  *
  * @module

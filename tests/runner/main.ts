@@ -5,9 +5,10 @@
  */
 import { availableParallelism } from "node:os";
 import type { Job } from "./jobs.ts";
+import { runLong } from "./long_tests.ts";
 import { systemGroups, unitGroups } from "./plans.ts";
 import { TestRun } from "./test_run.ts";
-import { LONG_TASKS, sourceFiles, STORY, type Tier, tierOf } from "./tiers.ts";
+import { sourceFiles, STORY, type Tier, tierOf } from "./tiers.ts";
 
 const CORES = availableParallelism();
 const ONE_PER_CORE = { min: CORES, max: CORES };
@@ -74,24 +75,6 @@ async function runSystem(run: TestRun, bundle: string): Promise<void> {
     concurrency: SYSTEM_JOBS,
   });
   await run.retryAlone();
-}
-
-/** Runs the named long tasks, or all, one after the other and with their own output. Returns whether all have passed. */
-async function runLong(names: readonly string[]): Promise<boolean> {
-  const all = [...LONG_TASKS.keys()];
-  const unknown = names.find((name) => !LONG_TASKS.has(name));
-  if (unknown !== undefined) {
-    console.error(`Unknown long test "${unknown}"; use ${all.join(", ")}`);
-    return false;
-  }
-  const tasks = names.length > 0 ? names : all, failed: string[] = [];
-  for (const name of tasks) {
-    const { success } = await new Deno.Command("deno", { args: ["task", name] }).spawn().status;
-    if (!success) failed.push(name);
-  }
-  for (const name of failed) console.log(`FAILED: ${name}`);
-  console.log(`${tasks.length - failed.length} passed, ${failed.length} failed, 0 skipped`);
-  return failed.length === 0;
 }
 
 /** Returns the job that builds the bundle from which real agents and commands run. */

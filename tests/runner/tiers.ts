@@ -3,22 +3,12 @@
  *
  * @module
  */
-import config from "../../deno.json" with { type: "json" };
 
 /** `make test` runs `unit` and then `story`, `make test-system` runs `system`, and `make test-long` runs `long`. */
 export type Tier = "unit" | "story" | "system" | "long";
 
 /** Three agents, a Compose application, and a node's death. */
 export const STORY = "tests/e2e/storage/failover_e2e_test.ts";
-
-/** The commands that `make test-long` runs, by name: the tasks of deno.json whose description begins with "Long test". */
-export const LONG_TASKS: ReadonlyMap<string, string> = new Map(
-  Object.entries(config.tasks).flatMap(([name, task]) =>
-    typeof task === "object" && task.description.startsWith("Long test")
-      ? [[name, task.command] as const]
-      : []
-  ),
-);
 
 /** Tests beside the code that are no unit tests, without their suffix. */
 const WITH_REAL_PARTS = [
@@ -53,10 +43,7 @@ export function tierOf(file: string): Tier | undefined {
   if (file === STORY) return "story";
   if (file.startsWith("tests/machine/")) return "long";
   if (!file.endsWith("_test.ts")) return undefined;
-  if (file.startsWith("tests/long/")) {
-    const words = [...LONG_TASKS.values()].flatMap((command) => command.split(" "));
-    return words.some((word) => word.startsWith("tests/long/") && file.startsWith(word)) ? "long" : undefined;
-  }
+  if (file.startsWith("tests/long/")) return "long";
   const isSystem = /_e2e_test\.ts$|^tests\/(cluster|interop)\//.test(file) ||
     WITH_REAL_PARTS.some((each) => each.test(file));
   return isSystem ? "system" : "unit";

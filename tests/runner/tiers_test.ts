@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { commandsOf, longTestNames } from "./long_tests.ts";
 import { systemGroups, unitGroups } from "./plans.ts";
 import { sourceFiles, tierOf } from "./tiers.ts";
 
@@ -16,7 +17,30 @@ const files = sourceFiles().filter((file) =>
 Deno.test("each file with tests is in a tier", () => {
   assert.deepEqual(files.filter((file) => tierOf(file) === undefined), SUITES);
   assert.equal(tierOf("tests/e2e/forgotten.ts"), undefined);
-  assert.equal(tierOf("tests/long/forgotten_test.ts"), undefined);
+});
+
+Deno.test("the listed names of long tests run each file of tests/long/ once", () => {
+  const words = longTestNames().flatMap(commandsOf).flat();
+  assert.deepEqual(
+    words.filter((word) => word.endsWith("_test.ts")).sort(),
+    files.filter((file) => file.startsWith("tests/long/")),
+  );
+});
+
+Deno.test("a long test is a folder, a file or a script, and gets its packages first", () => {
+  const visitors = "tests/long/updates/visitors_test.ts";
+  for (const name of ["updates/visitors", "updates/visitors_test.ts", visitors]) {
+    assert.deepEqual(commandsOf(name), [["tools/setup.sh", "updates"], [
+      "deno",
+      "test",
+      "-A",
+      "--no-check",
+      visitors,
+    ]]);
+  }
+  assert.deepEqual(commandsOf("updates/"), commandsOf("updates"));
+  assert.deepEqual(commandsOf("soak"), [["tests/long/soak.sh"]]);
+  for (const name of ["update", "wordpress/habits", ""]) assert.deepEqual(commandsOf(name), []);
 });
 
 Deno.test("each file of a tier runs in exactly one process", () => {

@@ -5,7 +5,7 @@ import { replayCommand, runScenario, type ScenarioOptions } from "./scenario.ts"
 import { World } from "./world.ts";
 
 /**
- * The long suite (`deno task sim:long`, over half an hour and up to 15 GB): simulations of many seeds and sizes,
+ * The long suite (`tests/long/simulations.sh`, over half an hour and up to 15 GB): simulations of many seeds and sizes,
  * an idle cluster of a thousand nodes, mass restarts of a thousand and of 4,500 nodes. Prints Markdown; exits
  * with 1 if a property is violated. `--seed` is the first of the new seeds, `--only lives|idle|restarts`
  * selects one part. `--only clusters` simulates complete agents, up to a thousand; it takes long and runs
@@ -114,7 +114,7 @@ function restarts(failures: Failure[]): void {
           `| ${report.exchangesPerNode} | ${took} s |`,
       );
     } catch (error) {
-      failures.push({ command: "deno task sim:long --only restarts", error });
+      failures.push({ command: "tests/long/simulations.sh --only restarts", error });
     }
   }
 }

@@ -1,6 +1,6 @@
 import { fileURLToPath } from "node:url";
 
-/** The Debian suite with whose QEMU a holder takes each data path of mirrored volumes. The task `later-qemu` sets the variable. */
+/** The Debian suite with whose QEMU a holder takes each data path of mirrored volumes. tests/long/later-qemu.sh sets the variable. */
 const SUITES = { "two-trip": "bookworm", "one-trip": Deno.env.get("HYPERCORE_QEMU_SUITE") ?? "trixie" };
 
 /** Whether the one-trip path has QEMU 11; see findings/qemu-11-fuse-small-serial-writes.sh. */

@@ -1,7 +1,7 @@
 /**
  * Crosses each kind of mount with each habit, with the advice that the habit is given, and with a client that is killed at each step.
  * In every cell the service still reads what it wrote, unless the user has agreed or Docker would do the same: see `Site.run`.
- * Without an argument, only {@linkcode GATE_CELLS} run. `deno task habits [PATTERN]` runs all cells, or those whose names match.
+ * Without an argument, only {@linkcode GATE_CELLS} run. `tests/long/habits.sh [PATTERN]` runs all cells, or those whose names match.
  * That task has a mount namespace of its own, which the cells with folders in place need.
  */
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
+import { dirname } from "node:path";
 import { pathToFileURL } from "node:url";
 import { sourceFiles } from "../../runner/tiers.ts";
 
@@ -24,7 +25,9 @@ async function constantOf(file: string, name: string): Promise<string> {
 }
 
 Deno.test("ShellCheck finds no fault in the tools, the examples and the scripts of microVMs", () => {
-  const files = sourceFiles(".sh").filter((file) => !/^(findings|tests)\//.test(file));
+  const files = sourceFiles(".sh").filter((file) =>
+    !/^(findings|tests)\//.test(file) || dirname(file) === "tests/long"
+  );
   assert.equal(shellcheck([...files, ".ci/run"]), "");
 });
 

@@ -1,4 +1,4 @@
-/** Part of `deno task clusters`: how `up` begins, uses and ends folders in place, on three real agents. */
+/** Part of `make test-long NAME=clusters`: how `up` begins, uses and ends folders in place, on three real agents. */
 import assert from "node:assert/strict";
 import { stripVTControlCharacters } from "node:util";
 import { busyboxImage } from "../../support/images.ts";

@@ -1,4 +1,4 @@
-/** The morning after, on three real agents: what `apps` and `events` say of a night is what a client has seen. Part of `deno task clusters`. */
+/** The morning after, on three real agents: what `apps` and `events` say of a night is what a client has seen. Part of `make test-long NAME=clusters`. */
 
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";

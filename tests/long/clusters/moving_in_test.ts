@@ -1,4 +1,4 @@
-/** Part of `deno task clusters`: what `up --from-docker` refuses and undoes, and its rarer cases, with a real Docker engine. */
+/** Part of `make test-long NAME=clusters`: what `up --from-docker` refuses and undoes, and its rarer cases, with a real Docker engine. */
 import assert from "node:assert/strict";
 import { TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";

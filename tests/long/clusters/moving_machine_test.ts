@@ -1,4 +1,4 @@
-/** Part of `deno task clusters`: several projects move in from a real Docker engine together, whatever happens to the command. */
+/** Part of `make test-long NAME=clusters`: several projects move in from a real Docker engine together, whatever happens to the command. */
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { TestDocker } from "../../support/docker.ts";

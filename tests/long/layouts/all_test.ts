@@ -1,5 +1,5 @@
 /**
- * `deno task layouts`: a cluster in each layout of the table. `HYPERCORE_LAYOUTS=nat,vpn` selects some.
+ * `make test-long NAME=layouts`: a cluster in each layout of the table. `HYPERCORE_LAYOUTS=nat,vpn` selects some.
  *
  * @module
  */

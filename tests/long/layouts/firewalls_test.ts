@@ -1,5 +1,5 @@
 /**
- * Part of `deno task layouts`: blocks what a cluster needs, one thing after the other, in a node's firewall and in the provider's.
+ * Part of `make test-long NAME=layouts`: blocks what a cluster needs, one thing after the other, in a node's firewall and in the provider's.
  * `check` must name each cause, and the remedy that it prints must work. `HYPERCORE_STEPS=TEXT` selects the rows whose names contain TEXT.
  *
  * @module

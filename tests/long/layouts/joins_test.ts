@@ -1,5 +1,5 @@
 /**
- * Joins that go wrong, or by another address than the usual one. Part of `deno task layouts`; `HYPERCORE_LAYOUTS=joins` selects them.
+ * Joins that go wrong, or by another address than the usual one. Part of `make test-long NAME=layouts`; `HYPERCORE_LAYOUTS=joins` selects them.
  *
  * @module
  */

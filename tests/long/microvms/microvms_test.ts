@@ -1,5 +1,5 @@
 /**
- * Tests of microVMs in a cluster, which take too long for `make test-system`. `deno task microvms` runs them.
+ * Tests of microVMs in a cluster, which take too long for `make test-system`. `make test-long NAME=microvms` runs them.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Tests of microVMs that sleep with their memory, on Debian 13's QEMU. `deno task microvms` runs them.
+ * Tests of microVMs that sleep with their memory, on Debian 13's QEMU. `make test-long NAME=microvms` runs them.
  *
  * @module
  */

@@ -1,4 +1,4 @@
-/** What the programs of a machine see of a folder in place, whatever happens to its volume: a part of `deno task mirrors`. */
+/** What the programs of a machine see of a folder in place, whatever happens to its volume: a part of `make test-long NAME=mirrors`. */
 import assert from "node:assert/strict";
 import { RootAccess } from "../../../agent/node/root_access.ts";
 import { FAILS, OpenShell, shell } from "../../../runtime/places/testing.ts";

@@ -1,4 +1,4 @@
-/** Machines return from snapshots of their whole disk, with votes, records and containers: a part of `deno task mirrors`. */
+/** Machines return from snapshots of their whole disk, with votes, records and containers: a part of `make test-long NAME=mirrors`. */
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { Image } from "../../../runtime/mirror/image.ts";

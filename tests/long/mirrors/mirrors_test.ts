@@ -1,4 +1,4 @@
-/** What operators do with mirrored volumes, on three real agents: `deno task mirrors`. */
+/** What operators do with mirrored volumes, on three real agents: `make test-long NAME=mirrors`. */
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
 import { amend } from "../../../agent/storage/mirrors/core/steps.ts";

@@ -1,4 +1,4 @@
-/** Commands show the progress of real transfers: a part of `deno task mirrors`. Slow links make each last several seconds. */
+/** Commands show the progress of real transfers: a part of `make test-long NAME=mirrors`. Slow links make each last several seconds. */
 import assert from "node:assert/strict";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { busyboxImage } from "../../support/images.ts";

@@ -1,4 +1,4 @@
-/** Part of `deno task mirrors`: other applications mount a folder in place, while its data leaves and returns. */
+/** Part of `make test-long NAME=mirrors`: other applications mount a folder in place, while its data leaves and returns. */
 import assert from "node:assert/strict";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";

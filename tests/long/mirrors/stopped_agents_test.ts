@@ -1,5 +1,5 @@
 /**
- * A mirrored PostgreSQL serves while all agents are stopped: a part of `deno task mirrors`. HYPERCORE_TEST_STOPPED_SECONDS sets the
+ * A mirrored PostgreSQL serves while all agents are stopped: a part of `make test-long NAME=mirrors`. HYPERCORE_TEST_STOPPED_SECONDS sets the
  * length of the first stop (600); the agents then start within a minute.
  */
 import assert from "node:assert/strict";

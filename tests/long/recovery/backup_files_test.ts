@@ -1,4 +1,4 @@
-/** Single files of backups, and exports of a volume in use, on three real agents. `deno task recovery` runs it. */
+/** Single files of backups, and exports of a volume in use, on three real agents. `make test-long NAME=recovery` runs it. */
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { execFileSync } from "node:child_process";

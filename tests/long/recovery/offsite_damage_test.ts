@@ -1,4 +1,4 @@
-/** Damages an offsite target in each way, with real restic. `deno task recovery` runs it. */
+/** Damages an offsite target in each way, with real restic. `make test-long NAME=recovery` runs it. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { basename } from "node:path";

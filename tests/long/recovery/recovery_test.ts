@@ -1,4 +1,4 @@
-/** `deno task recovery`: destroys a cluster and recovers it with the commands of docs/guides/offsite.md. */
+/** `make test-long NAME=recovery`: destroys a cluster and recovers it with the commands of docs/guides/offsite.md. */
 import assert from "node:assert/strict";
 import { TestLan } from "../../support/lan.ts";
 import { startTarget } from "../../support/offsite_targets.ts";

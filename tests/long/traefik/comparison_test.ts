@@ -1,4 +1,4 @@
-/** `deno task traefik`: one Compose file runs on Docker behind Traefik, and on two nodes. Both get the same requests. */
+/** `make test-long NAME=traefik`: one Compose file runs on Docker behind Traefik, and on two nodes. Both get the same requests. */
 import assert from "node:assert/strict";
 import { basic } from "../../../agent/proxy/testing/users.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";

@@ -1,5 +1,5 @@
 /**
- * `deno task tutorial`: follows docs/tutorial.md as a reader on a LAN, and as one with rented servers. Each command must succeed, and print
+ * `make test-long NAME=tutorial`: follows docs/tutorial.md as a reader on a LAN, and as one with rented servers. Each command must succeed, and print
  * the lines that the page shows. The test prints what they have printed. `HYPERCORE_STEPS=LAN` or `rented` selects a reader.
  * machines.ts has the stand-ins. tests/machine runs `install` and `uninstall` with a real systemd.
  *

@@ -1,4 +1,4 @@
-/** Visitors of a site with one replica and a mirrored volume, during routine work and its node's death. Part of `deno task updates`. */
+/** Visitors of a site with one replica and a mirrored volume, during routine work and its node's death. Part of `make test-long NAME=updates`. */
 import assert from "node:assert/strict";
 import { writeCertificate } from "../../../agent/proxy/testing/certificate.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";

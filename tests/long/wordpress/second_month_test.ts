@@ -1,5 +1,5 @@
 /**
- * `deno task second-month`: three projects move in from Docker, and their owner keeps the habits of habits.sh through a failover, the loss of
+ * `make test-long NAME=wordpress/second_month`: three projects move in from Docker, and their owner keeps the habits of habits.sh through a failover, the loss of
  * the first machine, and the way back.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * `deno task wordpress`: the README's story with Debian's WordPress, which syncs no upload, and MariaDB. Docker has the containerd image
+ * `make test-long NAME=wordpress/story`: the README's story with Debian's WordPress, which syncs no upload, and MariaDB. Docker has the containerd image
  * store, as in new installations, and no registry can be reached.
  *
  * @module

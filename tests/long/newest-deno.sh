@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # make test-long NAME=newest-deno: runs the tests of the gate on the newest Deno, which no checksum pins. Checks and bundle use the pinned one.
 set -euo pipefail
-source "$(dirname "$0")/env.sh"
+source "$(dirname "$0")/../../tools/env.sh"
 cd "$root"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

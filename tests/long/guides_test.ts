@@ -1,5 +1,5 @@
 /**
- * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
+ * `make test-long NAME=guides`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
  * stand-ins. tests/machine has the commands that install, and recovery/ those of docs/guides/offsite.md.
  * `HYPERCORE_STEPS=networks,jobs` selects pages.
  *

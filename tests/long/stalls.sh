@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# deno task stalls [FILE…]: runs unit tests in processes that are stopped most of the time, to find tests that fail on a busy machine.
+# tests/long/stalls.sh [FILE…]: runs unit tests in processes that are stopped most of the time, to find tests that fail on a busy machine.
 # RUN_S and STOP_S are the run time and the stall in seconds. A file that is named several times runs several times, at most once per process.
 set -euo pipefail
-source "$(dirname "$0")/env.sh"
+source "$(dirname "$0")/../../tools/env.sh"
 cd "$root"
 readonly PROCESSES=24
 readonly HANG_S=420 # without output for this long, a process counts as hung
