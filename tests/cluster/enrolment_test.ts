@@ -198,7 +198,7 @@ async function hideMembers(records: RecordStore, other: TestNode): Promise<void>
   await records.merge([await put(itself, hidden[0].nodeId, "enrolled-by-itself")], { isVouched: true });
   await put(records, hidden[1].nodeId, "signed-again");
   await until("it is enrolled", () => other.running.records.get(`member/${hidden[1].nodeId}`));
-  again.table.apply({ kind: "progress", syncedAtMs: 0, counter: records.table.counter });
+  again.table.apply({ kind: "progress", hasSynced: false, counter: records.table.counter });
   await records.merge([await put(again, hidden[1].nodeId, "signed-again")]);
 }
 

@@ -13,6 +13,8 @@ import { fake } from "../support/fake.ts";
 
 /** Interval of heartbeats, milliseconds of virtual time. */
 const HEARTBEAT_MS = 5_000;
+/** Number of tombstones that each quota keeps here. */
+export const MAX_TOMBSTONES = 6;
 const START_MS = Date.UTC(2030, 0, 1);
 
 /** A member with the store and synchronization of an agent, and a simulated disk and clock. */
@@ -72,6 +74,7 @@ export class RecordCluster {
       keys: derivedKeys(() => []),
       isEnforced: () => false,
       nowMs,
+      maxTombstones: MAX_TOMBSTONES,
       log: silentLog,
     });
     store.onLost = (lost) => member.lost.push(lost);
@@ -81,7 +84,6 @@ export class RecordCluster {
       client: (name) => this.#client(member, name),
       nodes: () => this.members.filter(({ isUp, side }) => isUp && side === member.side).length,
       send: (message) => this.#send(member, message),
-      nowMs,
       steadyMs: () => this.#nowMs,
       random: this.#random,
       signal: new AbortController().signal,
@@ -128,7 +130,7 @@ export class RecordCluster {
   #client(from: RecordMember, name: string) {
     const to = this.members.find((each) => each.name === name);
     if (to === undefined || !to.isUp || to.side !== from.side) throw new Error("unreachable");
-    const service = recordService(to.store, () => this.#nowMs + to.skewMs);
+    const service = recordService(to.store);
     return createClient(
       RecordService,
       createRouterTransport((router) => router.service(RecordService, service)),

@@ -1,13 +1,25 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/random.ts";
 import type { SignedRecord } from "../../agent/cluster/records/core/record.ts";
-import { contentOf, RecordCluster, type RecordMember } from "./record_cluster.ts";
+import { contentOf, MAX_TOMBSTONES, RecordCluster, type RecordMember } from "./record_cluster.ts";
 
 const DAY_MS = 24 * 3_600_000;
 const SEEDS = 12;
 const STEPS = 60;
 
 const bytes = (text: string) => new TextEncoder().encode(text);
+
+const appsOf = ({ store }: RecordMember) => store.list("app/").map(({ key }) => key);
+
+/** Removes so many other applications that all earlier tombstones are evicted. */
+async function evictAll({ name, store }: RecordMember): Promise<void> {
+  const earlier = [...store.table.records].filter(({ key, value }) => key.startsWith("app/") && !value);
+  for (let i = 0; i <= 2 * MAX_TOMBSTONES; i++) {
+    const { key } = await store.put(`app/${name}-${store.table.counter}`, bytes("preview"));
+    await store.remove(key);
+  }
+  assert.deepEqual(earlier.filter(({ key }) => store.table.get(key)), []);
+}
 
 function assertSame(cluster: Pick<RecordCluster, "members">, what: string): void {
   const [first, ...others] = cluster.members.map(({ store }) => contentOf(store.table));
@@ -68,7 +80,7 @@ Deno.test("records are equal on all members after partitions, crashes, clock jum
   }
 });
 
-Deno.test("a member that was away for longer than tombstones live brings back no removed record", async () => {
+Deno.test("a member that has missed an evicted tombstone brings back no removed record", async () => {
   const cluster = await RecordCluster.start(3, seededRandom(1));
   const [a, b, away] = cluster.members;
   for (const key of ["app/kept", "app/removed"]) await a.store.put(key, bytes("1"));
@@ -79,16 +91,65 @@ Deno.test("a member that was away for longer than tombstones live brings back no
   await cluster.pass(30_000);
   away.isUp = false;
   await b.store.remove("app/removed");
+  await evictAll(b);
   await cluster.pass(40 * DAY_MS, 100);
   await a.store.put("app/new", bytes("4"));
+  away.skewMs = -40 * DAY_MS;
+  await cluster.restart(away);
+  const changes: [string, boolean][] = [];
+  for (const { name, store } of cluster.members) {
+    store.listen("app/removed", ({ value }) => changes.push([name, value !== undefined]));
+  }
+  await cluster.settle();
+  await cluster.restart(away);
+  assertSame(cluster, "after the return");
+  assert.deepEqual(appsOf(a), ["app/kept", "app/new", "app/own"]);
+  assert.ok(a.store.get("denied/x"));
+  assert.deepEqual(changes, [[away.name, false]]);
+  assert.deepEqual(away.store.table.history.map(({ record }) => record.key), ["app/removed"]);
+  assert.deepEqual(away.lost, away.store.table.history);
+});
+
+Deno.test("evictions on all sides of partitions drop what was removed, and nothing else", async () => {
+  for (let seed = 1; seed <= 4; seed++) {
+    const random = seededRandom(seed);
+    const cluster = await RecordCluster.start(4, random);
+    const expected = new Set<string>();
+    for (let step = 0; step < 2 * STEPS; step++) {
+      const member = cluster.members[random.int(4)];
+      const known = appsOf(member);
+      if (known.length > random.int(8)) {
+        const key = known[random.int(known.length)];
+        await member.store.remove(key);
+        expected.delete(key);
+      } else expected.add((await member.store.put(`app/${step}`, bytes("1"))).key);
+      if (random.int(10) === 0) member.side = random.int(3);
+      if (random.int(10) === 0) member.skewMs = (random.int(840) - 420) * DAY_MS;
+      if (random.int(3) === 0) await cluster.pass(DAY_MS, 2);
+    }
+    await cluster.settle();
+    assert.ok(cluster.members[0].store.list("eviction/").length > 0);
+    assert.equal(new Set(cluster.members.map(({ store }) => store.table.digest)).size, 1, `seed ${seed}`);
+    assert.deepEqual(appsOf(cluster.members[0]), [...expected].sort(), `seed ${seed}`);
+  }
+});
+
+Deno.test("a cut-off member with a damaged file evicts no live record of the others", async () => {
+  const cluster = await RecordCluster.start(3, seededRandom(1));
+  const [a, , stale] = cluster.members;
+  for (const key of ["app/damaged", "app/again", "app/removed"]) await a.store.put(key, bytes("1"));
+  await a.store.remove("app/again");
+  await cluster.pass(30_000);
+  stale.side = 1;
+  tamper(stale, 2, new TextDecoder("latin1").decode(stale.disk.content).indexOf("app/damaged"));
+  await cluster.restart(stale);
+  assert.deepEqual(appsOf(stale), ["app/removed"]);
+  await a.store.put("app/again", bytes("2"));
+  await stale.store.remove("app/removed");
+  await evictAll(stale);
   await cluster.settle();
   assertSame(cluster, "after the return");
-  assert.deepEqual(a.store.list("").map(({ key }) => key), ["app/kept", "app/new", "denied/x"]);
-  assert.deepEqual(away.store.table.history.map(({ record }) => record.key).sort(), [
-    "app/own",
-    "app/removed",
-  ]);
-  assert.deepEqual(away.lost, away.store.table.history);
+  assert.deepEqual(appsOf(a), ["app/again", "app/damaged"]);
 });
 
 Deno.test("removed records do not return through a new member", async () => {
@@ -99,6 +160,7 @@ Deno.test("removed records do not return through a new member", async () => {
     await cluster.pass(30_000);
     away.isUp = false;
     await b.store.remove("app/removed");
+    await evictAll(b);
     await cluster.pass(40 * DAY_MS, 100);
     const added = await cluster.add("new");
     await added.store.put("app/new", bytes("2"));
@@ -110,7 +172,7 @@ Deno.test("removed records do not return through a new member", async () => {
     }
     await cluster.settle();
     assertSame(cluster, `new first: ${isNewFirst}`);
-    assert.deepEqual(a.store.list("").map(({ key }) => key), ["app/kept", "app/new"]);
+    assert.deepEqual(appsOf(a), ["app/kept", "app/new"]);
   }
 });
 
@@ -145,7 +207,7 @@ Deno.test("a new member is behind until it has fetched the records of another on
   assertSame({ members: [a, added] }, "after the transfer");
 });
 
-Deno.test("a node that was alone for longer than tombstones live gives its records to a new one", async () => {
+Deno.test("a node that was alone for weeks gives its records to a new one", async () => {
   for (const formerMembers of [0, 1]) {
     const cluster = await RecordCluster.start(1 + formerMembers, seededRandom(1));
     const [alone, former] = cluster.members;
@@ -172,7 +234,7 @@ Deno.test("members that were all away keep the records of each", async () => {
   await b.store.put("app/b", bytes("3"));
   await cluster.settle();
   assertSame(cluster, "after the return");
-  assert.deepEqual(a.store.list("").map(({ key }) => key), ["app/a", "app/b", "app/both"]);
+  assert.deepEqual(appsOf(a), ["app/a", "app/b", "app/both"]);
 });
 
 Deno.test("a member whose clock jumps by a year loses no record and brings back none", async () => {
@@ -193,7 +255,7 @@ Deno.test("a member whose clock jumps by a year loses no record and brings back 
     await cluster.restart(wrong);
     await cluster.settle();
     assertSame(cluster, `${skewMs}`);
-    assert.deepEqual(a.store.list("").map(({ key }) => key), ["app/own"]);
+    assert.deepEqual(appsOf(a), ["app/own"]);
   }
 });
 

@@ -43,7 +43,7 @@ class View implements AsyncDisposable {
   /** Receives a record that `by` has written without knowledge of earlier revisions. */
   async receive(by: Node, key: string, tokenCreator?: string): Promise<void> {
     by.store.table.apply({ kind: "forgotten", key });
-    by.store.table.apply({ kind: "progress", syncedAtMs: 0, counter: this.#own.store.table.counter });
+    by.store.table.apply({ kind: "progress", hasSynced: false, counter: this.#own.store.table.counter });
     const value = toBinary(MemberRecordSchema, create(MemberRecordSchema, { tokenCreator }));
     const record = await by.store.put(key, value) as SignedRecord;
     await this.#own.store.merge([create(RecordSchema, toWire(record))]);

@@ -50,7 +50,7 @@ export async function openRecords(options: NodeRecordsOptions): Promise<RecordSt
 
 /** Serves this node's records to the other members. */
 export function serveRecords(records: RecordStore): Feature {
-  return { peerApis: [peerApi(RecordService, { methods: recordService(records, Date.now) })] };
+  return { peerApis: [peerApi(RecordService, { methods: recordService(records) })] };
 }
 
 function addMetrics(registry: Registry, { table }: RecordStore): void {

@@ -11,18 +11,9 @@ import {
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import {
-  bucketsOf,
-  compareWith,
-  differingParts,
-  freshnessOf,
-  versionsFor,
-  versionsIn,
-} from "./core/comparison.ts";
-import { EXPIRY_STEP_MS } from "./core/limits.ts";
+import { differingParts, versionsFor, versionsIn, wantedOf } from "./core/comparison.ts";
 import { isMemberKey, MEMBER_PREFIX, type SignedRecord } from "./core/record.ts";
 import { SyncPlan } from "./core/sync_plan.ts";
-import { lastExpiryMs } from "./core/table.ts";
 import type { RecordStore } from "./records.ts";
 import { type SealingKeys, sealMessage, unsealMessage } from "./sealing.ts";
 import { toWire } from "./wire.ts";
@@ -48,8 +39,6 @@ export interface RecordSyncOptions {
   nodes: () => number;
   /** Broadcasts a record that this node has written, encoded by {@linkcode recordMessage}. */
   send: (message: Uint8Array) => void;
-  /** Returns the current time, milliseconds since the epoch. */
-  nowMs: () => number;
   /** Returns the time of a monotonic clock, milliseconds. */
   steadyMs: () => number;
   random: Random;
@@ -66,13 +55,9 @@ export class RecordSync implements Disposable {
   readonly #plan: SyncPlan;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isStarted = false;
-  /** Time at which tombstones have last expired, milliseconds since the epoch. */
-  #expiredMs = -Infinity;
   /** Counters of all transfers, failed transfers, accepted records and refused records. */
   readonly counters = { pulls: 0, failed: 0, taken: 0, refused: 0 };
   #hasCompared = false;
-  /** Members that have had the same records as this node while it was new or outdated. */
-  readonly #agreeing = new Set<string>();
 
   constructor(options: RecordSyncOptions) {
     this.#options = options;
@@ -102,11 +87,6 @@ export class RecordSync implements Disposable {
     return !this.#hasCompared && this.#plan.size > 0;
   }
 
-  /** Whether a transfer has succeeded since the start. */
-  get hasCompared(): boolean {
-    return this.#hasCompared;
-  }
-
   /** Number of members whose records differ from this node's. */
   get differing(): number {
     return this.#plan.size;
@@ -116,15 +96,11 @@ export class RecordSync implements Disposable {
    * Handles the record digest that another member has announced. Ignores the digest 0, which means that the member has no records.
    */
   heard(nodeId: string, digest: bigint): void {
-    const { store, nodes, steadyMs, nowMs } = this.#options;
+    const { store, nodes, steadyMs } = this.#options;
     if (digest === 0n) return;
     this.#remember();
     if (digest === store.table.digest) {
       this.#plan.agrees(nodeId);
-      // Some of the others can be new or outdated like this node. If all members agree, their records are current.
-      const isCurrent = freshnessOf(store.table.syncedAtMs, nowMs()) === "current";
-      if (!isCurrent && this.#agreeing.add(nodeId).size < nodes() - 1) return;
-      this.#agreeing.clear();
       return store.synced();
     }
     this.#plan.differs(nodeId, digest, { nowMs: steadyMs(), nodes: this.#hasCompared ? nodes() : 0 });
@@ -188,28 +164,19 @@ export class RecordSync implements Disposable {
     if (this.isBehind) await this.catchUpAll(this.#plan.latest!);
   }
 
-  /** Removes expired tombstones and runs all transfers that are due. Resolves when the transfers have ended. */
+  /** Runs all transfers that are due. Resolves when the transfers have ended. */
   async tick(): Promise<void> {
     const { store, steadyMs } = this.#options;
-    const nowMs = steadyMs(), expiryMs = lastExpiryMs(this.#options.nowMs());
-    if (expiryMs !== this.#expiredMs) {
-      this.#expiredMs = expiryMs;
-      await store.expire();
-      this.#plan.forget();
-    }
-    await Promise.all(this.#plan.due(nowMs, store.table.digest).map((nodeId) => this.#pull(nodeId)));
+    await Promise.all(this.#plan.due(steadyMs(), store.table.digest).map((nodeId) => this.#pull(nodeId)));
   }
 
   [Symbol.dispose](): void {
     clearTimeout(this.#timer);
   }
 
-  /** Remembers the current digest. A node that is new or outdated must compare its records even with a member that has fewer. */
+  /** Remembers the current digest. After its start, a node must compare its records even with a member that has fewer. */
   #remember(): void {
-    const { store: { table }, nowMs } = this.#options;
-    if (this.#hasCompared && freshnessOf(table.syncedAtMs, nowMs()) === "current") {
-      this.#plan.had(table.digest);
-    } else this.#plan.forget();
+    if (this.#hasCompared) this.#plan.had(this.#options.store.table.digest);
   }
 
   #arm(): void {
@@ -217,8 +184,8 @@ export class RecordSync implements Disposable {
     clearTimeout(this.#timer);
     if (!this.#isStarted || signal.aborted) return;
     const nowMs = steadyMs();
-    const untilExpiryMs = Math.min(this.#expiredMs + EXPIRY_STEP_MS - this.#options.nowMs(), EXPIRY_STEP_MS);
-    const nextMs = Math.min(this.#plan.nextMs(nowMs), nowMs + untilExpiryMs);
+    const nextMs = this.#plan.nextMs(nowMs);
+    if (nextMs === Infinity) return;
     this.#timer = setTimeout(() => {
       this.tick().catch((error) => log.error("cannot compare records", { reason: reasonOf(error) }));
       this.#arm();
@@ -242,34 +209,29 @@ export class RecordSync implements Disposable {
 
   /** Fetches missing records from another member. Returns the digest of that member's records. */
   async fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
-    const { store, nowMs } = this.#options;
-    const buckets = bucketsOf(store.table, nowMs());
-    const answer = await this.#list(nodeId, buckets, signal);
-    const { wanted, extra, isCurrent, inheritedMs } = compareWith(store.table, {
-      entries: answer.entries.map(({ key, counter, writer, digest }) => ({
-        key,
-        version: { counter: Number(counter), writer },
-        digest,
-      })),
-      syncedAtMs: Number(answer.syncedAtMs),
-      nowMs: Number(answer.nowMs),
-      isComplete: buckets.length === 0,
-    }, nowMs());
-    if (inheritedMs !== undefined) store.synced(inheritedMs);
+    const { store } = this.#options;
+    const answer = await this.#list(nodeId, signal);
+    const versions = answer.entries.map(({ key, counter, writer, digest }) => ({
+      key,
+      version: { counter: Number(counter), writer },
+      digest,
+    }));
+    const wanted = wantedOf(store.table, versions);
     for (const keys of pagesOf(membersFirst(wanted), FETCHED_KEYS)) {
       await this.#transfer(nodeId, keys, signal);
     }
-    if (extra.length > 0) await store.demote(extra);
-    if (isCurrent) store.synced();
+    store.synced();
     this.#hasCompared = true;
     return answer.digest;
   }
 
-  /** Returns a member's versions in the buckets that differ from `buckets`; of large buckets, those in the parts that differ. */
-  async #list(nodeId: string, buckets: bigint[], signal: AbortSignal): Promise<ListVersionsResponse> {
+  /** Returns a member's versions in the buckets that differ from this node's; of large buckets, those in the parts that differ. */
+  async #list(nodeId: string, signal: AbortSignal): Promise<ListVersionsResponse> {
     const { store: { table }, client } = this.#options;
-    const answer = await client(nodeId).listVersions({ buckets, maySplit: true }, { signal });
-    const differing = differingParts(table, { split: answer.split, isComplete: buckets.length === 0 });
+    const answer = await client(nodeId).listVersions({ buckets: [...table.buckets], maySplit: true }, {
+      signal,
+    });
+    const differing = differingParts(table, answer.split);
     const entries = [answer.entries];
     for (const parts of pagesOf(differing, LISTED_PARTS)) {
       entries.push((await client(nodeId).listVersions({ parts }, { signal })).entries);
@@ -323,10 +285,7 @@ function pagesOf<T>(items: readonly T[], length: number): T[][] {
 }
 
 /** Returns the service from which other members fetch records. */
-export function recordService(
-  { table }: Pick<RecordStore, "table">,
-  nowMs: () => number,
-): ServiceImpl<typeof RecordService> {
+export function recordService({ table }: Pick<RecordStore, "table">): ServiceImpl<typeof RecordService> {
   return {
     listVersions({ parts, ...request }) {
       const { entries, split } = parts.length > 0
@@ -341,8 +300,6 @@ export function recordService(
         })),
         split,
         digest: table.digest,
-        syncedAtMs: BigInt(table.syncedAtMs),
-        nowMs: BigInt(nowMs()),
       };
     },
     async *fetchRecords({ keys }) {

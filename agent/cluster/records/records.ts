@@ -2,9 +2,10 @@ import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
+import { Eviction, EVICTION_PREFIX, tombstonesToEvict } from "./core/eviction.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
-import { MAX_VALUE_BYTES, SHORT_TOMBSTONE_MS, SYNCED_STEP_MS, TOMBSTONE_MS } from "./core/limits.ts";
-import { levelOf, type Quota, type QuotaLevel } from "./core/quotas.ts";
+import { MAX_VALUE_BYTES, TOMBSTONE_SHARE } from "./core/limits.ts";
+import { kindOf, levelOf, type Quota, type QuotaLevel, quotaOf } from "./core/quotas.ts";
 import {
   compareRecords,
   DENIED_PREFIX,
@@ -47,14 +48,6 @@ export interface PutOptions {
   isRestored?: boolean;
 }
 
-export interface RemoveOptions {
-  /**
-   * The record only makes way for newer ones, and would be evicted again if a member brought it back. Its tombstone then lives for
-   * {@linkcode SHORT_TOMBSTONE_MS}. It is dated back for that.
-   */
-  isEvicted?: boolean;
-}
-
 /** Listener for changes of a record. `before` is the record that was in force until then, if any. */
 export type RecordListener = (record: StoredRecord, before?: StoredRecord) => void;
 
@@ -76,7 +69,7 @@ export interface Records {
    */
   put(key: string, value: Uint8Array, options?: PutOptions): Promise<StoredRecord>;
   /** Removes a record, if it exists. Throws `invalid` for keys below `denied/`, which revoke nodes permanently. */
-  remove(key: string, options?: RemoveOptions): Promise<void>;
+  remove(key: string): Promise<void>;
   /** Returns how full a quota is. */
   level(quota: Quota): QuotaLevel;
   /** Returns the value of a record, decrypted if it is sealed. Throws `unavailable` without the sealing key. */
@@ -99,6 +92,8 @@ export interface RecordStoreOptions {
   isEnforced: () => boolean;
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
+  /** Replaces the number of tombstones that each quota keeps, for simulations. */
+  maxTombstones?: number;
   log: Log;
 }
 
@@ -129,7 +124,7 @@ export class RecordStore implements Records, AsyncDisposable {
   #rewritten = 0;
   /** Total size of the entries appended since the last compaction, bytes. */
   #appended = 0;
-  #syncedOnDiskMs: number;
+  #isEvicting = false;
   /** Called after this node has written or removed a record. `agent/cluster/records/record_sync.ts` sets it, and broadcasts the record. */
   onWritten: (record: SignedRecord) => void = () => {};
   /** Called after {@linkcode dropOf} has dropped records. */
@@ -142,7 +137,6 @@ export class RecordStore implements Records, AsyncDisposable {
     this.table = table;
     this.writers = new Writers(table, { selfId: options.author.nodeId, isEnforced: options.isEnforced });
     this.#listeners = new RecordListeners(options.log);
-    this.#syncedOnDiskMs = table.syncedAtMs;
   }
 
   /**
@@ -151,7 +145,6 @@ export class RecordStore implements Records, AsyncDisposable {
    */
   static async open(options: RecordStoreOptions): Promise<RecordStore> {
     const { table, fileBytes, outdatedBytes, isDamaged } = await loadTable(options);
-    table.expire(options.nowMs());
     const store = new RecordStore(options, table);
     if (fileBytes === undefined) await store.#rewrite();
     else [store.#rewritten, store.#appended] = [fileBytes - outdatedBytes, outdatedBytes];
@@ -186,11 +179,36 @@ export class RecordStore implements Records, AsyncDisposable {
     return (await this.#write(key, { value: value.slice(), ...options }))!;
   }
 
-  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
+  async remove(key: string): Promise<void> {
     if (key.startsWith(DENIED_PREFIX)) {
       throw new RuntimeError("invalid", `Cannot remove record "${key}": a revocation is permanent`);
     }
-    if (this.table.get(key)?.value !== undefined) await this.#write(key, options);
+    if (this.table.get(key)?.value === undefined) return;
+    await this.#write(key, {});
+    if (this.#isEvicting) return;
+    this.#isEvicting = true;
+    await this.#evictTombstones(quotaOf(key)).catch((error) => {
+      this.#options.log.error("cannot evict old tombstones", { reason: reasonOf(error) });
+    });
+    this.#isEvicting = false;
+  }
+
+  /** Replaces old tombstones by an {@linkcode Eviction} if a quota has too many. The other members follow when they get its record. */
+  async #evictTombstones(quota: Quota): Promise<void> {
+    const { used, limit } = this.level(quota);
+    const { author, maxTombstones = TOMBSTONE_SHARE * limit.size } = this.#options;
+    if (used.tombstones <= maxTombstones) return;
+    const records = [...this.table.records].filter(({ key }) => quotaOf(key) === quota);
+    const tombstones = tombstonesToEvict(records, maxTombstones);
+    if (tombstones.length === 0) return;
+    const kind = kindOf(tombstones[0].key);
+    const evicted = new Set(tombstones);
+    const others = records.filter((record) => kindOf(record.key) === kind && !evicted.has(record));
+    const eviction = Eviction.of(tombstones, { others, former: this.table.evictionsOf(kind) });
+    const prefix = `${EVICTION_PREFIX}${kind}/`;
+    const included = this.table.withPrefix(prefix);
+    await this.put(prefix + author.nodeId, eviction.encode());
+    for (const { key, version: basis } of included) await this.#write(key, { basis });
   }
 
   open(record: StoredRecord): Uint8Array {
@@ -238,7 +256,7 @@ export class RecordStore implements Records, AsyncDisposable {
     records: readonly Record[],
     { isVouched, result }: { isVouched: boolean; result: MergeResult },
   ): Promise<void> {
-    const { nowMs, keys, log } = this.#options;
+    const { keys, log } = this.#options;
     const refuse = (key: string, reason: string) => {
       result.refused++;
       log.warn("refused a record of another member", { key: key.slice(0, 256), reason });
@@ -253,6 +271,7 @@ export class RecordStore implements Records, AsyncDisposable {
           throw new Error("its writer is not a member");
         }
         checkSignature(record, this.#options.verify);
+        Eviction.in(record); // Refuses an invalid one before it is part of a batch.
         // Refuses a value that cannot be decrypted with its key: no member could read it, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
         return reseal(record, keys);
@@ -264,7 +283,7 @@ export class RecordStore implements Records, AsyncDisposable {
     if (valid.length === 0) return;
     await this.#submit((batch) => {
       for (const record of valid) {
-        const outcome = batch.merge(record, nowMs());
+        const outcome = batch.merge(record);
         if (outcome.kind === "taken") result.taken++;
         if (outcome.kind === "refused") refuse(record.key, outcome.reason);
       }
@@ -288,33 +307,23 @@ export class RecordStore implements Records, AsyncDisposable {
     const left = [...this.table.records].filter(({ key, version }) =>
       version.writer === writer && isAffected(key)
     );
-    if (left.length > 0) await this.demote(left, "its writer was revoked").then(this.onDropped);
-  }
-
-  /**
-   * Moves records to the history, except those that have changed in the meantime. The default `reason` is for records that no other
-   * member had when this node returned after a long absence.
-   */
-  async demote(
-    records: readonly SignedRecord[],
-    reason = "no other member had it when this node returned after a long absence",
-  ): Promise<void> {
+    if (left.length === 0) return;
     await this.#submit((batch) => {
-      for (const record of records) {
-        if (batch.get(record.key) === record) batch.demote(record, reason);
+      for (const record of left) {
+        if (batch.get(record.key) === record) batch.demote(record, "its writer was revoked");
       }
     });
+    this.onDropped();
   }
 
-  /** Sets the time of the last sync with another member. */
-  synced(syncedAtMs = this.#options.nowMs()): void {
+  /** Notes that this node has all records of another member. */
+  synced(): void {
     const { table } = this;
-    const entry = { kind: "progress", syncedAtMs, counter: table.counter } as const;
+    if (table.hasSynced) return;
+    const entry = { kind: "progress", hasSynced: true, counter: table.counter } as const;
     table.apply(entry);
-    if (Math.abs(entry.syncedAtMs - this.#syncedOnDiskMs) < SYNCED_STEP_MS) return;
-    this.#syncedOnDiskMs = entry.syncedAtMs;
     this.#submit((batch) => void batch.entries.push(entry)).catch((error) => {
-      this.#options.log.error("cannot store when the records were last in sync", { reason: reasonOf(error) });
+      this.#options.log.error("cannot store that the records were in sync", { reason: reasonOf(error) });
     });
   }
 
@@ -345,11 +354,6 @@ export class RecordStore implements Records, AsyncDisposable {
     await this.#writing;
   }
 
-  /** Removes expired tombstones. */
-  async expire(): Promise<void> {
-    await this.#submit(() => void this.table.expire(this.#options.nowMs()));
-  }
-
   /** Resolves when all changes are on disk. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#writing;
@@ -358,9 +362,9 @@ export class RecordStore implements Records, AsyncDisposable {
   /** Writes a record, or without `value` a tombstone. With `basis`, does nothing if the record has another version. */
   async #write(
     key: string,
-    options: PutOptions & RemoveOptions & { value?: Uint8Array; basis?: RecordVersion },
+    options: PutOptions & { value?: Uint8Array; basis?: RecordVersion },
   ): Promise<StoredRecord | undefined> {
-    const { value, isSecret = false, replaces, revokedWriter = "", basis, isEvicted, isRestored } = options;
+    const { value, isSecret = false, replaces, revokedWriter = "", basis, isRestored } = options;
     const { author, keys, nowMs } = this.#options;
     let written: SignedRecord | undefined;
     await this.#submit((batch) => {
@@ -381,8 +385,8 @@ export class RecordStore implements Records, AsyncDisposable {
       const record = {
         key,
         version,
-        // At least the time of the previous revision. If this node's clock is behind, a tombstone would otherwise expire early.
-        atMs: Math.max(nowMs(), before?.atMs ?? 0) - (isEvicted ? TOMBSTONE_MS - SHORT_TOMBSTONE_MS : 0),
+        // At least the time of the previous revision, even if this node's clock is behind.
+        atMs: Math.max(nowMs(), before?.atMs ?? 0),
         isSealed: content.sealedWith !== "",
         ...content,
         ancestors: descend(before),
@@ -433,7 +437,7 @@ export class RecordStore implements Records, AsyncDisposable {
     for (const { resolve } of decided) resolve();
     for (const lost of batch.lost) this.#listeners.call(lost.record.key, () => this.onLost(lost));
     for (const [key, before] of changed) {
-      const record = this.table.get(key);
+      const record = this.table.get(key) ?? before;
       if (record !== undefined) {
         this.#listeners.notify(this.get(key) ?? { ...record, value: undefined }, before);
       }
@@ -471,7 +475,7 @@ export class RecordStore implements Records, AsyncDisposable {
     const changesWriters = batch.keys.some((key) => this.writers.decidesAboutOthers(key));
     const suspended = () => changesWriters ? this.writers.suspendedKeys() : new Set<string>();
     const before = suspended();
-    const changed = new Map(batch.records.map(({ key }) => [key, this.get(key)]));
+    const changed = new Map([...batch.records, ...batch.evicted].map(({ key }) => [key, this.get(key)]));
     for (const entry of batch.entries) this.table.apply(entry);
     for (const key of before.symmetricDifference(suspended())) changed.set(key, changed.get(key));
     return changed;

@@ -182,9 +182,9 @@ Deno.test("a write that has resolved survives the death of the process", async (
 Deno.test("a write at any moment after another one is not forgotten", async () => {
   const store = await memoryStore();
   for (let gap = 0; gap < 16; gap++) {
-    await store.expire();
+    await store.reseal();
     for (let i = 0; i < gap; i++) await Promise.resolve();
-    await store.expire();
+    await store.reseal();
   }
 });
 

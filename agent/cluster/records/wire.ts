@@ -85,7 +85,7 @@ export function encodeEntry(entry: TableEntry): Uint8Array {
       case "progress":
         return {
           case: "progress",
-          value: { syncedAtMs: BigInt(entry.syncedAtMs), counter: BigInt(entry.counter) },
+          value: { hasSynced: entry.hasSynced, counter: BigInt(entry.counter) },
         };
     }
   };
@@ -109,7 +109,7 @@ export function decodeEntry(bytes: Uint8Array): TableEntry | undefined {
     case "progress":
       return {
         kind: "progress",
-        syncedAtMs: Number(entry.value.syncedAtMs),
+        hasSynced: entry.value.hasSynced,
         counter: Number(entry.value.counter),
       };
   }

@@ -35,14 +35,13 @@ async function node({ isEnforced = true } = {}) {
 
 /** Returns the replication of `to`, which reaches only `from`. */
 function syncOf(to: Node, from: Node): RecordSync {
-  const service = recordService(from.records, Date.now);
+  const service = recordService(from.records);
   return new RecordSync({
     store: to.records,
     client: () =>
       createClient(RecordService, createRouterTransport((router) => router.service(RecordService, service))),
     nodes: () => 2,
     send() {},
-    nowMs: Date.now,
     steadyMs: () => 0,
     random: systemRandom(),
     signal: new AbortController().signal,

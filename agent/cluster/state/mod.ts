@@ -134,7 +134,6 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
       client: (nodeId) => network.client(RecordService, nodeId),
       nodes: () => core.headcount.alive,
       send: (message) => driver.input((nowMs) => core.recordWritten(nowMs, message)),
-      nowMs: Date.now,
       steadyMs: () => performance.now(),
       random: systemRandom(),
       signal,

@@ -1,4 +1,4 @@
-import { QUOTA_NAMES, QUOTAS, remedyOf } from "../../cluster/records/core/quotas.ts";
+import { QUOTA_NAMES, QUOTAS } from "../../cluster/records/core/quotas.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts";
@@ -23,14 +23,15 @@ const COUNTED = [
 export function storeLimits(records: Pick<Records, "list" | "level">): LimitUse[] {
   const counted = COUNTED.map(({ prefix, ...limit }) => ({ ...limit, used: records.list(prefix).length }));
   const quotas = QUOTA_NAMES.flatMap((quota) => {
-    const level = records.level(quota), { used, limit } = level, { what } = QUOTAS[quota];
+    const { used, limit } = records.level(quota);
+    const { what, remedy } = QUOTAS[quota];
     return [
-      { name: `records for ${what}`, used: used.size, max: limit.size, remedy: remedyOf(level, "size") },
+      { name: `records for ${what}`, used: used.size, max: limit.size, remedy },
       {
         name: `MiB for ${what}`,
         used: mib(used.bytes),
         max: mib(limit.bytes),
-        remedy: remedyOf(level, "bytes"),
+        remedy,
       },
     ];
   });

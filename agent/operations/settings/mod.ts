@@ -179,8 +179,8 @@ export class Settings implements Feature {
   /** A node serves after a few seconds even if it has reached no other, and gets the records in any order. */
   #hasAllRecords(): boolean {
     const { cluster: { records, recordSync, members }, hasJoined } = this.options;
-    const isNew = hasJoined && members.enrolled.isEnforced && records.table.syncedAtMs === 0;
-    return isNew ? recordSync.hasCompared : !recordSync.isBehind;
+    const isNew = hasJoined && members.enrolled.isEnforced && !records.table.hasSynced;
+    return !isNew && !recordSync.isBehind;
   }
 
   async #awaitRecords(): Promise<void> {

@@ -131,7 +131,7 @@ export class AppGarbage {
     this.#reserved.add(contents);
     stack.defer(() => this.#reserved.delete(contents));
     check("applications");
-    // Removals free no records until their tombstones expire.
+    // Removals free no records until their tombstones are evicted.
     const lack = roomOf((quota) => {
       const { used, limit } = store.level(quota), { bytes } = added[quota];
       return { size: 0, bytes: bytes > 0 ? used.bytes + bytes - limit.bytes : 0 };

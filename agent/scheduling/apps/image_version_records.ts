@@ -56,7 +56,7 @@ export class ImageVersionRecords {
       this.#records.get(`app/${key.slice(VERSIONS_PREFIX.length)}`) === undefined
     );
     for (const { key } of removed.sort((a, b) => b.atMs - a.atMs).slice(MAX_APPLICATIONS)) {
-      await this.#records.remove(key, { isEvicted: true });
+      await this.#records.remove(key);
     }
   }
 }

@@ -62,7 +62,7 @@ export class ImageRecords {
     const others = this.#records.list(IMAGE_PREFIX).filter((record) => record.key !== key);
     const oldestFirst = others.sort((a, b) => a.atMs - b.atMs);
     for (const old of oldestFirst.slice(0, Math.max(0, others.length + 1 - MAX_LOADED_IMAGES))) {
-      await this.#records.remove(old.key, { isEvicted: true });
+      await this.#records.remove(old.key);
     }
   }
 

@@ -115,7 +115,7 @@ export class FolderHistory {
   }
 
   async #evict(records: readonly StoredRecord[]): Promise<void> {
-    await Promise.all(records.map(({ key }) => this.#records.remove(key, { isEvicted: true })));
+    await Promise.all(records.map(({ key }) => this.#records.remove(key)));
   }
 }
 

@@ -54,7 +54,7 @@ for (const quota of QUOTA_NAMES) {
   const cells = [quota, size, percent(size, limit.size), formatSize(bytes), percent(bytes, limit.bytes)];
   console.log(`| ${cells.join(" | ")} |`);
 }
-console.log(`\nRecords and tombstones at the end of the last days: ${sizes.slice(-5).join(", ")}.`);
+console.log(`\nRecords at the end of the last days: ${sizes.slice(-5).join(", ")}.`);
 console.log(
   `A deploy takes ${cpuMs.deploy.toFixed(1)} ms of CPU, appends ${kB(writtenPerDeploy.appended)}, ` +
     `and causes ${kB(writtenPerDeploy.replaced)} of compaction.`,

@@ -133,7 +133,6 @@ export class StoreMember {
       client: () => this.#client(),
       nodes: () => 2,
       send() {},
-      nowMs,
       steadyMs: nowMs,
       random: seededRandom(1),
       signal: new AbortController().signal,
@@ -232,7 +231,7 @@ export class StoreMember {
 
   #client() {
     const { member, transfer, isUnsplit } = this.#peer!;
-    const service = recordService(member.records, member.options.nowMs);
+    const service = recordService(member.records);
     return createClient(
       RecordService,
       createRouterTransport((router) =>

@@ -5,7 +5,6 @@ import { createHash } from "node:crypto";
 import process from "node:process";
 import { create } from "@bufbuild/protobuf";
 import { PEER_LIMITS } from "../../../agent/cluster/peer/limits.ts";
-import { EXPIRY_STEP_MS } from "../../../agent/cluster/records/core/limits.ts";
 import { type Amount, type Quota, QUOTA_NAMES } from "../../../agent/cluster/records/core/quotas.ts";
 import { WARNING_SHARE } from "../../../agent/spec/limits.ts";
 import { ImageRecords } from "../../../agent/storage/images/image_records.ts";
@@ -23,7 +22,7 @@ const FILE_BYTES = 4_096;
 const PREVIEW_EVERY = 20;
 /** Every so many deployments, one loads an image with a new name. */
 const IMAGE_EVERY = 4;
-/** Time for which a member is switched off before the end, days. Long tombstones outlive it, and short ones do not. */
+/** Time for which a member is switched off before the end, days. */
 const AWAY_DAYS = 21;
 
 export interface StoreScenario {
@@ -34,7 +33,7 @@ export interface StoreScenario {
   days: number;
   /**
    * Shortens the run: only so many days at its beginning and at its end have all deployments. The others have only those of new
-   * applications, whose tombstones stay for 30 days. All days by default.
+   * applications. All days by default.
    */
   fullDays?: number;
   /** Called at the end of each day. */
@@ -45,15 +44,15 @@ export interface StoreReport {
   deploys: number;
   /** Highest use of each quota. */
   peaks: Record<Quota, Amount>;
-  /** Number of records and tombstones at the end of each day. */
+  /** Number of records, without tombstones, at the end of each day. */
   sizes: number[];
   /** Bytes that each deployment appends to the file, and that compactions write for it. */
   writtenPerDeploy: { appended: number; replaced: number };
   fileBytes: number;
   /** CPU time of a deployment with its rollout and collection, of reading the file at a start, and of a join on both sides. */
   cpuMs: { deploy: number; start: number; join: number };
-  /** What a member fetches: as a new one, after one deployment, and after an expiry of tombstones. */
-  transfers: Record<"join" | "deploy" | "expiry", Transfer>;
+  /** What a member fetches: as a new one, and after one deployment. */
+  transfers: Record<"join" | "deploy", Transfer>;
 }
 
 /** Returns an application with these files in its first service. `version` is the tag of that service's image. */
@@ -111,7 +110,7 @@ export async function runStoreScenario(scenario: StoreScenario): Promise<StoreRe
       if (day === days - AWAY_DAYS + 1) away = await run.switchOff();
       const isFull = day <= fullDays || day > days - fullDays;
       for (let i = 0; i < deploysPerDay; i++) await run.deploy({ isOnlyPreview: !isFull });
-      sizes.push(QUOTA_NAMES.reduce((sum, quota) => sum + member.records.level(quota).used.size, 0));
+      sizes.push(member.records.list("").length);
       scenario.onDay?.(day, member);
     }
   });
@@ -170,8 +169,6 @@ class Run {
     this.clock.nowMs += Math.round(DAY_MS / scenario.deploysPerDay);
     if (isOnlyPreview && !isPreview) return;
     this.deploys++;
-    member.records.synced();
-    await member.sync.tick();
     if (version % IMAGE_EVERY === 0) {
       const image = { name: `shop-web:${version}`, digest: `sha256:${hex(version, 64)}` };
       await new ImageRecords(member.records).put({ ...image, nodeId: nodeIdOf(0), nodeName: nodeNameOf(0) });
@@ -207,11 +204,10 @@ class Run {
     return { disk, removed: [...removed, "app/gone", "app-rollout/gone"] };
   }
 
-  /** Lets a new member join, and follow a deployment and an expiry of tombstones. */
+  /** Lets a new member join, and follow a deployment. */
   async follow(): Promise<{ transfers: StoreReport["transfers"]; joinMs: number }> {
     const { member } = this, follower = await this.open();
     const pull = async () => {
-      await follower.sync.tick();
       const transfer = await follower.pull(member);
       assert.equal(follower.records.table.digest, member.records.table.digest);
       assert.ok(transfer.largestBytes < PEER_LIMITS.messageBytes);
@@ -220,20 +216,17 @@ class Run {
     let join!: Transfer;
     const joinMs = await cpuMsOf(async () => join = await pull());
     const deploy = await this.deploy().then(() => pull());
-    this.clock.nowMs += EXPIRY_STEP_MS;
-    await member.sync.tick();
-    return { transfers: { join, deploy, expiry: await pull() }, joinMs };
+    return { transfers: { join, deploy }, joinMs };
   }
 
-  /** Starts the member that was away. It brings back old revisions, which the next rollout removes, and nothing else. */
+  /** Starts the member that was away. It brings nothing back. */
   async welcomeBack({ disk, removed }: { disk: PieceDisk; removed: readonly string[] }): Promise<void> {
     const { member } = this, returned = await this.open(disk);
-    await member.pull(returned);
+    assert.equal((await member.pull(returned)).fetched, 0);
     await returned.pull(member);
     assert.equal(returned.records.table.digest, member.records.table.digest);
     assert.deepEqual(removed.filter((key) => member.records.get(key) !== undefined), []);
     assert.equal(member.sync.counters.refused + returned.sync.counters.refused, 0);
-    await member.deploy(applicationOf("shop-0", { version: 0, files: [fileOf(0)] }));
     assert.deepEqual(member.apps.revisions("gone"), []);
     for (const quota of QUOTA_NAMES) {
       const { used, limit } = member.records.level(quota);

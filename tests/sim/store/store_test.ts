@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { MAX_ENROLLED } from "../../../agent/cluster/members/enrollers.ts";
 import { MAX_JOIN_TOKENS } from "../../../agent/cluster/members/enrolled_nodes.ts";
-import { PARTS, SHORT_TOMBSTONE_MS, TOMBSTONE_MS } from "../../../agent/cluster/records/core/limits.ts";
+import { PARTS, TOMBSTONE_SHARE } from "../../../agent/cluster/records/core/limits.ts";
 import { QUOTA_NAMES, QUOTAS, usageOfAll } from "../../../agent/cluster/records/core/quotas.ts";
 import { MAX_REGISTRIES } from "../../../agent/cluster/secrets/registry_logins.ts";
 import { MAX_SECRETS } from "../../../agent/cluster/secrets/secret_records.ts";
@@ -9,13 +9,14 @@ import { MAX_SECURED_DOMAINS } from "../../../agent/network/certificates/domain_
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "../../../agent/scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../../agent/scheduling/cron/schedule_service.ts";
 import { WARNING_SHARE } from "../../../agent/spec/limits.ts";
-import { ImageRecords, MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
+import { MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
 import { StoreMember } from "./member.ts";
 import { MAX_OF_CLUSTER } from "../../../agent/storage/volumes/folder_history.ts";
-import { type Sample, SAMPLES } from "./samples.ts";
+import { SAMPLES } from "./samples.ts";
 import { applicationOf, fileOf, runStoreScenario } from "./scenario.ts";
 
-const DAY_MS = 24 * 3_600_000;
+/** Size of a tombstone with a long key, such as "content/APPLICATION/DIGEST". */
+const USUAL_KEY_BYTES = 80;
 const START_MS = Date.UTC(2030, 0, 1);
 
 /** What docs/development/records.md promises beyond the limits that have a constant. */
@@ -24,8 +25,6 @@ const PROMISED = {
   apiTokens: 10_000,
   volumes: 16_384,
   requests: 40_000,
-  deploysPerDay: 5_000,
-  removedNamesPerDay: 1_000,
 };
 
 Deno.test("the maxima of all features fit into the record store together", async () => {
@@ -49,8 +48,7 @@ Deno.test("the maxima of all features fit into the record store together", async
     schedule: MAX_SCHEDULES,
     apiToken: PROMISED.apiTokens,
     registry: MAX_REGISTRIES,
-    // Each deployment can load an image, which evicts another.
-    image: MAX_LOADED_IMAGES + PROMISED.deploysPerDay * SHORT_TOMBSTONE_MS / DAY_MS,
+    image: MAX_LOADED_IMAGES,
     volume: PROMISED.volumes,
     delta: MAX_OF_CLUSTER.size,
     request: PROMISED.requests,
@@ -63,13 +61,12 @@ Deno.test("the maxima of all features fit into the record store together", async
   await add(MAX_APPLICATIONS, async () => {
     for (let version = 101; version <= 101 + MAX_REVISIONS; version++) await deploy("shop", version);
   });
-  await add(PROMISED.deploysPerDay * SHORT_TOMBSTONE_MS / DAY_MS, () => deploy("shop", 200));
   await add(MAX_APPLICATIONS, () => deploy("removed", 1).then(() => member.remove("removed")));
-  const tombstones: Sample[] = ["app", "app-rollout"].map((kind) => ({
-    key: `${kind}/preview-of-change-12345`,
-  }));
-  await add(PROMISED.removedNamesPerDay * TOMBSTONE_MS / DAY_MS, () => member.write(tombstones));
   for (const quota of QUOTA_NAMES) {
+    assert.ok(total[quota].size > 0, quota);
+    const tombstones = TOMBSTONE_SHARE * QUOTAS[quota].limit.size;
+    total[quota].size += tombstones;
+    total[quota].bytes += tombstones * USUAL_KEY_BYTES;
     for (const unit of ["size", "bytes"] as const) {
       const share = total[quota][unit] / QUOTAS[quota].limit[unit];
       assert.ok(share > 0 && share < WARNING_SHARE, `${quota} takes ${share} of its ${unit}`);
@@ -86,7 +83,6 @@ Deno.test("weeks of deploys stay within all quotas, and no removed record return
   });
   // Only the names of images still grow, up to their own limit.
   assert.ok(sizes.at(-1)! - sizes.at(-3)! <= 2 * 2 + 4, sizes.join());
-  assert.equal(transfers.expiry.fetched, 0);
   assert.ok(transfers.deploy.fetched <= 10, `${transfers.deploy.fetched}`);
   assert.ok(writtenPerDeploy.replaced < 2 * writtenPerDeploy.appended);
 });
@@ -106,35 +102,24 @@ Deno.test("members compare only the parts of large buckets that differ", async (
   }
   const listed = [];
   for (const isUnsplit of [false, true]) {
-    b.records.synced();
     for (let i = 0; i < 20; i++) await a.records.put(`secret/${i}`, new Uint8Array());
     const { fetched, listedBytes } = await b.pull(a, { isUnsplit });
     assert.deepEqual([fetched, b.records.table.digest], [20, a.records.table.digest]);
     listed.push(listedBytes);
   }
   assert.ok(listed[0] < listed[1] / 4, listed.join());
-  // A member that was away for long lists all parts, and so drops only what the other one lacks.
-  await b.records.put("secret/removed", new Uint8Array());
-  b.records.synced(START_MS - 2 * TOMBSTONE_MS);
-  a.records.synced();
-  await b.pull(a);
-  assert.equal(b.records.table.digest, a.records.table.digest);
 });
 
-Deno.test("the tombstone of an evicted image name lives a day, that of a removed one 30", async () => {
-  let nowMs = START_MS;
-  const { records, sync } = await StoreMember.open({ nowMs: () => nowMs }),
-    images = new ImageRecords(records);
-  await Promise.all(
-    Array.from({ length: MAX_LOADED_IMAGES }, (_, i) => records.put(`image/${i}`, new Uint8Array())),
-  );
-  await images.put({ name: "web:1", digest: "", nodeId: "", nodeName: "" });
-  await images.remove("web:1");
-  const tombstones = [];
-  for (const days of [0.9, 1.1, 29.9, 30.1]) {
-    nowMs = START_MS + days * DAY_MS;
-    await sync.tick();
-    tombstones.push(records.level("general").used.tombstones);
-  }
-  assert.deepEqual(tombstones, [2, 1, 1, 0]);
+Deno.test("rule 8: tombstones are limited; the kind with the most loses its older half", async () => {
+  const member = await StoreMember.open({ nowMs: () => START_MS });
+  const { table } = member.records;
+  const limit = TOMBSTONE_SHARE * QUOTAS.general.limit.size;
+  await member.write([{ key: "api-token/former" }]);
+  const model = table.get("api-token/former")!;
+  for (let i = 2; i < limit; i++) table.apply({ kind: "record", record: { ...model, key: `image/${i}` } });
+  await member.write([{ key: "image/last" }]);
+  assert.equal(table.usage.general.tombstones, limit);
+  await member.write([{ key: "image/beyond" }]);
+  assert.equal(table.usage.general.tombstones, limit / 2 + 1);
+  assert.ok(table.get("api-token/former") && table.get("image/last"));
 });

@@ -1,3 +1,4 @@
+import { Eviction } from "./eviction.ts";
 import { MAX_COUNTER_STEP, MERGE_FACTOR } from "./limits.ts";
 import {
   type Amount,
@@ -18,10 +19,10 @@ import {
   type SignedRecord,
   sizeOf,
 } from "./record.ts";
-import { addUsage, isExpired, type LostRecord, type RecordTable, type TableEntry } from "./table.ts";
+import { addUsage, type LostRecord, type RecordTable, type TableEntry } from "./table.ts";
 
-/** Kinds of records that a full quota does not refuse: a node can always be revoked, and a rollout can always end. */
-const ALWAYS_WRITTEN = new Set(["denied", "app-rollout"]);
+/** Kinds of records that a full quota does not refuse: a node can always be revoked, a rollout can end, and tombstones can go. */
+const ALWAYS_WRITTEN = new Set(["denied", "app-rollout", "eviction"]);
 /** Kinds of records that can still be replaced in a full quota, for a removal, a failover or a renewal. */
 const ALWAYS_REPLACED = new Set(["app", "app-revision", "app-images", "volume", "domain-certificate"]);
 
@@ -33,6 +34,9 @@ export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refu
  */
 export class Batch {
   readonly entries: TableEntry[] = [];
+  /** Records and tombstones that an eviction has dropped. */
+  readonly evicted: SignedRecord[] = [];
+  readonly #evictions: Eviction[] = [];
   readonly #table: RecordTable;
   /** Changed records by key; undefined for records moved to the history. */
   readonly #changed = new Map<string, SignedRecord | undefined>();
@@ -84,11 +88,13 @@ export class Batch {
   }
 
   /** Merges a record that was received from another member. The newer revision wins. */
-  merge(record: SignedRecord, nowMs: number): MergeOutcome {
+  merge(record: SignedRecord): MergeOutcome {
     const { key, value, version: { counter } } = record;
     const before = this.get(key);
     if (before !== undefined && compareRecords(record, before) <= 0) return { kind: "known" };
-    if (before?.value === undefined && isExpired(record, nowMs)) return { kind: "known" };
+    if (this.#table.isEvicted(record) || this.#evictions.some((each) => each.covers(record))) {
+      return { kind: "known" };
+    }
     if (value === undefined && key.startsWith(DENIED_PREFIX)) {
       return { kind: "refused", reason: "a revocation cannot be removed" };
     }
@@ -116,6 +122,22 @@ export class Batch {
   /** Moves a record from the table to the history, without a tombstone. */
   demote(record: SignedRecord, reason: string): void {
     this.#lose({ record, reason });
+    this.#forget(record);
+  }
+
+  /** Drops the tombstones that an eviction stands for, and moves the records that these have removed to the history. */
+  #evict(eviction: Eviction): void {
+    this.#evictions.push(eviction);
+    for (const { key } of [...this.#table.records, ...this.records]) {
+      const record = this.get(key);
+      if (record === undefined || !eviction.covers(record)) continue;
+      if (record.value === undefined) this.#forget(record);
+      else this.demote(record, "the cluster removed it while this node was away");
+      this.evicted.push(record);
+    }
+  }
+
+  #forget(record: SignedRecord): void {
     this.entries.push({ kind: "forgotten", key: record.key });
     addUsage(this.#usage, record, -1);
     this.#changed.set(record.key, undefined);
@@ -127,6 +149,9 @@ export class Batch {
   }
 
   #set(record: SignedRecord): void {
+    // Its record comes last in the file. After a torn write, this node therefore fetches and applies it again.
+    const eviction = Eviction.in(record);
+    if (eviction !== undefined) this.#evict(eviction);
     const before = this.get(record.key);
     if (before !== undefined) addUsage(this.#usage, before, -1);
     addUsage(this.#usage, record, 1);

@@ -36,7 +36,7 @@ function table(): { table: RecordTable; merge: (...records: SignedRecord[]) => s
   const merge = (...records: SignedRecord[]) => {
     const batch = new Batch(table);
     const outcomes = records.map((each) => {
-      const outcome = batch.merge(each, 0);
+      const outcome = batch.merge(each);
       return outcome.kind === "refused" ? outcome.reason : outcome.kind;
     });
     for (const entry of batch.entries) table.apply(entry);
@@ -77,7 +77,6 @@ Deno.test("an exclusion cannot be removed, and fits while other records are refu
   merge(record("denied/x", 1));
   assert.deepEqual(merge(record("denied/x", 2, { value: undefined })), ["a revocation cannot be removed"]);
   assert.deepEqual(merge(record("app/x", 2), record("app/x", 3, { value: undefined })), ["taken", "taken"]);
-  assert.equal(own.expire(40 * 24 * 3_600_000), 1);
   assert.equal(own.usage.members.size, 1);
 });
 
@@ -92,7 +91,7 @@ Deno.test("rule 8: the number of records is limited; those of other members may 
   const batch = new Batch(own);
   assert.match(
     batch.refusal("secret/x", 1)!,
-    /65536 records, and the limit is 65536; .*; 1 of the records stand/,
+    /65536 records, and the limit is 65536; remove large/,
   );
   assert.equal(batch.refusal("secret/1", 1), undefined);
   add(size, MERGE_FACTOR * size - 1);

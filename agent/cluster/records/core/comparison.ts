@@ -1,5 +1,5 @@
-import { BUCKETS, PARTS, TOMBSTONE_MS } from "./limits.ts";
-import { DENIED_PREFIX, digestOf, type RecordVersion, REQUEST_PREFIX, type SignedRecord } from "./record.ts";
+import { BUCKETS, PARTS } from "./limits.ts";
+import { digestOf, type RecordVersion, REQUEST_PREFIX, type SignedRecord } from "./record.ts";
 import type { RecordTable } from "./table.ts";
 
 /** Version and digest of a record, without its value. */
@@ -7,39 +7,6 @@ export interface ListedVersion {
   key: string;
   version: RecordVersion;
   digest: bigint;
-}
-
-/** Response of another member: the versions of its records in the hash buckets that differ. */
-export interface Listing {
-  entries: readonly ListedVersion[];
-  /** Time of the responding member's last sync with any other member, in milliseconds since the epoch; 0 before the first. */
-  syncedAtMs: number;
-  /** Current time by the responding member's clock, milliseconds since the epoch. */
-  nowMs: number;
-  /** Whether the versions of all records are listed, not only those in differing buckets. */
-  isComplete: boolean;
-}
-
-export interface Difference {
-  /** Keys of the records to fetch from the other member. */
-  wanted: string[];
-  /**
-   * Records to move to the history. Only this node still has them, so they were probably removed while it was offline. Empty unless
-   * this node was offline for longer than the lifetime of tombstones.
-   */
-  extra: SignedRecord[];
-  /** Whether this node is current after the transfer. */
-  isCurrent: boolean;
-  /** Time of the other member's last sync, if that member is outdated and this node is new, and therefore becomes outdated as well. */
-  inheritedMs?: number;
-}
-
-/**
- * Returns the bucket digests to send for a comparison. If this node's last sync is older than the lifetime of tombstones,
- * returns an empty list, which requests the versions of all records.
- */
-export function bucketsOf(table: RecordTable, nowMs: number): bigint[] {
-  return nowMs - table.syncedAtMs > TOMBSTONE_MS ? [] : [...table.buckets];
 }
 
 /** A hash bucket with the XOR of the records' digests for each of its parts. */
@@ -67,18 +34,12 @@ export function versionsFor(
   };
 }
 
-/**
- * Returns the numbers (`bucket * PARTS + part`) of the parts in which this node's records differ from another member's, or with
- * `isComplete` those of all parts.
- */
-export function differingParts(
-  table: RecordTable,
-  { split, isComplete }: { split: readonly SplitBucket[]; isComplete: boolean },
-): number[] {
+/** Returns the numbers (`bucket * PARTS + part`) of the parts in which this node's records differ from another member's. */
+export function differingParts(table: RecordTable, split: readonly SplitBucket[]): number[] {
   const theirs = new Map(split.map(({ bucket, digests }) => [bucket, digests]));
   return [...table.buckets.keys()].filter((bucket) => theirs.has(bucket)).flatMap((bucket) =>
     partDigests(table, bucket).flatMap((own, part) =>
-      isComplete || own !== theirs.get(bucket)![part] ? bucket * PARTS + part : []
+      own !== theirs.get(bucket)![part] ? bucket * PARTS + part : []
     )
   );
 }
@@ -110,50 +71,13 @@ function inFetchOrder(a: Pick<ListedVersion, "key" | "version">, b: typeof a): n
     a.version.counter - b.version.counter;
 }
 
-/**
- * Compares this node's records with the versions that another member has listed. The newer version of a record wins.
- *
- * A member is outdated if its last sync is older than the lifetime of tombstones. It may still have records that the cluster has
- * removed. If one of the two members is outdated and the other one is current:
- *
- * - The outdated member drops the records that the other member does not have, except revocations.
- * - The current member fetches only revocations.
- *
- * A new member, which has never synced, is neither: an outdated member can be the whole cluster that it joins. It takes all records
- * of that member and is outdated as well from then on, in case there are current members.
- *
- * If the members' clocks differ, the earlier time applies, so that a clock that is ahead does not make a member outdated.
- */
-export function compareWith(table: RecordTable, listing: Listing, nowMs: number): Difference {
-  const earlierMs = Math.min(nowMs, listing.nowMs);
-  const own = freshnessOf(table.syncedAtMs, earlierMs);
-  const other = freshnessOf(listing.syncedAtMs, earlierMs);
-  const listedKeys = new Set<string>();
-  const wanted: string[] = [];
-  for (const { key, version, digest } of listing.entries.toSorted(inFetchOrder)) {
-    listedKeys.add(key);
-    const known = table.get(key);
-    if (known !== undefined && isAtLeast(known, { version, digest })) continue;
-    if (other === "outdated" && own === "current" && !key.startsWith(DENIED_PREFIX)) continue;
-    wanted.push(key);
-  }
-  const isCurrent = own === "current" || other === "current";
-  if (own === "new" && other === "outdated") {
-    return { wanted, extra: [], isCurrent, inheritedMs: listing.syncedAtMs };
-  }
-  if (own !== "outdated" || other !== "current" || !listing.isComplete) {
-    return { wanted, extra: [], isCurrent };
-  }
-  const extra = [...table.records].filter(({ key, value }) =>
-    value !== undefined && !listedKeys.has(key) && !key.startsWith(DENIED_PREFIX)
-  );
-  return { wanted, extra, isCurrent };
-}
-
-/** Classifies a member by the time of its last sync, see {@linkcode compareWith}. */
-export function freshnessOf(syncedAtMs: number, nowMs: number): "new" | "current" | "outdated" {
-  if (syncedAtMs === 0) return "new";
-  return nowMs - syncedAtMs > TOMBSTONE_MS ? "outdated" : "current";
+/** Returns the keys of the records to fetch from a member that has listed these versions, in the order in which to fetch them. */
+export function wantedOf(table: RecordTable, versions: readonly ListedVersion[]): string[] {
+  const isWanted = (theirs: ListedVersion) => {
+    const own = table.get(theirs.key);
+    return (own === undefined || !isAtLeast(own, theirs)) && !table.isEvicted(theirs);
+  };
+  return versions.filter(isWanted).sort(inFetchOrder).map(({ key }) => key);
 }
 
 function isAtLeast(

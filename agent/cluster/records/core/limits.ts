@@ -26,21 +26,8 @@ export const MAX_ANCESTORS = 8;
  */
 export const MAX_COUNTER_STEP = 4_294_967_296;
 
-/** Lifetime of the tombstone of a removed record, milliseconds. */
-export const TOMBSTONE_MS = 30 * 24 * 3_600_000;
-/**
- * Lifetime of the tombstones of old application revisions, their file contents, volumes and evicted records, in milliseconds. It is
- * short because each deployment leaves some. A member that was offline for longer can restore removed records; garbage collection
- * then removes them again.
- */
-export const SHORT_TOMBSTONE_MS = 24 * 3_600_000;
-/**
- * Tombstones expire when the time since the epoch is a multiple of this, in milliseconds. So all members remove them at the same
- * moment, and their digests stay equal.
- */
-export const EXPIRY_STEP_MS = 3_600_000;
-/** Minimum interval between two writes of the last sync time to disk, in milliseconds. */
-export const SYNCED_STEP_MS = 24 * 3_600_000;
+/** Share of a quota's records that may be tombstones. Beyond it, old ones are evicted; none expires with time. */
+export const TOMBSTONE_SHARE = 1 / 8;
 
 /** Number of hash buckets that records are divided into. Members compare the buckets' digests to find differing records. */
 export const BUCKETS = 256;

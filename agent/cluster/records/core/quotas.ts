@@ -60,7 +60,7 @@ export const QUOTAS = {
     ],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "applications",
-    remedy: "remove unused applications, and give new ones the names of removed ones",
+    remedy: "remove unused applications",
   },
   revisions: {
     kinds: ["app-revision"],
@@ -147,14 +147,7 @@ export function overflowOf(level: QuotaLevel, added: Amount): string | undefined
     ? `they take ${used.size} records, and the limit is ${limit.size}`
     : `they take ${mibText(used.bytes)} and need ${Math.ceil(added.bytes / 1_024)} KiB more, ` +
       `and the limit is ${mibText(limit.bytes)}`;
-  return `the cluster has no room for more ${QUOTAS[quota].what}: ${amounts}; ${remedyOf(level, unit)}`;
-}
-
-/** Returns what an operator can do if a quota lacks records or bytes. */
-export function remedyOf({ quota, used }: QuotaLevel, unit: keyof Amount): string {
-  const { remedy } = QUOTAS[quota];
-  if (unit === "bytes" || used.tombstones === 0) return remedy;
-  return `${remedy}; ${used.tombstones} of the records stand for removed ones, and expire within 30 days`;
+  return `the cluster has no room for more ${QUOTAS[quota].what}: ${amounts}; ${QUOTAS[quota].remedy}`;
 }
 
 function mibText(bytes: number): string {

@@ -42,7 +42,7 @@ export interface SignedRecord extends StoredRecord {
   signature: Uint8Array;
 }
 
-/** Key prefix of the records that revoke nodes. They cannot be removed and do not expire. */
+/** Key prefix of the records that revoke nodes. They cannot be removed. */
 export const DENIED_PREFIX = "denied/";
 
 /** Key prefix of the records of enrolled nodes. They can be removed only after the revocation of their node. */
@@ -94,14 +94,16 @@ export function digestOf({ signature }: SignedRecord): bigint {
   return new DataView(signature.buffer, signature.byteOffset).getBigUint64(0, true);
 }
 
-function ancestorsOf({ ancestors }: SignedRecord): RecordVersion[] {
+/** Returns the version vector of a record, newest first. Its writers are {@linkcode shortened}. */
+export function ancestorsOf({ ancestors }: SignedRecord): RecordVersion[] {
   return ancestors.split(" ").filter((text) => text !== "").map((text) => {
     const [counter, writer] = text.split("@");
     return { counter: Number(counter), writer };
   });
 }
 
-function shortened(writer: string): string {
+/** Returns the part of a node id that version vectors contain. */
+export function shortened(writer: string): string {
   return writer.slice(0, 8);
 }
 

@@ -75,14 +75,9 @@ export class SyncPlan {
     }
   }
 
-  /** Forgets the digests of {@linkcode had}. Call it when this node loses records without getting newer ones. */
-  forget(): void {
-    this.#former.clear();
-  }
-
   /** Schedules a transfer from each member whose records differ, also if they have been fetched before. */
   repeat(nowMs: number): void {
-    this.forget();
+    this.#former.clear();
     for (const [nodeId, { digest }] of this.#differing) {
       this.#differing.set(nodeId, { digest, isPending: true, dueMs: nowMs, failures: 0 });
     }

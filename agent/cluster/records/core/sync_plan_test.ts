@@ -84,7 +84,7 @@ Deno.test("nothing is fetched from a member that lags behind, unless this node h
   plan.had(7n);
   plan.differs("a", 7n, alone);
   assert.deepEqual(plan.due(0, 9n), []);
-  plan.forget();
+  plan.repeat(0);
   plan.differs("a", 7n, alone);
   assert.deepEqual(plan.due(0, 9n), ["a"]);
 });

@@ -1,19 +1,9 @@
 import { crc32 } from "node:zlib";
-import {
-  BUCKETS,
-  EXPIRY_STEP_MS,
-  MAX_HISTORY,
-  MAX_HISTORY_BYTES,
-  PARTS,
-  SHORT_TOMBSTONE_MS,
-  TOMBSTONE_MS,
-} from "./limits.ts";
+import { Eviction, type Revision } from "./eviction.ts";
+import { BUCKETS, MAX_HISTORY, MAX_HISTORY_BYTES, PARTS } from "./limits.ts";
 import { PrefixIndex } from "./prefix_index.ts";
-import { kindOf, type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";
-import { DENIED_PREFIX, digestOf, type SignedRecord, sizeOf } from "./record.ts";
-
-/** Kinds of records whose tombstones live for {@linkcode SHORT_TOMBSTONE_MS}. All versions must agree on them. */
-const SHORT_LIVED = new Set(["app-revision", "content", "volume"]);
+import { type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";
+import { digestOf, type SignedRecord, sizeOf } from "./record.ts";
 
 /** A revision in the history. It lost a conflict with a concurrent revision, or was removed without a tombstone. */
 export interface LostRecord {
@@ -27,8 +17,8 @@ export type TableEntry =
   | { kind: "lost"; lost: LostRecord }
   /** Removes a record without a tombstone. */
   | { kind: "forgotten"; key: string }
-  /** Time of the last sync with another member, milliseconds since the epoch, and the highest known Lamport counter. */
-  | { kind: "progress"; syncedAtMs: number; counter: number };
+  /** See {@linkcode RecordTable.hasSynced} and {@linkcode RecordTable.counter}. */
+  | { kind: "progress"; hasSynced: boolean; counter: number };
 
 /** All records of this node, with digests for the comparison with other members. */
 export class RecordTable {
@@ -45,7 +35,9 @@ export class RecordTable {
   #history: LostRecord[] = [];
   #historyBytes = 0;
   #counter = 0;
-  #syncedAtMs = 0;
+  #hasSynced = false;
+  /** Evictions by the key of their record. A removed one applies until its successor arrives, which takes longer than the tombstone. */
+  readonly #evictions = new Map<string, Eviction>();
 
   /** Returns the latest revision of a record, which can be a tombstone. */
   get(key: string): SignedRecord | undefined {
@@ -86,9 +78,9 @@ export class RecordTable {
     return this.#history;
   }
 
-  /** Time of the last sync with another member, milliseconds since the epoch; 0 before the first sync. */
-  get syncedAtMs(): number {
-    return this.#syncedAtMs;
+  /** Whether this node has ever had all records of another member. */
+  get hasSynced(): boolean {
+    return this.#hasSynced;
   }
 
   /** XOR of the digests of all records; 0 without records. */
@@ -110,21 +102,24 @@ export class RecordTable {
       case "forgotten":
         return this.#set(entry.key, undefined);
       case "progress":
-        this.#syncedAtMs = entry.syncedAtMs;
+        this.#hasSynced = entry.hasSynced;
         this.#counter = Math.max(this.#counter, entry.counter);
     }
   }
 
-  /** Removes expired tombstones. Returns their number. */
-  expire(nowMs: number): number {
-    const expired = [...this.records].filter((record) => isExpired(record, nowMs));
-    for (const { key } of expired) this.#set(key, undefined);
-    return expired.length;
+  /** Returns the evictions that apply to a kind of records. */
+  evictionsOf(kind: string): Eviction[] {
+    return [...this.#evictions.values()].filter((each) => each.kind === kind);
+  }
+
+  /** Reports whether a revision is an evicted tombstone, or was removed by one. */
+  isEvicted(revision: Revision): boolean {
+    return this.#evictions.values().some((each) => each.covers(revision));
   }
 
   /** Yields a snapshot of this table as entries, for the compaction of the record file. */
   *entries(): Generator<TableEntry> {
-    yield { kind: "progress", syncedAtMs: this.#syncedAtMs, counter: this.#counter };
+    yield { kind: "progress", hasSynced: this.#hasSynced, counter: this.#counter };
     for (const lost of this.#history) yield { kind: "lost", lost };
     for (const record of this.records) yield { kind: "record", record };
   }
@@ -137,6 +132,8 @@ export class RecordTable {
   }
 
   #set(key: string, record: SignedRecord | undefined): void {
+    const eviction = record && Eviction.in(record);
+    if (eviction !== undefined) this.#addEviction(key, eviction);
     const before = this.get(key);
     if (before !== undefined) {
       this.#records.delete(key);
@@ -148,6 +145,13 @@ export class RecordTable {
     if (record.value !== undefined) this.#values.add(record);
     this.#count(record, 1);
     this.#counter = Math.max(this.#counter, record.version.counter);
+  }
+
+  #addEviction(key: string, eviction: Eviction): void {
+    for (const [former, { kind }] of this.#evictions) {
+      if (kind === eviction.kind && this.get(former)?.value === undefined) this.#evictions.delete(former);
+    }
+    this.#evictions.set(key, eviction);
   }
 
   /** Adds a record to the digests, buckets and sums, or takes it out of them. */
@@ -179,16 +183,4 @@ export function addUsage(all: Record<Quota, Usage>, record: SignedRecord, sign: 
   usage.size += sign;
   usage.bytes += sign * sizeOf(record);
   if (record.value === undefined) usage.tombstones += sign;
-}
-
-/** Reports whether a record is a tombstone whose lifetime has ended. Tombstones of revocations never expire. */
-export function isExpired({ key, value, atMs }: SignedRecord, nowMs: number): boolean {
-  if (value !== undefined || key.startsWith(DENIED_PREFIX)) return false;
-  const lifetimeMs = SHORT_LIVED.has(kindOf(key)) ? SHORT_TOMBSTONE_MS : TOMBSTONE_MS;
-  return lastExpiryMs(nowMs) - atMs > lifetimeMs;
-}
-
-/** Returns the last time at which tombstones have expired, see {@linkcode EXPIRY_STEP_MS}. */
-export function lastExpiryMs(nowMs: number): number {
-  return Math.floor(nowMs / EXPIRY_STEP_MS) * EXPIRY_STEP_MS;
 }

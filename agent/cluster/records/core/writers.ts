@@ -33,6 +33,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "webhook/problem",
     "certificate-order",
     "certificate-request",
+    "eviction",
     "home",
     "in-place",
     "moved-away",

@@ -120,7 +120,7 @@ export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbag
 }
 
 /**
- * Returns how far the records of each quota exceed a share of its limits. A removed record leaves a tombstone for a day, so the others
+ * Returns how far the records of each quota exceed a share of its limits. A removed record leaves a tombstone, so the others
  * may take only half as large a share of the number of records.
  */
 export function excessOf(level: (quota: keyof Room) => QuotaLevel, share: number): Room {

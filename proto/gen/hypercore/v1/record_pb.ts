@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/record.proto.
  */
 export const file_hypercore_v1_record: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvcmVjb3JkLnByb3RvEgxoeXBlcmNvcmUudjEiSAoTTGlzdFZlcnNpb25zUmVxdWVzdBIPCgdidWNrZXRzGAEgAygGEhEKCW1heV9zcGxpdBgCIAEoCBINCgVwYXJ0cxgDIAMoDSK9AgoUTGlzdFZlcnNpb25zUmVzcG9uc2USOQoHZW50cmllcxgBIAMoCzIoLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZS5FbnRyeRIOCgZkaWdlc3QYAiABKAYSFAoMc3luY2VkX2F0X21zGAMgASgDEg4KBm5vd19tcxgEIAEoAxI9CgVzcGxpdBgFIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZS5TcGxpdEJ1Y2tldBpFCgVFbnRyeRILCgNrZXkYASABKAkSDwoHY291bnRlchgCIAEoBBIOCgZ3cml0ZXIYAyABKAkSDgoGZGlnZXN0GAQgASgGGi4KC1NwbGl0QnVja2V0Eg4KBmJ1Y2tldBgBIAEoDRIPCgdkaWdlc3RzGAIgAygGIj0KDVJlY29yZFZlcnNpb24SCwoDa2V5GAEgASgJEg8KB2NvdW50ZXIYAiABKAQSDgoGd3JpdGVyGAMgASgJIiMKE0ZldGNoUmVjb3Jkc1JlcXVlc3QSDAoEa2V5cxgBIAMoCSLzAQoGUmVjb3JkEgsKA2tleRgBIAEoCRIPCgdjb3VudGVyGAIgASgEEg4KBndyaXRlchgDIAEoCRINCgVhdF9tcxgEIAEoAxISCgV2YWx1ZRgFIAEoDEgAiAEBEhMKC3NlYWxlZF93aXRoGAYgASgJEhQKDGNvbnRlbnRfaGFzaBgHIAEoDBIRCglhbmNlc3RvcnMYCCABKAkSEgoKcHVibGljX2tleRgJIAEoDBIRCglyb3RhdGlvbnMYCiADKAkSEQoJc2lnbmF0dXJlGAsgASgMEhYKDnJldm9rZWRfd3JpdGVyGAwgASgJQggKBl92YWx1ZSK4AgoPUmVjb3JkRmlsZUVudHJ5EiYKBnJlY29yZBgBIAEoCzIULmh5cGVyY29yZS52MS5SZWNvcmRIABIyCgRsb3N0GAIgASgLMiIuaHlwZXJjb3JlLnYxLlJlY29yZEZpbGVFbnRyeS5Mb3N0SAASEwoJZm9yZ290dGVuGAMgASgJSAASOgoIcHJvZ3Jlc3MYBCABKAsyJi5oeXBlcmNvcmUudjEuUmVjb3JkRmlsZUVudHJ5LlByb2dyZXNzSAAaPAoETG9zdBIkCgZyZWNvcmQYASABKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkEg4KBnJlYXNvbhgCIAEoCRoxCghQcm9ncmVzcxIUCgxzeW5jZWRfYXRfbXMYASABKAMSDwoHY291bnRlchgCIAEoBEIHCgVlbnRyeTKxAQoNUmVjb3JkU2VydmljZRJVCgxMaXN0VmVyc2lvbnMSIS5oeXBlcmNvcmUudjEuTGlzdFZlcnNpb25zUmVxdWVzdBoiLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZRJJCgxGZXRjaFJlY29yZHMSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZWNvcmRzUmVxdWVzdBoULmh5cGVyY29yZS52MS5SZWNvcmQwAWIGcHJvdG8z");
+  fileDesc("ChloeXBlcmNvcmUvdjEvcmVjb3JkLnByb3RvEgxoeXBlcmNvcmUudjEiSAoTTGlzdFZlcnNpb25zUmVxdWVzdBIPCgdidWNrZXRzGAEgAygGEhEKCW1heV9zcGxpdBgCIAEoCBINCgVwYXJ0cxgDIAMoDSK5AgoUTGlzdFZlcnNpb25zUmVzcG9uc2USOQoHZW50cmllcxgBIAMoCzIoLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXNwb25zZS5FbnRyeRIOCgZkaWdlc3QYAiABKAYSPQoFc3BsaXQYBSADKAsyLi5oeXBlcmNvcmUudjEuTGlzdFZlcnNpb25zUmVzcG9uc2UuU3BsaXRCdWNrZXQaRQoFRW50cnkSCwoDa2V5GAEgASgJEg8KB2NvdW50ZXIYAiABKAQSDgoGd3JpdGVyGAMgASgJEg4KBmRpZ2VzdBgEIAEoBhouCgtTcGxpdEJ1Y2tldBIOCgZidWNrZXQYASABKA0SDwoHZGlnZXN0cxgCIAMoBkoECAMQBEoECAQQBVIMc3luY2VkX2F0X21zUgZub3dfbXMiPQoNUmVjb3JkVmVyc2lvbhILCgNrZXkYASABKAkSDwoHY291bnRlchgCIAEoBBIOCgZ3cml0ZXIYAyABKAkiIwoTRmV0Y2hSZWNvcmRzUmVxdWVzdBIMCgRrZXlzGAEgAygJIvMBCgZSZWNvcmQSCwoDa2V5GAEgASgJEg8KB2NvdW50ZXIYAiABKAQSDgoGd3JpdGVyGAMgASgJEg0KBWF0X21zGAQgASgDEhIKBXZhbHVlGAUgASgMSACIAQESEwoLc2VhbGVkX3dpdGgYBiABKAkSFAoMY29udGVudF9oYXNoGAcgASgMEhEKCWFuY2VzdG9ycxgIIAEoCRISCgpwdWJsaWNfa2V5GAkgASgMEhEKCXJvdGF0aW9ucxgKIAMoCRIRCglzaWduYXR1cmUYCyABKAwSFgoOcmV2b2tlZF93cml0ZXIYDCABKAlCCAoGX3ZhbHVlIsoCCg9SZWNvcmRGaWxlRW50cnkSJgoGcmVjb3JkGAEgASgLMhQuaHlwZXJjb3JlLnYxLlJlY29yZEgAEjIKBGxvc3QYAiABKAsyIi5oeXBlcmNvcmUudjEuUmVjb3JkRmlsZUVudHJ5Lkxvc3RIABITCglmb3Jnb3R0ZW4YAyABKAlIABI6Cghwcm9ncmVzcxgEIAEoCzImLmh5cGVyY29yZS52MS5SZWNvcmRGaWxlRW50cnkuUHJvZ3Jlc3NIABo8CgRMb3N0EiQKBnJlY29yZBgBIAEoCzIULmh5cGVyY29yZS52MS5SZWNvcmQSDgoGcmVhc29uGAIgASgJGkMKCFByb2dyZXNzEg8KB2NvdW50ZXIYAiABKAQSEgoKaGFzX3N5bmNlZBgDIAEoCEoECAEQAlIMc3luY2VkX2F0X21zQgcKBWVudHJ5MrEBCg1SZWNvcmRTZXJ2aWNlElUKDExpc3RWZXJzaW9ucxIhLmh5cGVyY29yZS52MS5MaXN0VmVyc2lvbnNSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RWZXJzaW9uc1Jlc3BvbnNlEkkKDEZldGNoUmVjb3JkcxIhLmh5cGVyY29yZS52MS5GZXRjaFJlY29yZHNSZXF1ZXN0GhQuaHlwZXJjb3JlLnYxLlJlY29yZDABYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.ListVersionsRequest
@@ -63,18 +63,6 @@ export type ListVersionsResponse = Message<"hypercore.v1.ListVersionsResponse"> 
    * @generated from field: fixed64 digest = 2;
    */
   digest: bigint;
-
-  /**
-   * When the callee last had the same records as another member (0 if never), and its time now; milliseconds since the epoch.
-   *
-   * @generated from field: int64 synced_at_ms = 3;
-   */
-  syncedAtMs: bigint;
-
-  /**
-   * @generated from field: int64 now_ms = 4;
-   */
-  nowMs: bigint;
 
   /**
    * Buckets that differ, and whose versions are not in `entries`.
@@ -340,7 +328,7 @@ export const RecordFileEntrySchema: GenMessage<RecordFileEntry> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_record, 5);
 
 /**
- * A record that lost against a concurrent revision or was unknown to all others.
+ * A record that lost against a concurrent revision or was dropped.
  *
  * @generated from message hypercore.v1.RecordFileEntry.Lost
  */
@@ -368,18 +356,18 @@ export const RecordFileEntry_LostSchema: GenMessage<RecordFileEntry_Lost> = /*@_
  */
 export type RecordFileEntry_Progress = Message<"hypercore.v1.RecordFileEntry.Progress"> & {
   /**
-   * When this node last had the same records as another member, milliseconds since the epoch; 0 if never.
-   *
-   * @generated from field: int64 synced_at_ms = 1;
-   */
-  syncedAtMs: bigint;
-
-  /**
    * Highest counter ever seen.
    *
    * @generated from field: uint64 counter = 2;
    */
   counter: bigint;
+
+  /**
+   * Whether this node has ever had all records of another member.
+   *
+   * @generated from field: bool has_synced = 3;
+   */
+  hasSynced: boolean;
 };
 
 /**
