@@ -3,6 +3,7 @@ import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import { GOSSIP } from "../cluster/state/core/tags.ts";
+import { recordDepartures } from "../cluster/state/departures.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { NetworkWing } from "../network/mod.ts";
@@ -37,7 +38,7 @@ export interface GossipReceivers {
  * decides. The death of a node goes in as a change of the members, and comes out as one effect `reschedule` for each of its workloads that
  * this node must place.
  */
-export function connectGossip({ config, log }: NodeContext, receivers: GossipReceivers): void {
+export function connectGossip({ config, nodeId, log }: NodeContext, receivers: GossipReceivers): void {
   const { cluster, manager, trust, addresses, audit, network: { tunnel, discovery } } = receivers;
   const { desired, placement, apps: { watcher } } = receivers.scheduling;
   const effects = new ClusterEffects({
@@ -57,6 +58,7 @@ export function connectGossip({ config, log }: NodeContext, receivers: GossipRec
   });
   cluster.driver.performWith(effects.perform);
   receiveGossip(receivers, log);
+  cluster.afterLeave.use(recordDepartures(cluster.records, { ...cluster, nodeId, log }));
   void forwardWorkloadEvents(cluster, { manager, log });
   watcher.start();
   cluster.afterLeave.use(followGossip(cluster, { placement, addresses, log }));

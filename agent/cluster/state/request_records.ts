@@ -10,7 +10,7 @@ import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { redactRequest } from "../../spec/redaction.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
-import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
+import { LEFT_PREFIX, MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
@@ -47,6 +47,8 @@ export class RequestRecords implements StoredRequests {
   readonly #decoded = new WeakMap<StoredRecord, Decoded>();
   /** Results of {@linkcode ofNode} while the records have this digest. */
   #cache = { digest: 0n, nodes: new Map<string, StoredNode | undefined>() };
+  /** Result of {@linkcode activeMemberIds} while the records have this digest. */
+  #active = { digest: 0n, ids: [] as string[] };
   /** The record that was found to describe a state of this node, to avoid repeated comparisons. */
   readonly #matches = new WeakMap<WorkloadState, StoredRecord>();
   /** Records that could not be read, and were logged. */
@@ -109,6 +111,17 @@ export class RequestRecords implements StoredRequests {
     // A cluster without enrolment has no records of members.
     const writers = [...this.#keys.keys()].filter((nodeId) => this.#recordsOf(nodeId).length > 0);
     return new Set([...members, ...writers].filter((nodeId) => !enrolled.isDenied(nodeId)));
+  }
+
+  activeMemberIds(): Iterable<string> {
+    const { table } = this.#options.records;
+    if (this.#active.digest !== table.digest) {
+      // Each agent writes the record of its proxy at its start. A join that has failed after the enrolment must not cost the majority.
+      const isActive = (id: string) =>
+        table.hasWriter(id) && table.get(LEFT_PREFIX + id)?.value === undefined;
+      this.#active = { digest: table.digest, ids: [...this.memberIds()].filter(isActive) };
+    }
+    return this.#active.ids;
   }
 
   /**

@@ -97,3 +97,12 @@ Deno.test("a request that cannot be read is logged once", async () => {
   await records.put("request/a/0", new Uint8Array([0xff]), { isSecret: true });
   assert.deepEqual([idsOf(requests), idsOf(requests), warnings], [[], [], ["cannot read a stored request"]]);
 });
+
+Deno.test("a member counts for the majority from its first record until it leaves", async () => {
+  const { records, requests } = await setUp();
+  const { version: { writer } } = await records.put("member/never-started", new Uint8Array());
+  await records.put(`member/${writer}`, new Uint8Array());
+  assert.deepEqual([...requests.activeMemberIds()], [writer]);
+  await records.put(`left/${writer}`, Uint8Array.of(1));
+  assert.deepEqual([...requests.activeMemberIds()], []);
+});

@@ -191,7 +191,7 @@ export class Entry implements Feature {
   get #hasQuorum(): boolean {
     const { core, membership, members: { enrolled } } = this.#options.cluster;
     if (membership.self.status !== "alive") return false;
-    // A node that has just started knows no others, however many there are.
+    // A node that has just started has no majority even if all others had left, because they may be back.
     return core.hasMajority || core.headcount.known === 2 ||
       (core.headcount.known === 1 && enrolled.everyone.filter(({ id }) => enrolled.isMember(id)).length <= 2);
   }

@@ -6,7 +6,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
-import { minorityReason } from "../../cluster/state/core/rank.ts";
+import { isMajority, minorityReason } from "../../cluster/state/core/rank.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { isBeingRemoved, isForeign } from "../../cluster/state/core/tags.ts";
 import type { ClusterConfig } from "../../config.ts";
@@ -28,7 +28,7 @@ const MAX_RANK = 6;
 export interface ElectorsOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
-  core: Pick<ClusterCore, "nodes" | "hasMajority" | "headcount">;
+  core: Pick<ClusterCore, "nodes" | "electorate" | "hasMajority" | "headcount">;
   network: Pick<PeerNetwork, "client">;
   runVotes: Pick<RunVotes, "vote">;
   /** Returns the current time, milliseconds since the epoch. */
@@ -69,12 +69,9 @@ export class Electors {
    */
   async objection(scheduleId: string, dueMs: number): Promise<string | undefined> {
     const { config, core } = this.#options;
-    const members = core.nodes().filter((node) =>
-      node.life !== "left" && node.member?.status !== "left" && isAgent(node)
-    );
-    const electors = new Rendezvous(members.map(({ id }) => id)).first(keyOf(scheduleId), MAX_ELECTORS);
-    const failed = new Set(members.filter(({ life }) => life !== "live").map(({ id }) => id));
-    const ask = async (id: string) => failed.has(id) ? undefined : await this.#ask(id, { scheduleId, dueMs });
+    const electors = new Rendezvous(core.electorate()).first(keyOf(scheduleId), MAX_ELECTORS);
+    const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+    const ask = async (id: string) => live.has(id) ? await this.#ask(id, { scheduleId, dueMs }) : undefined;
     const answers: (VoteAnswer | undefined)[] = [];
     // All nodes ask in this order, so that the first elector breaks the tie between nodes that ask at the same time.
     while (answers.length < electors.length && answers.at(-1)?.objection !== "") {
@@ -85,7 +82,9 @@ export class Electors {
     answers.push(...await Promise.all(electors.slice(answers.length).map(ask)));
     const agreeing = answers.filter((answer) => answer?.objection === "").length;
     const isTaken = answers.some((answer) => answer?.taken);
-    const isEnough = config.quorum === "any" ? agreeing > 0 && !isTaken : agreeing * 2 > electors.length;
+    const isEnough = config.quorum === "any"
+      ? agreeing > 0 && !isTaken
+      : isMajority({ alive: agreeing, known: electors.length });
     if (isEnough) return undefined;
     return answers.find((answer) => answer?.objection)?.objection ??
       `only ${agreeing} of ${electors.length} members agree`;

@@ -17,6 +17,7 @@ async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?:
       config: { quorum: "majority" },
       core: {
         hasMajority: true,
+        electorate: () => ids,
         headcount: { alive: count, known: count },
         nodes: () =>
           ids.map((id) => (fake<NodeSummary>({

@@ -32,10 +32,7 @@ const MAX_FIRST_READS = 32;
 const REPLACE_VOTER_MS = 600_000;
 /** Time after which any voter republishes a stale record, or resolves an unfinished joint step, milliseconds. */
 const REPAIR_MS = 10_000;
-/**
- * Time after which a voter forgets a removed volume, milliseconds. Until then its vote is a tombstone against members that return with
- * the old record. Members that were away for longer do not bring records back.
- */
+/** Time after which a voter forgets a removed volume, milliseconds. The tombstone of its record stays. */
 const FORGET_MS = 30 * 86_400_000;
 
 /** Reason in {@linkcode VolumeCopies.reserved} for a volume that moves to another node without a workload. */

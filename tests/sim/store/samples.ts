@@ -88,6 +88,7 @@ export const SAMPLES = {
         sinceMs: BigInt(NOW_MS),
         virtualNetwork: "10.127.0.0/16",
       }),
+      { key: `left/${id}`, value: Uint8Array.of(1) },
       { key: `proxy/${id}`, value: new Uint8Array(400) },
       { key: `tunnel/${id}`, value: encodeEnd({ kind: "wireguard", ...end }) },
       plain(`join-token/${joinToken}/${n % 1_000}`, JoinTokenUseRecordSchema, { nodeId: id }),

@@ -25,6 +25,8 @@ import { addUsage, type LostRecord, type RecordTable, type TableEntry } from "./
 const ALWAYS_WRITTEN = new Set(["denied", "app-rollout", "eviction"]);
 /** Kinds of records that can still be replaced in a full quota, for a removal, a failover or a renewal. */
 const ALWAYS_REPLACED = new Set(["app", "app-revision", "app-images", "volume", "domain-certificate"]);
+/** Kinds of records that no user has written, and that would displace those of users from the history. */
+const WITHOUT_HISTORY = new Set(["request", "left", "eviction"]);
 
 export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refused"; reason: string };
 
@@ -143,9 +145,9 @@ export class Batch {
     this.#changed.set(record.key, undefined);
   }
 
-  /** Adds a revision to the history, unless it is a request: no user has written it, and it would evict those that users have. */
+  /** Adds a revision to the history, unless its kind is {@linkcode WITHOUT_HISTORY}. */
   #lose(lost: LostRecord): void {
-    if (quotaOf(lost.record.key) !== "requests") this.entries.push({ kind: "lost", lost });
+    if (!WITHOUT_HISTORY.has(kindOf(lost.record.key))) this.entries.push({ kind: "lost", lost });
   }
 
   #set(record: SignedRecord): void {

@@ -27,8 +27,8 @@ interface QuotaDefinition {
  */
 export const QUOTAS = {
   members: {
-    kinds: ["member", "denied", "subnet", "tunnel", "proxy", "node-addresses", "join-token"],
-    limit: { size: 131_072, bytes: 32 * MIB },
+    kinds: ["member", "denied", "left", "subnet", "tunnel", "proxy", "node-addresses", "join-token"],
+    limit: { size: 196_608, bytes: 32 * MIB },
     what: "members and join tokens",
     remedy: "remove the nodes that are gone and the join tokens that are used up",
   },

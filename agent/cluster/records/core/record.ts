@@ -48,6 +48,9 @@ export const DENIED_PREFIX = "denied/";
 /** Key prefix of the records of enrolled nodes. They can be removed only after the revocation of their node. */
 export const MEMBER_PREFIX = "member/";
 
+/** Key prefix of the records of members that have left gossip, as a stopped agent does. The node's id follows. */
+export const LEFT_PREFIX = "left/";
+
 /** Key prefix of the records in which nodes announce the certificates of their proxies, in DER. The node's id follows. */
 export const PROXY_PREFIX = "proxy/";
 

@@ -36,6 +36,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "eviction",
     "home",
     "in-place",
+    "left",
     "moved-away",
     "offsite/progress",
     "offsite/recovery",

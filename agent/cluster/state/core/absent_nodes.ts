@@ -37,7 +37,6 @@ export class AbsentNodes {
   readonly #nodes = new Map<string, AbsentNode>();
   /** Node ids by workload id; see {@linkcode presume}. */
   readonly #presumed = new Map<string, string>();
-  #unseen = 0;
 
   constructor(context: Context) {
     this.#context = context;
@@ -45,11 +44,6 @@ export class AbsentNodes {
 
   get size(): number {
     return this.#nodes.size;
-  }
-
-  /** Number of members of which gossip has reported nothing to this agent. Only up to date while a node is absent. */
-  get unseen(): number {
-    return this.#unseen;
   }
 
   get(nodeId: string): AbsentNode | undefined {
@@ -98,13 +92,11 @@ export class AbsentNodes {
       touched.add(id);
     }
     for (const nodeId of new Set([...this.#nodes.keys(), ...requests.nodeIds()])) this.#update(nodeId);
-    this.#countUnseen();
   }
 
   /** Re-evaluates nodes after a change of their reachability, or their removal from the membership. */
   changed(views: readonly NodeView[]): void {
     for (const { id, deadMs } of views) this.#update(id, deadMs);
-    if (views.length > 0) this.#countUnseen();
   }
 
   /**
@@ -155,11 +147,5 @@ export class AbsentNodes {
       if (tombstones.expectReturn(id)) isExpected = true;
     }
     if (isExpected) this.#context.emit({ kind: "save-tombstones" });
-  }
-
-  #countUnseen(): void {
-    if (this.#nodes.size === 0) return;
-    const { selfId, table, requests } = this.#context;
-    this.#unseen = [...requests.memberIds()].filter((id) => id !== selfId && !table.get(id)).length;
   }
 }

@@ -71,6 +71,8 @@ export class ClusterCore {
   #local: LocalState | undefined;
   #selfMember: ClusterMember | undefined;
   #members: KnownMembers | undefined;
+  /** What the records said of the members at the last count; undefined before the first list of members. */
+  #counted: Iterable<string> | undefined;
 
   /** Throws an Error if the stored tombstones in `options` are invalid. */
   constructor(options: ClusterCoreOptions) {
@@ -504,6 +506,11 @@ export class ClusterCore {
     return this.#context.tombstones.serialise();
   }
 
+  /** See {@linkcode CoreContext.electorate}. */
+  electorate(): string[] {
+    return this.#context.electorate();
+  }
+
   /** Number of reachable members and of all known members. A majority is more than half of the known ones. */
   get headcount(): Headcount {
     return this.#context.headcount();
@@ -581,7 +588,8 @@ export class ClusterCore {
 
   /** Ends each input: re-evaluates the workloads that it has touched, and lets each state machine emit the effects that are due. */
   #settle(): void {
-    const { nowMs, touched, rank } = this.#context;
+    const { nowMs, touched, rank, requests } = this.#context;
+    if (this.#counted !== undefined && this.#counted !== requests.activeMemberIds()) this.#count();
     this.#detector.tick();
     this.#proxies.tick();
     this.#checkTouched();
@@ -649,7 +657,8 @@ export class ClusterCore {
 
   /** Checks whether this node has lost or regained a majority of the members, and updates its published state accordingly. */
   #count(): void {
-    const { nowMs, rank } = this.#context;
+    const { nowMs, rank, requests } = this.#context;
+    this.#counted = requests.activeMemberIds();
     const count = this.#context.headcount();
     const change = rank.counted(count, nowMs);
     if (change === undefined) return;

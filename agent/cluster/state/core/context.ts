@@ -227,17 +227,29 @@ export class CoreContext {
   }
 
   /**
-   * Counts the members, to determine whether this node has a majority. Other members are included in `alive` only if they are live
-   * and were heard from after `sinceMs`.
+   * Returns the ids of the nodes of which a majority is needed: this one, and all members that have not left. That includes those that
+   * gossip has forgotten or never reported, so neither time nor a restart turns a minority into a majority.
    */
-  headcount(sinceMs = -Infinity): Headcount {
-    const count = { alive: 1, known: 1 };
-    for (const { kind, life, member, heardMs } of this.table.nodes.values()) {
-      if (kind !== "hypercore" || life === "left" || member.status === "left") continue;
-      count.known++;
-      if (life === "live" && heardMs > sinceMs) count.alive++;
+  electorate(): string[] {
+    const { selfId, table, requests } = this;
+    const ids = [selfId];
+    for (const { id, kind, life, member } of table.nodes.values()) {
+      if (kind === "hypercore" && life !== "left" && member.status !== "left") ids.push(id);
     }
-    return count;
+    for (const id of requests.activeMemberIds()) {
+      if (id !== selfId && table.get(id) === undefined) ids.push(id);
+    }
+    return ids;
+  }
+
+  /** Counts the {@linkcode electorate}. Other nodes are included in `alive` only if they are live and were heard from after `sinceMs`. */
+  headcount(sinceMs = -Infinity): Headcount {
+    const ids = this.electorate();
+    const heard = ids.filter((id) => {
+      const view = this.table.get(id);
+      return view?.life === "live" && view.heardMs > sinceMs;
+    });
+    return { alive: 1 + heard.length, known: ids.length };
   }
 
   /** Whether the state of every live Hypercore node is known. */

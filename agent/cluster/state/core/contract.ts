@@ -223,4 +223,6 @@ export interface StoredRequests {
   sharersOf(state: WorkloadState): VmSpawnRequest[];
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */
   memberIds(): Iterable<string>;
+  /** Returns those of {@linkcode memberIds} that have once joined gossip, and have not left. It is the same object until records change. */
+  activeMemberIds(): Iterable<string>;
 }

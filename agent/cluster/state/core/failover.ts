@@ -61,8 +61,8 @@ export class Failover implements RescheduleView {
   #pairSweepMs = 0;
   /** Number of consecutive periodic checks that found exactly two members. */
   #pairSweeps = 0;
-  /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
-  #hasReportedUnseen = false;
+  /** Whether this agent has ever warned that it has no majority. */
+  #hasWarned = false;
 
   constructor(context: CoreContext, { quorum, bury, hasProxy, serving }: FailoverOptions) {
     this.#context = context;
@@ -140,9 +140,10 @@ export class Failover implements RescheduleView {
   /** Emits a warning after the loss of the majority, if this node needs a majority to reschedule workloads. */
   majorityLost({ alive, known }: Headcount): void {
     if (!this.#needsMajority) return;
+    this.#hasWarned = true;
     const rest = known === 2
       ? "with two members that requires --respawn-quorum any"
-      : "that requires more than half of them";
+      : "that requires more than half of them, so revoke those that are gone for good";
     this.#context.note(
       this.#context.selfId,
       `Cannot reschedule workloads: ${alive} of ${known} members can be reached; ${rest}`,
@@ -308,30 +309,17 @@ export class Failover implements RescheduleView {
     // A live node whose state is still unknown may have the workload.
     if (isAbsent && !this.#context.knowsLiveNodes) return false;
     if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
+    // An agent that starts in a minority has no majority to lose.
+    if (!rank.hasMajority && !this.#hasWarned) {
+      const all = this.#context.headcount();
+      if (!isMajority(all)) this.majorityLost(all);
+    }
     const count = this.#context.headcount(deadMs);
     if (!rank.isSteady(nowMs)) return false;
-    const hasQuorum = isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count));
+    const hasQuorum = isMajority(count);
     if (!hasQuorum) this.#context.callRoll(deadMs);
     // Witnesses are asked while the roll call is under way.
     return this.witnesses.agree(from, { deadMs, nowMs, known: count.known }) && hasQuorum;
-  }
-
-  /**
-   * Reports whether the reachable members are a majority also of those that gossip has not reported, and warns once if not. Nodes
-   * that start during a partition know only each other, and would take the rest of the cluster for failed.
-   */
-  #isMajorityOfAll({ alive, known }: Headcount): boolean {
-    const all = { alive, known: known + this.#context.absent.unseen };
-    const isEnough = isMajority(all);
-    if (!isEnough && !this.#hasReportedUnseen) {
-      this.#context.note(
-        this.#context.selfId,
-        `Cannot reschedule workloads: ${alive} of ${all.known} members can be reached; ` +
-          "that requires more than half of them, so revoke those that are gone for good",
-      );
-    }
-    this.#hasReportedUnseen = !isEnough;
-    return isEnough;
   }
 
   #decide(state: WorkloadState, absence?: Absence): FailoverDecision {

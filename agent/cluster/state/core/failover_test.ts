@@ -251,7 +251,7 @@ Deno.test("rule 4f: nodes that start in a minority of all members replace nothin
   assert.deepEqual(started(bench), []);
   assert.equal(notes(bench, "b").match(/2 of 5 members can be reached.*revoke/g)?.length, 1);
   for (const id of ["d", "e"]) revoke(bench, id);
-  bench.advance(REQUEST_SWEEP_MS + 3_000);
+  bench.advance(QUORUM_REGAINED_MS + 3_000);
   assert.equal(started(bench).length, 1);
 });
 

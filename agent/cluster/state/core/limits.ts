@@ -112,10 +112,10 @@ export const MAX_STATED_TOMBSTONES = 4_096;
 /** Lifetime of a tombstone, milliseconds. Longer than the 24 hours after which failed nodes are removed from the membership. */
 export const TOMBSTONE_MS = 25 * 3_600_000;
 /**
- * Lifetime of a tombstone whose workload was still on a node that was removed from the membership, in milliseconds. The node ends
- * the workload if it returns within this time.
+ * Maximum number of tombstones that outlive {@linkcode TOMBSTONE_MS}, because an unreachable node had their workload, and must end it
+ * whenever it returns. Beyond it the oldest are evicted.
  */
-export const MISSED_TOMBSTONE_MS = 30 * 24 * 3_600_000;
+export const MAX_MISSED_TOMBSTONES = MAX_TOMBSTONES / 4;
 
 /** Maximum number of states fetched concurrently. Further ones wait. */
 export const MAX_FETCHES = 16;

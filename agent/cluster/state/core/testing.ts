@@ -94,6 +94,7 @@ export class SharedRequests implements StoredRequests {
   sharersOf = (): VmSpawnRequest[] => [];
   templateOf = (_application: string, id: string) => this.templates.get(id);
   memberIds = () => this.members;
+  activeMemberIds = () => this.members;
 
   /** Performs the effect `store-requests`. `requestOf` returns the complete request of a workload. */
   store(

@@ -49,9 +49,13 @@ export class TombstoneWatch {
 
   /** Records tombstones that the node `from` has published. */
   learn(tombstones: readonly Tombstone[], from: string): void {
-    const { wallMs, touched } = this.#context;
+    const { wallMs, touched, own } = this.#context;
     let isNew = false;
     for (const tombstone of tombstones) {
+      // It ends this node's instance, however old it is by this node's clock.
+      if (own.workloads.has(tombstone.id) && Number(tombstone.stoppedAtMs) + TOMBSTONE_MS <= wallMs) {
+        this.tombstones.expectReturn(tombstone.id);
+      }
       if (!this.tombstones.add(tombstone, { wallMs, isOwn: false, from })) continue;
       isNew = true;
       touched.add(tombstone.id);

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { type Tombstone, TombstoneSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
-import { MAX_TOMBSTONES, MISSED_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
+import { MAX_MISSED_TOMBSTONES, MAX_TOMBSTONES, TOMBSTONE_MS } from "./limits.ts";
 
 /** A tombstone, and whether this node publishes it. */
 export interface Buried {
@@ -58,7 +58,7 @@ export class Tombstones {
   ): boolean {
     const { wallMs, isOwn, isMissed = this.#away.has(given.id), from } = options;
     const stoppedAtMs = Math.min(Number(given.stoppedAtMs), wallMs);
-    if (given.id === "" || stoppedAtMs + lifetimeMs(isMissed) <= wallMs) return false;
+    if (given.id === "" || (!isMissed && stoppedAtMs + TOMBSTONE_MS <= wallMs)) return false;
     const known = this.#buried.get(given.id);
     if (known !== undefined && known.tombstone.generation >= given.generation && known.isOwn >= isOwn) {
       return false;
@@ -111,9 +111,13 @@ export class Tombstones {
     if (Math.abs(wallMs - this.#expiredMs) < EXPIRE_EVERY_MS) return false;
     this.#expiredMs = wallMs;
     const before = this.#buried.size;
+    const missed: string[] = [];
     for (const [id, { tombstone, isMissed }] of this.#buried) {
-      if (Number(tombstone.stoppedAtMs) + lifetimeMs(isMissed) <= wallMs) this.#buried.delete(id);
+      if (Number(tombstone.stoppedAtMs) + TOMBSTONE_MS > wallMs) continue;
+      if (isMissed) missed.push(id);
+      else this.#buried.delete(id);
     }
+    for (const id of missed.slice(0, -MAX_MISSED_TOMBSTONES)) this.#buried.delete(id);
     return this.#buried.size < before;
   }
 
@@ -153,8 +157,4 @@ export class Tombstones {
       throw new Error(`Cannot read the tombstones: ${reason}`, { cause });
     }
   }
-}
-
-function lifetimeMs(isMissed: boolean): number {
-  return isMissed ? MISSED_TOMBSTONE_MS : TOMBSTONE_MS;
 }

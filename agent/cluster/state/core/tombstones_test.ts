@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { type Tombstone, TombstoneSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { MAX_TOMBSTONES, TOMBSTONE_MS } from "./limits.ts";
+import { MAX_MISSED_TOMBSTONES, MAX_TOMBSTONES, TOMBSTONE_MS } from "./limits.ts";
 import { Tombstones } from "./tombstones.ts";
 
 const NOW_MS = 1_700_000_000_000;
@@ -41,6 +41,16 @@ Deno.test("rule 8: the number of tombstones is limited; the oldest are evicted",
   for (let i = 0; i <= MAX_TOMBSTONES; i++) all.add(tombstone(`t${i}`), { wallMs: NOW_MS, isOwn: false });
   assert.equal(all.size, MAX_TOMBSTONES);
   assert.deepEqual([all.has("t0"), all.has("t1")], [false, true]);
+});
+
+Deno.test("rule 8: tombstones that a node has missed are limited in number, not in time", () => {
+  const all = new Tombstones();
+  for (let i = 0; i <= MAX_MISSED_TOMBSTONES; i++) {
+    all.expectReturn(`t${i}`);
+    all.add(tombstone(`t${i}`), { wallMs: NOW_MS, isOwn: false });
+  }
+  all.expire(NOW_MS + 1_000 * TOMBSTONE_MS);
+  assert.deepEqual([all.size, all.has("t0")], [MAX_MISSED_TOMBSTONES, false]);
 });
 
 Deno.test("tombstones are restored from disk; an invalid file is reported", () => {

@@ -241,12 +241,18 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
 }
 
 function majority({ headcount }: Snapshot): Finding[] {
-  if (isMajority(headcount)) return [];
+  const { alive, known } = headcount;
+  const survivesFailure = (members: number) => isMajority({ alive: alive - 1, known: members });
+  const isEndangered = survivesFailure(alive) && !survivesFailure(known);
+  const isLost = !isMajority(headcount);
+  if (!isLost && !isEndangered) return [];
+  const danger =
+    "; the others still count, so one more failure ends the majority, and with it failovers and schedules";
   return [{
-    status: "critical",
+    status: isLost ? "critical" : "warning",
     topic: "majority",
     subject: "cluster",
-    text: `only ${headcount.alive} of ${headcount.known} members can be reached from this node`,
+    text: `only ${alive} of ${known} members can be reached from this node${isLost ? "" : danger}`,
     remedy: `bring the others back; for those that do not return, ${adviseNodeLost()}`,
   }];
 }

@@ -224,3 +224,17 @@ Deno.test("an offsite backup saves the data, but needs an operator, and is repor
   assert.match(linesOf(scene)[0], /^waits: .* at most 5h.* only an offsite backup/);
   assert.match(problemsOf(scene)[0].text, /offsite backup is 5h old, and one is due every 1h: full/);
 });
+
+Deno.test("dead members are reported when they endanger the majority", () => {
+  const statusWith = (size: number, life: "unreachable" | "left") => {
+    const scene = new Scene(size);
+    scene.set(["n2", "n3"], { life });
+    return problemsOf(scene).find(({ topic }) => topic === "majority")?.status;
+  };
+  assert.deepEqual([4, 5, 7].map((size) => statusWith(size, "unreachable")), [
+    "critical",
+    "warning",
+    undefined,
+  ]);
+  assert.equal(statusWith(5, "left"), undefined);
+});

@@ -7,6 +7,7 @@ import {
   ARRIVAL_MS,
   FEW_NODES,
   LARGE_LAYER_BYTES,
+  MINORITY_CONTROL_MS,
   OPENING_MS,
   RETRY_MS,
   SWEEP_MS,
@@ -231,7 +232,10 @@ export class AppsCore {
     if (!view.hasQuorum && !record.byMinority) return false;
     const rollout = view.rollout(application);
     const isBegun = rollout?.value.revision === record.revision;
-    if (record.isRemoving || (isBegun && rollout.value.phase !== "rolling")) return isFirst();
+    if (record.isRemoving) return isFirst();
+    if (isBegun && rollout.value.phase !== "rolling") {
+      return (view.hasQuorum || Math.abs(nowMs - rollout.atMs) < MINORITY_CONTROL_MS) && isFirst();
+    }
     const { writer, counter } = isBegun ? rollout : view.origin(application)!;
     // Another node may be rolling out a newer revision that this node has not received yet.
     if (!isBegun && rollout && rollout.counter > counter && nowMs - rollout.atMs < ARRIVAL_MS) return false;

@@ -80,6 +80,11 @@ export const MAX_RETRY_MS = 300_000;
  * as long, the third-ranked one three times.
  */
 export const TAKEOVER_MS = 10_000;
+/**
+ * Time after the end of its own rollout in which a minority still cleans up or rolls back, milliseconds. Once gossip has forgotten the
+ * other nodes, it would take their replicas for missing.
+ */
+export const MINORITY_CONTROL_MS = 3_600_000;
 /** Interval at which each node checks which applications it controls, milliseconds. */
 export const SWEEP_MS = 5_000;
 /**

@@ -13,6 +13,7 @@ import {
   LARGE_LAYER_BYTES,
   MAX_RETRY_MS,
   MAX_STARTS_UNDER_WAY,
+  MINORITY_CONTROL_MS,
   MISSING_MS,
   OPTIONAL_HEALTH_MS,
   READY_MS,
@@ -641,6 +642,11 @@ Deno.test("a controller without a majority changes only what was deployed there"
   bench.app = create(AppRecordSchema, { ...bench.app!, byMinority: true });
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.phase, bench.running], ["done", ["web.1 v3"]]);
+  // In a later partition, gossip forgets the node of the replica.
+  bench.advance(MINORITY_CONTROL_MS);
+  bench.instances.clear();
+  bench.advance(SWEEP_MS + SETTLED_MS);
+  assert.deepEqual(bench.running, []);
 });
 
 Deno.test("a removal stops services before those that they depend on", () => {

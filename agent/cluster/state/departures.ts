@@ -1,0 +1,51 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { LEFT_PREFIX } from "../records/core/record.ts";
+import type { Records } from "../records/records.ts";
+import type { ClusterCore } from "./core/cluster_core.ts";
+import type { StoredRequests } from "./core/contract.ts";
+import type { SerfMember } from "./serf_member.ts";
+
+/** Number of nodes that record the departure and the return of a member. One alone could have just failed. */
+const RECORDERS = 3;
+
+export interface DepartureOptions {
+  nodeId: string;
+  membership: Pick<SerfMember, "members" | "listen">;
+  core: Pick<ClusterCore, "arbiters">;
+  requestRecords: Pick<StoredRequests, "memberIds">;
+  log: Log;
+}
+
+/**
+ * Keeps a record "left/NODE" for each member that gossip reports as left, until the result is disposed. Gossip forgets a member after a
+ * day, and at a restart. Only the record then tells one that has left from one that has failed, which still counts for the majority.
+ */
+export function recordDepartures(records: Records, options: DepartureOptions): Disposable {
+  const { nodeId, membership, core, requestRecords, log } = options;
+  const isRecorder = (key: string) => core.arbiters(key, RECORDERS).includes(nodeId);
+  const warn = (error: unknown) =>
+    log.warn("cannot record which members have left", { reason: reasonOf(error) });
+  const removeOutdated = () => {
+    const departures = records.list(LEFT_PREFIX);
+    if (departures.length === 0) return;
+    const members = new Set(requestRecords.memberIds());
+    for (const { key } of departures) {
+      const id = key.slice(LEFT_PREFIX.length);
+      const status = membership.members().get(id)?.status;
+      const isOutdated = status === "alive" || status === "failed" || !members.has(id);
+      if (isOutdated && isRecorder(key)) records.remove(key).catch(warn);
+    }
+  };
+  const stack = new DisposableStack();
+  stack.defer(records.listen(LEFT_PREFIX, ({ value }) => value && removeOutdated()));
+  stack.defer(membership.listen({
+    members: removeOutdated,
+    memberEvent({ id, status }) {
+      const key = LEFT_PREFIX + id;
+      if (status !== "left" || id === nodeId || !isRecorder(key)) return;
+      if (new Set(requestRecords.memberIds()).has(id)) records.put(key, Uint8Array.of(1)).catch(warn);
+    },
+  }));
+  return stack;
+}
