@@ -22,6 +22,8 @@ export class Containers extends MemoryEngine {
   /** Whether starts fail in a way that no probe finds, and how many have failed. */
   failsStarts = false;
   failedStarts = 0;
+  /** Number of starts that have succeeded. */
+  starts = 0;
   readonly #host: Host;
   readonly #program: () => Promise<void>;
   readonly #tasks = new Map<string, Process>();
@@ -90,6 +92,7 @@ export class Containers extends MemoryEngine {
   }
 
   #launch(info: ContainerInfo): ContainerInfo {
+    this.starts++;
     const task = this.#host.spawn();
     this.#tasks.set(info.id, task);
     this.#imageNames.set(info.id, info.image.split(":")[0]);

@@ -9,6 +9,7 @@ import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import { OF_FITNESS } from "./fitness_faults.ts";
 import { OF_HOMES } from "./home_faults.ts";
+import { FOR_DAYS } from "./long_faults.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import { OF_SNAPSHOTS } from "./snapshot_faults.ts";
@@ -503,6 +504,7 @@ export const FAULTS = {
   ...OF_FITNESS,
   ...OF_HOMES,
   ...OF_SNAPSHOTS,
+  ...FOR_DAYS,
   ...OPERATIONS,
   "a storm": STORM,
 };

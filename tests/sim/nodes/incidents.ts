@@ -36,6 +36,7 @@ export class IncidentAudit {
   #audited: Incident[] = [];
   #interruptedMs: number;
   #rolledBackMs = 0;
+  #skippedMs = scheduler.skippedMs;
   #checkedMs = scheduler.nowMs;
 
   constructor(world: World) {
@@ -50,7 +51,8 @@ export class IncidentAudit {
     const excessMs = machines.some(({ agentLeftMs }) => agentLeftMs >= this.#checkedMs)
       ? UNATTENDED_MS
       : TOLERANCE_MS;
-    const roundMs = scheduler.nowMs - this.#checkedMs;
+    const roundMs = scheduler.clockMs - this.#skippedMs - this.#checkedMs;
+    this.#skippedMs = scheduler.skippedMs;
     [this.#interruptedMs, this.#checkedMs] = [database.interruptedMs, scheduler.nowMs];
     const rolledBackMs = machines.reduce((sum, each) => sum + each.rolledBackMs, 0);
     const unseenMs = TOUCH_MS + rolledBackMs - this.#rolledBackMs;

@@ -80,6 +80,11 @@ export class Machine extends Host {
     return this.#agent?.node ? handlesOf(this.#agent.node).volumeRecords.registers() : [];
   }
 
+  /** Whether its gossip takes no other member for alive. */
+  get isAlone(): boolean {
+    return this.#agent?.node?.cluster.membership.serf.aliveCount === 1;
+  }
+
   /** Whether its agent has completed its start. */
   get isReady(): boolean {
     return this.#agent?.node !== undefined;
@@ -162,6 +167,12 @@ export class Machine extends Host {
   stepClock(stepMs: number): void {
     record(this.name, `* the clock is set by ${seconds(stepMs)}`);
     this.clockOffsetMs += stepMs;
+  }
+
+  /** Makes the members that have failed or left older for its gossip, which takes a leap for a stall and does not count it. */
+  ageGoneMembers(ms: number): void {
+    const { failed = [], left = [] } = this.#agent?.node?.cluster.membership.serf.core.members ?? {};
+    for (const member of [...failed, ...left]) member.goneMs -= ms;
   }
 
   killAgent(): void {

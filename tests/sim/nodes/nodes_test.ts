@@ -15,6 +15,14 @@ Deno.test("a seed of real nodes repeats its timeline to the millisecond", async 
   assert.equal(await run(), await run());
 });
 
+Deno.test("weeks of absence make no majority, and bring back nothing that was removed", async () => {
+  await survive(4, [
+    "two agents are stopped for 2 days",
+    "a machine is cut off for 40 days",
+    "a machine is off for 420 days",
+  ]);
+});
+
 Deno.test("a database on two copies survives faults of machines, agents and links", async () => {
   await survive(0, [
     "the holder shuts down without a hand-over",

@@ -5,6 +5,7 @@ import type { MemoryBlockStore } from "../../../runtime/mirror/testing/memory_st
 import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import { Database, NO_WAIT_MS, VOLUME } from "./database.ts";
 import { Machine } from "./machine.ts";
+import { leap } from "./os/clock.ts";
 import { DISK_BYTES } from "./os/disk.ts";
 import { type Host, MTU } from "./os/host.ts";
 import { between, shuffled } from "./os/random.ts";
@@ -71,6 +72,13 @@ export class World {
   /** Lets a random time between these two pass. */
   pass(minMs: number, maxMs = minMs): Promise<void> {
     return sleep(between(minMs, maxMs));
+  }
+
+  /** Lets a long time pass in no time. Leases and the client's waits do not count it. */
+  leap(ms: number): void {
+    record("world", `* ${Math.round(ms / 3_600_000)} hours pass`);
+    leap(ms);
+    for (const machine of this.machines) machine.ageGoneMembers(ms);
   }
 
   /** Waits for what a cluster without faults must achieve. */

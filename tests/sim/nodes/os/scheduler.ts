@@ -13,11 +13,18 @@ import type { Host } from "./host.ts";
 const context = new AsyncLocalStorage<Process>();
 
 class Scheduler {
-  /** Time since the start of the simulation. */
+  /** Time since the start of the simulation, without its leaps. */
   nowMs = 0;
+  /** Sum of all leaps. */
+  skippedMs = 0;
   readonly #timers = new TimerHeap();
   readonly #due: (() => void)[] = [];
   #countdown: { left: number; resolve: () => void } | undefined;
+
+  /** Time since the start of the simulation as its processes see it. */
+  get clockMs(): number {
+    return this.nowMs + this.skippedMs;
+  }
 
   /** Schedules an event that belongs to no process, such as the arrival of a packet. */
   after(delayMs: number, event: () => void): Timer {
@@ -57,7 +64,7 @@ export const scheduler = new Scheduler();
 
 /** A simulated process. Its timers and the results of its I/O are its events, so without them none of its code runs. */
 export class Process {
-  readonly startedMs = scheduler.nowMs;
+  readonly startedMs = scheduler.clockMs;
   /** What the kernel closes at the end of the process. */
   readonly resources = new Set<() => void>();
   #isAlive = true;
