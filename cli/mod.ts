@@ -7,7 +7,6 @@
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
-import { aliasedOutput } from "./client/aliased_output.ts";
 import { programOf } from "./commands/program.ts";
 import { meantCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
@@ -28,15 +27,13 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
 }
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */
-export async function run(args: readonly string[], plainIo: Io): Promise<number> {
-  const output = aliasedOutput(plainIo), { io } = output;
+export async function run(args: readonly string[], io: Io): Promise<number> {
   let code: number = exitCode.failed;
   const pending: Promise<void>[] = [];
   const finish = (finished: number) => code = finished;
   const wholeProgram = async () => (await import("./commands/mod.ts")).buildProgram(io, finish);
   const program = programOf(args[0], io, finish) ?? await wholeProgram();
   program.hook("preAction", (_root, command) => applySettings(command, { io, wholeProgram }));
-  program.hook("preAction", (_root, command) => output.begin(command));
   configure(program, pending, io);
   try {
     await program.parseAsync([...args], { from: "user" });
@@ -47,7 +44,7 @@ export async function run(args: readonly string[], plainIo: Io): Promise<number>
       return error.exitCode === 0 ? exitCode.ok : usageCode(program.args);
     }
     if (error instanceof CommandError) {
-      await output.error(`hypercore: ${error.message}\n`);
+      await io.err(`hypercore: ${error.message}\n`);
       return error.code === exitCode.usage || program.args[0] === "check"
         ? usageCode(program.args)
         : error.code;

@@ -23,6 +23,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/traces.ts",
     "runtime/vm/host.ts",
     "runtime/vm/selection.ts",
+    "runtime/volumes/generated_names.ts",
     "runtime/volumes/mount_table.ts",
   ],
   "agent": ["gossip", "runtime", "proto"],

@@ -142,7 +142,7 @@ class TokenScope implements Scope {
   #isNeighbors(name: string): boolean {
     const { apps } = this.#view, words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
     const users = words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
-      apps.names.has(application) && application.startsWith(ownerOf(name)!) &&
+      apps.names.has(application) && application.startsWith(ownerOf(name)) &&
       apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))
     );
     return users.length > 0 && !users.some((each) => this.covers(each));
@@ -157,7 +157,7 @@ class TokenScope implements Scope {
 }
 
 /** Like {@linkcode ownerByName}. What was set aside of the volume `shop`, as `shop-TIME`, still belongs to `shop`. */
-function ownerOf(name: string): string | undefined {
+function ownerOf(name: string): string {
   return ownerByName(name.replace(/(-diverged)?-\d{8}-\d{6}$/, ""));
 }
 

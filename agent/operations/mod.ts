@@ -184,7 +184,6 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
       records,
       snapshots,
       appStates: apps.states,
-      aliases: storage.aliases,
       log,
     }),
   );

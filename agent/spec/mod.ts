@@ -55,7 +55,7 @@ const MAX_REASON_LENGTH = 400;
 const utf8 = new TextEncoder();
 
 const SERVICE = /^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$/;
-const SLOT_ID = /^[0-9a-f]{12,24}$/;
+const SLOT_ID = /^[a-z0-9-]{1,63}\.[\w-]{1,76}\/[\w-]{1,8}$/;
 const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_-])?$/;
 
 /** Key of a record with the content of an application's file. */
@@ -424,7 +424,7 @@ function parseSlot(
   if (!SERVICE.test(service)) {
     throw invalid("replica", service, "the name of a service is 1 to 63 of letters, digits, ., _ and -");
   }
-  if (!SLOT_ID.test(slotId)) throw invalid("replica", slotId, "a slot id is 12 to 24 hex digits");
+  if (!SLOT_ID.test(slotId)) throw invalid("replica", slotId, "a slot id has the form APP.SERVICE/SLOT");
   inRange(slot, { field: "replica", min: 1, max: limits.MAX_REPLICAS, what: "slot" });
   return { application, service, slot, slotId, isSticky, sharers };
 }

@@ -5,7 +5,8 @@ import { create } from "@bufbuild/protobuf";
 import { type Mount, MountSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { GuardedMount, MountChoice } from "../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isOfSlot, isWithin } from "../../runtime/volumes/names.ts";
+import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
+import { isWithin } from "../../runtime/volumes/names.ts";
 
 /** Identifies a mount within an application. */
 export interface MountPlace {

@@ -1,8 +1,8 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount, ContainerSpec } from "../../runtime/engine.ts";
 import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
+import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
 import {
-  isOfSlot,
   isPublicPath,
   isSystemPath,
   isVolumeName,

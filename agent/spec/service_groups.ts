@@ -1,6 +1,6 @@
 import type { Replica } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Dependency, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
+import { slotOfVolume } from "../../runtime/volumes/generated_names.ts";
 
 /** Services or workloads that share volumes, directly or through others. They run on one node, and leave it together. */
 export interface Group<T> {
@@ -39,7 +39,7 @@ export function groupKey(id: string, replica: Replica | undefined, groups: Servi
 
 /** Reports whether a volume belongs to a group. Copies that were set aside do not. */
 export function isOfGroup(name: string, { volumes, slotIds }: ServiceGroup): boolean {
-  return volumes.includes(name) || (isOfSlot(name) && slotIds.some((id) => name.startsWith(slotPrefix(id))));
+  return volumes.includes(name) || slotIds.some((id) => id === slotOfVolume(name));
 }
 
 /** Returns the groups of those `items` that have volumes. An item that shares none is a group by itself. */

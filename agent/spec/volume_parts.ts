@@ -5,6 +5,7 @@
 
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { namePart } from "../../runtime/volumes/generated_names.ts";
 
 /** The place of a folder's files, or of the folder around a single file. */
 export interface VolumePart {
@@ -19,7 +20,7 @@ type Mounted = Pick<Mount, "source" | "subpath">;
 export function sharedVolumeName(
   { application, service, count }: { application: string; service: string; count: number },
 ): string {
-  return `${application}.${service.slice(0, 40)}--files${count > 1 ? count : ""}`;
+  return `${application}.${namePart(service).slice(0, 40)}--files${count > 1 ? count : ""}`;
 }
 
 /** Reports whether a name is a {@linkcode sharedVolumeName}. */

@@ -38,7 +38,6 @@ import { FolderSharers } from "./volumes/folder_sharers.ts";
 import { FolderUpdates } from "./volumes/folder_updates.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
-import { AliasRecords } from "./volumes/alias_records.ts";
 import { ReadFolders, type ReadFoldersOptions } from "./volumes/read_folders.ts";
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
@@ -142,7 +141,6 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
 }
 
 export interface StorageWing extends LocalStorage, StorageRecords {
-  aliases: AliasRecords;
   backups: NodeBackups;
   takeovers: Takeovers;
   groups: VolumeGroups;
@@ -171,10 +169,6 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   const volumes = stack.use(disk.volumes);
   volumes.sharers = stack.use(new FolderSharers({ manager, homes: volumeRecords.homes, log }));
   volumes.readFolders = stack.add(new ReadFolders({ nodeId, nodeName, records, core, manager, apps, log }));
-  const convertedPaths = () => apps.convertedPaths();
-  const aliases = volumes.aliases = stack.add(
-    new AliasRecords({ nodeId, records, volumeRecords, store: volumes.store, convertedPaths, log }),
-  );
   const sharedImages = stack.add(shareImages({
     config,
     nodeId,
@@ -251,13 +245,12 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     network,
     locks,
     backups,
-    convertedPaths,
+    convertedPaths: () => apps.convertedPaths(),
     sources: new NodeSources({ allowlist: new Allowlist(config), dataDir: config.dataDir }),
   }));
   // The state of a workload tells whether its volumes were restored.
   cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));
   return {
-    aliases,
     ...disk,
     ...stored,
     backups,

@@ -2,7 +2,7 @@ import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/servi
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
 import type { PortFailure } from "../proxy/mod.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { type LimitUse, MAX_GRACE_MS } from "../spec/limits.ts";
@@ -378,7 +378,7 @@ export class WorkloadManager implements AsyncDisposable {
 
   #volumeOwner(name: string): string | undefined {
     const { ledger, workloads } = this.#context;
-    const creator = isAnonymous(name) ? workloads.get(name.split("-")[0]) : undefined;
+    const creator = isAnonymous(name) ? workloads.get(name.split(".")[0]) : undefined;
     return creator?.id ?? ledger.volumeOwner(name);
   }
 

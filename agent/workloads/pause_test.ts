@@ -45,21 +45,21 @@ Deno.test("a workload is not paused while another one that shares its volume is 
   const ids = ["aaaaaaaaaaaa", "bbbbbbbbbbbb"];
   const { manager, engine, clock } = await startManager({ ids: [...ids] });
   await using _manager = manager;
-  const spawn = (service: string, slotId: string) =>
+  const spawn = (service: string) =>
     manager.spawn(request({
       imageRef: `${service}:1`,
       ports: {},
-      replica: { application: "shop", service, slot: 1, slotId, sharers: ["web"] },
+      replica: { application: "shop", service, slot: 1, slotId: `shop.${service}/1`, sharers: ["web"] },
       mounts: [{ type: "volume", source: "files", target: "/files" }],
     }));
-  await spawn("web", ids[0]);
+  await spawn("web");
   const pulling = Promise.withResolvers<void>(), pulled = Promise.withResolvers<void>();
   engine.onStep = () => {
     engine.onStep = undefined;
     pulling.resolve();
     return pulled.promise;
   };
-  const worker = spawn("worker", ids[1]);
+  const worker = spawn("worker");
   await pulling.promise;
   const refused = assert.rejects(
     manager.whilePaused(ids[0], () => Promise.resolve()),

@@ -57,7 +57,7 @@ Deno.test("a replica gets the port of its image, unless a policy forbids that", 
   await using _manager = manager;
   const spawn = (slot: number, exposed: number) => {
     engine.exposedPorts.set("web", exposed);
-    const replica = { application: "shop", service: "web", slot, slotId: `${slot}`.repeat(12) };
+    const replica = { application: "shop", service: "web", slot, slotId: `shop.web/${slot}` };
     return manager.spawn(request({ imageRef: "web", replica, ports: { 80: 80 }, imagePortBelow: 5000 }));
   };
   await spawn(1, 3000);

@@ -8,7 +8,7 @@ const dependenciesOf: DependencyLookup = ({ service }) =>
   service === "web" ? [{ service: "db", condition: "started" }] : [];
 
 function replica(service: string, { application = "shop", stopGraceMs = 10_000 } = {}) {
-  const slotId = crypto.getRandomValues(new Uint8Array(6)).toHex();
+  const slotId = `${application}.${service}/1`;
   return request({ ports: {}, stopGraceMs, replica: { application, service, slot: 1, slotId } });
 }
 

@@ -43,8 +43,6 @@ export interface VolumeProvider {
   readonly handover: VolumeHandover;
   /** See `ReadFolders` in agent/storage/volumes/read_folders.ts. */
   readonly readFolders?: Record<"require" | "note", (request: VmSpawnRequest) => Promise<void>>;
-  /** See `AliasRecords` in agent/storage/volumes/alias_records.ts. */
-  readonly aliases?: { note(name: string, use: { workload: string; target: string }): Promise<void> };
 }
 
 /** The step of a move at which volumes change their node. Implemented by `Handover` in agent/storage/volumes/handover.ts. */

@@ -2,9 +2,8 @@ import { create } from "@bufbuild/protobuf";
 import { MountSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { slotVolumeName } from "../../runtime/volumes/names.ts";
+import { slotVolumeName } from "../../runtime/volumes/generated_names.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import { replicaName } from "../spec/replica_name.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
@@ -102,8 +101,6 @@ export class SlotVolumes {
     requireStaying(this.#context, mounts.map(({ name }) => name));
     ledger.change(id, whole);
     this.#workload.spec = whole;
-    const workload = replicaName(spec.replica!);
-    for (const { name, target } of mounts) await volumes.aliases?.note(name, { workload, target });
     const acquired = await volumes.acquire(mounts, {
       takenFrom: record.takenFrom,
       volumeCopies: record.request.volumeCopies,

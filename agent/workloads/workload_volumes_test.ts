@@ -3,9 +3,8 @@ import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { request, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
 
-const SLOT = "0123456789ab";
-
-function replica(application: string, service: string, slotId: string, volumes: readonly string[] = []) {
+function replica(application: string, service: string, volumes: readonly string[] = []) {
+  const slotId = `${application}.${service}/1`;
   return request({
     imageRef: `${service}:1`,
     ports: {},
@@ -19,26 +18,26 @@ Deno.test("a volume has one user, or several services of an application, but not
   engine.declared.set("db:1", ["/data"]);
   {
     const { manager } = await startManager({ engine });
-    await manager.spawn(replica("shop", "db", SLOT, ["files"]));
+    await manager.spawn(replica("shop", "db", ["files"]));
     await manager[Symbol.asyncDispose]();
   }
   const { manager } = await startManager({ engine, ids: ["a", "b", "c", "d"].map((id) => id.repeat(12)) });
   const [{ id, spec }] = manager.list();
   const [files, data] = volumeNames(spec.mounts);
-  assert.deepEqual([files, data.slice(0, -8)], ["files", `slot-${SLOT}-`]);
+  assert.deepEqual([files, data], ["files", "shop.db..data--1"]);
 
-  await assert.rejects(manager.spawn(replica("shop", "db", SLOT)), {
-    message: /the volume "slot-.* belongs to/,
+  await assert.rejects(manager.spawn(replica("shop", "db")), {
+    message: /the volume "shop\.db\.\.data--1" belongs to/,
   });
   await assert.rejects(
-    manager.spawn(replica("blog", "web", "aaaaaaaaaaaa", ["files"])),
+    manager.spawn(replica("blog", "web", ["files"])),
     /"files" belongs to/,
   );
-  const renamed = replica("shop", "store", "aaaaaaaaaaaa", ["files"]);
+  const renamed = replica("shop", "store", ["files"]);
   await assert.rejects(manager.spawn(renamed), /"files" belongs to/);
   const alone = request({ mounts: [{ type: "volume", source: "files", target: "/files" }] });
   await assert.rejects(manager.spawn(alone), /the volume "files" belongs to/);
-  const worker = await manager.spawn(replica("shop", "worker", "bbbbbbbbbbbb", ["files"]));
+  const worker = await manager.spawn(replica("shop", "worker", ["files"]));
 
   const paused: string[] = [];
   await manager.whilePaused(id, () => Promise.resolve(void paused.push(...engine.paused)));
@@ -56,7 +55,7 @@ Deno.test("anonymous volumes go with a temporary or scheduled run, and with no o
   });
   await using _manager = manager;
   const ids = [];
-  for (const job of [{ temporary: true }, { scheduleId: SLOT, dueMs: 1n }, {}, undefined]) {
+  for (const job of [{ temporary: true }, { scheduleId: "0123456789ab", dueMs: 1n }, {}, undefined]) {
     const { id } = await manager.spawn(request({ job, restart: "no", ports: {} }));
     await manager.stop(id);
     ids.push(id);

@@ -73,7 +73,5 @@ function isSelected({ kind, volume, workload }: VolumeOperation, wanted: Selecti
   const { kinds, application } = wanted;
   if (kinds?.every((each) => each !== kind) || volume !== (wanted.volume ?? volume)) return false;
   if (application === undefined) return true;
-  // Nothing tells whose the volume of a replica is before it exists on the working node.
-  return workload.startsWith(`${application}/`) || volume.split(/[._]/)[0] === application ||
-    (workload === "" && volume.startsWith("slot-"));
+  return workload.startsWith(`${application}/`) || volume.split(/[._]/)[0] === application;
 }

@@ -53,7 +53,7 @@ Deno.test("folders that a service writes become volumes with their files", async
   assert.deepEqual(mounts, [
     "volume shop.data.db /db",
     "volume shop.new /new",
-    "volume shop.up-8c722b8a /up",
+    "volume shop.parent--folder.up /up",
     "volume shop.web..cache /cache",
   ]);
   assert.match(

@@ -7,7 +7,6 @@ import {
 } from "../../agent/spec/mounts.ts";
 import { printable } from "../output/mod.ts";
 import { parseBytes, parseInteger, parsePair, serviceNameOf } from "./values.ts";
-import { storedVolumeName } from "../../agent/spec/volume_alias.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
 
@@ -17,9 +16,7 @@ const PROPAGATION = /^r?(private|slave|shared)$/;
 
 /** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. */
 export function parseVolume(text: string): MountFields & { copies?: number; minCopies?: number } {
-  const [source, target = "", options = "", ...more] = text.replace(/^[^:]+:[^:]+/, storedVolumeName).split(
-    ":",
-  );
+  const [source, target = "", options = "", ...more] = text.split(":");
   if (/^[.~]/.test(source)) {
     throw new Error(`"${printable(source)}" is neither a volume nor an absolute path of the node`);
   }
@@ -108,7 +105,7 @@ export function parseMount(text: string): MountFields {
         break;
       case "source":
       case "src":
-        mount.source = storedVolumeName(value);
+        mount.source = value;
         break;
       case "target":
       case "dst":

@@ -25,7 +25,7 @@ import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { VolumeAliasService, VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 
@@ -45,7 +45,6 @@ export interface FakeApi {
   audits?: Partial<ServiceImpl<typeof AuditService>>;
   tokens?: Partial<ServiceImpl<typeof TokenService>>;
   volumes?: Partial<ServiceImpl<typeof VolumeService>>;
-  aliases?: Partial<ServiceImpl<typeof VolumeAliasService>>;
   stats?: Partial<ServiceImpl<typeof StatsService>>;
   backups?: Partial<ServiceImpl<typeof BackupService>>;
   backupFiles?: Partial<ServiceImpl<typeof BackupFileService>>;
@@ -80,7 +79,6 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(AuditService, fake.audits ?? {});
       router.service(TokenService, fake.tokens ?? {});
       router.service(VolumeService, fake.volumes ?? {});
-      router.service(VolumeAliasService, fake.aliases ?? {});
       router.service(StatsService, fake.stats ?? {});
       router.service(BackupService, fake.backups ?? {});
       router.service(BackupFileService, fake.backupFiles ?? {});

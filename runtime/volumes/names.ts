@@ -1,13 +1,11 @@
-import { createHash } from "node:crypto";
 import { posix } from "node:path";
 
 /** Valid names of volumes, as in Docker but with a maximum length. */
 const NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
-/** Names of anonymous volumes, which exist because an image declares them. Format: workload id and hash of the mount path. */
-const ANONYMOUS = /^[0-9a-f]{12}-[0-9a-f]{8}$/;
-const SLOT = /^slot-[0-9a-f]{12,24}-[0-9a-f]{8}$/;
 /** Length to which a name is truncated before a time is appended, in characters. */
 const MAX_STEM_LENGTH = 112;
+/** Maximum length of a generated name, characters. It stays whole in a {@linkcode divergedName}. */
+export const MAX_GENERATED_LENGTH = MAX_STEM_LENGTH - "-diverged".length;
 
 /** Description of valid names, for error messages. */
 export const VOLUME_NAME_RULE =
@@ -18,61 +16,19 @@ export function isVolumeName(text: string): boolean {
   return NAME.test(text);
 }
 
-/** Reports whether a volume is anonymous: created because a workload's image declares it, and owned by that workload. */
-export function isAnonymous(name: string): boolean {
-  return ANONYMOUS.test(name);
+/** Returns the application or scope to which a volume, network or secret belongs by its name: the part before the first `_` or `.`. */
+export function ownerByName(name: string): string {
+  return name.split(/[_.]/)[0];
 }
 
-/**
- * Reports whether a volume belongs to a slot, i.e. has a name from {@linkcode slotVolumeName}. A slot is the position of a replica
- * in an application.
- */
-export function isOfSlot(name: string): boolean {
-  return SLOT.test(name);
-}
-
-/**
- * Returns the application or scope to which a volume, network or secret belongs by its name: the part before the first `_` or `.`. Returns
- * undefined for the volumes of slots and for what was set aside of them, whose names all begin alike.
- */
-export function ownerByName(name: string): string | undefined {
-  const [owner] = name.split(/[_.]/);
-  return isOfSlot(owner.split("-", 3).join("-")) ? undefined : owner;
-}
-
-/** Returns the name of a workload's anonymous volume for a path that its image declares as a volume. */
-export function anonymousName(workloadId: string, target: string): string {
-  return `${workloadId}-${hashOf(target)}`;
-}
-
-/**
- * Returns the name of a slot's volume for a path that the image declares as a volume. A slot is the position of a replica in an
- * application. If a replica is replaced, its successor in the slot uses the same volumes.
- */
-export function slotVolumeName(slotId: string, target: string): string {
-  return `${slotPrefix(slotId)}${hashOf(target)}`;
-}
-
-/**
- * Returns the id of a replica's slot (its position within the service), 24 hexadecimal digits. A replacement gets the same slot as
- * the replica that it replaces, and thus the same anonymous volumes (those that the image declares). With fewer digits, one
- * could search for the name of a service that gets the volumes of another application.
- */
-export function slotId(
-  { application, service, slot }: { application: string; service: string; slot: number | string },
-): string {
-  const text = `hypercore slot\n${application}\n${service}\n${slot}`;
-  return createHash("sha256").update(text).digest("hex").slice(0, 24);
-}
-
-/** Returns the common prefix of the names of a slot's volumes. */
-export function slotPrefix(slotId: string): string {
-  return `slot-${slotId}-`;
+/** Returns the part of a node's id that the names of volumes have. */
+export function shortNodeId(nodeId: string): string {
+  return nodeId.slice(0, 8);
 }
 
 /** Returns the common suffix of the names of the volumes that global services have on a node. */
 export function nodeSuffix(nodeId: string): string {
-  return `.${nodeId.slice(0, 8)}`;
+  return `.${shortNodeId(nodeId)}`;
 }
 
 /** Returns `NAME-YYYYMMDD-HHMMSS` with a time in UTC, as the name of a volume's older data. */
@@ -112,10 +68,6 @@ export function replacedName(name: string, atMs: number): string {
 /** Reports whether a name has the form of {@linkcode replacedName}. */
 export function isReplacedName(name: string): boolean {
   return /-replaced-\d{8}-\d{6}$/.test(name);
-}
-
-function hashOf(target: string): string {
-  return createHash("sha256").update(target).digest("hex").slice(0, 8);
 }
 
 /** Maximum number of mounts of a container, besides its default mounts. A request beyond the limit gets `invalid_argument`. */

@@ -272,11 +272,11 @@ Deno.test("a scope includes longer names only with a star", () => {
   assert.deepEqual(["shop", "shop-*", "shop,shop-*"].map(owned), [own, longer, [...own, ...longer]]);
 });
 
-Deno.test("no scope includes the volumes of all slots", () => {
-  spawn({ name: "slot-a", ...volume("slot-data") }, "slot-*");
-  for (const suffix of ["", ".copy", "-20260101-120000"]) {
-    const name = `slot-0123456789ab-01234567${suffix}`;
-    assert.throws(() => spawn({ name: "slot-a", ...volume(name) }, "slot-*"), { code: "denied" });
+Deno.test("a scope includes the volumes that its own images declare, and no others", () => {
+  const declared = volume("shop.db..data--1");
+  spawn({ name: "shop", ...declared }, "shop");
+  for (const scope of ["shop-*", "shop-db"]) {
+    assert.throws(() => spawn({ name: "shop-db", ...declared }, scope), /Cannot mount/);
   }
 });
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { slotId, slotVolumeName } from "../../runtime/volumes/names.ts";
+import { slotId, slotVolumeName } from "../../runtime/volumes/generated_names.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -99,10 +99,10 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     await assert.rejects(apps.restore({ application }), /Cannot restore "shop": it has no backup/);
     const { moment } = await apps.backup({ application });
     first = moment!.atMs;
-    assert.deepEqual(moment!.volumes, [FILES, DB]);
+    assert.deepEqual(moment!.volumes, [DB, FILES]);
     assert.deepEqual(await moments(), [first]);
     const listed = await runCli(["backups", application, "--api", `127.0.0.1:${n3.running.apiAddress.port}`]);
-    assert.match(listed.out, / shop\/db\.1:\/data, shop_files\n/);
+    assert.match(listed.out, / shop\.db\.\.data--1, shop_files\n/);
     await write("two");
     await assert.rejects(apps.restore({ application, atMs: first - 1n }), /its oldest backup is from 20/);
     assert.equal(await read(), "two,two");
@@ -152,7 +152,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   });
 
   await t.step("a restore keeps the replaced data, and is announced until it is acknowledged", async () => {
-    const { atMs, volumes: [files, db], unchanged, problems } = await apps.restore({ application });
+    const { atMs, volumes: [db, files], unchanged, problems } = await apps.restore({ application });
     assert.deepEqual([atMs, unchanged, problems], [first, [], []]);
     assert.deepEqual([await read(), await read(db.keptAs, files.keptAs)], ["one,one", "two,two"]);
     const now = await containersOn(nodes);
@@ -164,7 +164,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     }
     assert(await hasSameProcesses("edge"));
     assert.deepEqual(await restoredAt(), [first, first, first]);
-    assert.deepEqual((await apps.acknowledge({ application })).volumes, [FILES, DB]);
+    assert.deepEqual((await apps.acknowledge({ application })).volumes, [DB, FILES]);
     assert.deepEqual(await restoredAt(), []);
   });
 

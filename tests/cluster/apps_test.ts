@@ -14,6 +14,7 @@ import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, fakeMachine, isolate, startNodes, type TestNode } from "./nodes.ts";
+import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -231,7 +232,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
       assert.equal((await follow(first.deploy({ application: shop("pg:1") }))).problem, "");
       await settled(["pg:1", "web:1", "web:2"]);
       const before = await places();
-      const [data, ...others] = Object.keys(before).filter((name) => name.startsWith("slot-"));
+      const [data, ...others] = Object.keys(before).filter((name) => isOfSlot(name));
       assert.deepEqual(others, []);
       assert.equal(before["pg:1"], before[data]);
       assert.deepEqual([before["web:1"], before["web:2"]], [before.shop_files, before.shop_files]);

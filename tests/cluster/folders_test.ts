@@ -226,30 +226,32 @@ Deno.test("a removal reports all volumes, and keeps those that Docker Compose ke
     externalVolumes: ["shop_outer"],
   };
   const text = ({ name, deleted, reason }: { name: string; deleted: boolean; reason: string }) =>
-    `${deleted ? "deleted" : "kept"} ${name.replace(/^slot-.*/, "slot")} ${reason}`.trim();
+    `${deleted ? "deleted" : "kept"} ${name} ${reason}`.trim();
   const remove = async (removeVolumes: boolean) =>
     (await succeeds(apps.remove({ application: "shop", removeVolumes }))).volumes.map(text).sort();
 
   await succeeds(apps.deploy(shop(db)));
   assert.deepEqual(
     await remove(false),
-    ["other", "shop.data", "shop.db..cache", "shop_outer", "shop_pg", "slot"].map((name) => `kept ${name}`),
+    ["other", "shop.data", "shop.db..cache", "shop.db..declared--1", "shop_outer", "shop_pg"].map((name) =>
+      `kept ${name}`
+    ),
   );
   await succeeds(apps.deploy(shop(db, service("old", "old:1", mounts("shop_old")))));
   await succeeds(apps.deploy(shop(db)));
   assert.deepEqual(await remove(true), [
     "deleted shop.db..cache",
+    "deleted shop.db..declared--1",
     "deleted shop_pg",
-    "deleted slot",
     "kept other its name does not begin with shop_",
     "kept shop.data it takes the place of a folder",
+    "kept shop.old..declared--1 no service uses it any more",
     "kept shop_old no service uses it any more",
     "kept shop_outer it is external",
-    "kept slot no service uses it any more",
   ]);
   const { volumes } = await clientOf(node, VolumeService).list({});
-  const names = volumes.map(({ name }) => name.replace(/^slot-.*/, "slot"));
-  assert.deepEqual(names, ["other", "shop.data", "shop_old", "shop_outer", "slot"]);
+  const names = volumes.map(({ name }) => name);
+  assert.deepEqual(names, ["other", "shop.data", "shop.old..declared--1", "shop_old", "shop_outer"]);
 
   for (const removeVolumes of [false, true]) {
     const id = String((await node.call(SPAWN, { imageRef: "web:1", ...mounts("other") })).id);

@@ -145,7 +145,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
   );
   const { id } = spawned;
   await fill(`${dirs.get("n2")}/volumes/pg/data`);
-  const anonymous = `${id}-0123abcd`;
+  const anonymous = `${id}.data--anonymous`;
   await Deno.mkdir(`${dirs.get("n2")}/volumes/${anonymous}/data`, { recursive: true });
   await Deno.writeTextFile(`${dirs.get("n2")}/volumes/${anonymous}/data/cache`, "warm");
   const table = await Deno.readFile(`${dirs.get("n2")}/volumes/pg/data/table/1`);

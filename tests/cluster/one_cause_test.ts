@@ -1,18 +1,16 @@
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { Receiver } from "../../agent/operations/alerts/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { write } from "./habits/site.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
 
-/** A stored name of a slot's volume, or of a converted folder. */
-const STORED = /slot-|blog\.uploads/;
 /** What alone differs between the lines that one cause makes about the volumes and services of this test. */
-const NAMES = /blog\/db\d\.1(:[\w/]+)?|blog:\.\/uploads\.\d|blog_rows\d|shop_pg|\bdb\d\b/g;
+const NAMES = /blog\/db\d\.1|blog\.db\d[\w.]+--1|blog\.uploads__\d|blog_rows\d|shop_pg|\bdb\d\b/g;
 
-/** Asserts that a screen has no stored name, and says nothing three times. The rows of tables are data. */
+/** Asserts that a screen says nothing three times. The rows of tables are data. */
 function assertSaidOnce(screen: string): void {
-  assert.doesNotMatch(screen, STORED);
   const lines = screen.replace(/^(NAME|SERVICE) .*\n(.*\S {2}.*\n)*/gm, "").trim().split(/\n+/);
   const repeated = Map.groupBy(lines, (line) => line.replace(NAMES, "").replace(/\s+/g, " ")).values()
     .filter(({ length }) => length > 2);
@@ -49,7 +47,6 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
     write(`${world.cwd}/compose.yaml`, JSON.stringify({ services: Object.fromEntries(services), volumes }));
     const first = await cli("up --copies 2 --yes");
     assert.match(first, /^warning: if .* dies/m);
-    assert.doesNotMatch(first, /slot-/);
     assert.match(await cli("up"), /keep\n--verbose also shows 1 warning that you have seen before\n$/);
     await assertScreens("apps", "volume list");
   });
@@ -88,15 +85,17 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
     );
     assertSaidOnce(sent.text);
     assert.match(sent.text, /^TOO FEW COPIES 13 volumes /m);
-    assert.doesNotMatch(JSON.stringify(sent), STORED);
   });
 
-  await step("the volumes keep their aliases without their application", async () => {
-    const down = await cli("down"), alias = "blog/db1.1:/var/lib/pg";
-    assert(down.includes(`hypercore volume remove ${alias}\n`), down);
+  await step("a volume has one name in advice, tables, JSON and events, and on the disk", async () => {
+    const name = "blog.db1..var.lib.pg--1";
+    const down = await cli("down");
+    assert(down.includes(`hypercore volume remove ${name}\n`), down);
     await assertScreens("check", "volume list");
-    assert.doesNotMatch(down + await cli("check --all", 2) + await cli("events --since 1h"), STORED);
-    assert.equal(await cli(`volume remove ${alias}`), `${alias}\n`);
-    assert((await cli("events --since 1h")).includes(alias));
+    assert((await cli("volume list")).includes(`\n${name} `));
+    assert((await cli("volume list --json")).includes(`"${name}"`));
+    assert(shop.nodes.some(({ dataDir }) => existsSync(`${dataDir}/volumes/${name}`)));
+    assert.equal(await cli(`volume remove ${name}`), `${name}\n`);
+    assert((await cli("events --since 1h")).includes(name));
   });
 });

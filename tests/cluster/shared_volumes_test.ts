@@ -48,7 +48,7 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
     Deno.chmodSync(`${cwd}/jobs`, 0o700);
     define(site);
     await cli("up");
-    assert.match(volumes().join(), /^blog\.rows-d-\w+,blog\.web--files,blog_cache$/);
+    assert.match(volumes().join(), /^blog\.rows__d,blog\.web--files,blog_cache$/);
     assert.deepEqual(sourcesOf("cron"), ["blog.web--files/jobs", "blog.web--files/pages/feed"]);
     assert.deepEqual(readdirSync(shared).sort(), ["jobs", "logs", "pages", "state"]);
     assert.equal(read("pages/1", "jobs/1", "state/state"), "pages/1,jobs/1,state");
@@ -95,8 +95,8 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
   });
 
   await step("commands show paths, and act on only the given one or refuse", async () => {
-    assert.match(await cli("down"), /hypercore volume remove blog:\.\/rows\.d$/m);
-    assert.match(await cli("volume list"), /^blog\.web--files holds blog:\.\/pages, .*blog:\.\/tasks$/m);
+    assert.match(await cli("down"), /hypercore volume remove blog\.rows__d$/m);
+    assert.match(await cli("volume list"), /^blog\.web--files holds \.\/pages, .*\.\/tasks$/m);
     const archive = await cli("volume export ./tasks/");
     assert.deepEqual([archive.includes("./2\0"), archive.includes("feed")], [true, false]);
     for (const line of ["remove ./tasks", "restore ./tasks", "set ./tasks --copies 2"]) {
@@ -107,7 +107,7 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
     }
     assert.match(await cli("volume remove ./rows.d/1", refused), /exactly this path/);
     cwd = dir;
-    for (const path of ["blog:./rows.d", `${dir}/blog/mail`]) await cli(`volume remove ${path}`);
+    for (const path of ["blog.rows__d", `${dir}/blog/mail`]) await cli(`volume remove ${path}`);
     assert.doesNotMatch(volumes().join(), /rows|mail/);
   });
 

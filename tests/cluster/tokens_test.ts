@@ -16,8 +16,6 @@ import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
-import { VolumeAliasService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { storedVolumeName } from "../../agent/spec/volume_alias.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -52,7 +50,7 @@ const READ = words(`
   SecretService/List
   SettingsService/List
   StatsService/Read
-  VolumeAliasService/Find VolumeService/CheckRoom VolumeService/List VolumeService/ListOperations
+  VolumeService/CheckRoom VolumeService/List VolumeService/ListOperations
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
@@ -109,7 +107,6 @@ function words(text: string): string[] {
 
 interface Clients extends Disposable {
   admin: Client<typeof ClusterAdminService>;
-  aliases: Client<typeof VolumeAliasService>;
   apps: Client<typeof AppService>;
   cluster: Client<typeof ClusterService>;
   workloads: Client<typeof WorkloadService>;
@@ -134,7 +131,6 @@ function clientsOf(node: TestNode, token: string): Clients {
   });
   return {
     admin: createClient(ClusterAdminService, transport),
-    aliases: createClient(VolumeAliasService, transport),
     apps: createClient(AppService, transport),
     cluster: createClient(ClusterService, transport),
     workloads: createClient(WorkloadService, transport),
@@ -316,11 +312,6 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     await assert.rejects(ci.loss.check({ application: "blog" }), { code: 7, message: /with this token/ });
     await assert.rejects(ci.loss.check({}), { code: 7, message: /the cluster: .*"hypercore check APP"/ });
     assert.deepEqual((await ci.apps.list({})).applications, []);
-    const aliases = ["shop/db.1:/data", "blog/db.1:/data"], names = aliases.map(storedVolumeName);
-    for (const [at, name] of names.entries()) {
-      await n2.running.records.put(`volume-alias/${name}`, new TextEncoder().encode(aliases[at]));
-    }
-    assert.deepEqual((await ci.aliases.find({ names })).aliases, { [names[0]]: aliases[0] });
   });
 
   await t.step("a scope has its application with its jobs, and none with a longer name", async () => {

@@ -9,9 +9,8 @@ import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { LogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
-import { VolumeAliasService, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { storedNamesIn, withAliases } from "../../../runtime/lib/wording/alias_text.ts";
 
 const withSession: Interceptor = (next) => (request) => {
   const key = sessionKey();
@@ -19,43 +18,10 @@ const withSession: Interceptor = (next) => (request) => {
   return next(request);
 };
 
-/** Services whose responses pass data through, or are the aliases themselves. */
-const VERBATIM: readonly unknown[] = [LogService, TerminalService, VolumeAliasService];
-
-/** Gives all pages the aliases of volumes in place of their stored names, which are hashes. No page sends such a name back. */
-const withVolumeAliases: Interceptor = (next) => async (request) => {
-  if (VERBATIM.includes(request.service)) return await next(request);
-  const aliased = async <T>(value: T): Promise<T> => {
-    const names = storedNamesIn(value);
-    if (names.length === 0) return value;
-    // Without them, the response is still worth showing.
-    const found = await api.aliases.find({ names }, { signal: request.signal }).catch(() => undefined);
-    return withAliases(value, found?.aliases ?? {});
-  };
-  const fail = async (error: unknown): Promise<never> => {
-    if (!(error instanceof ConnectError)) throw error;
-    const message = await aliased(error.rawMessage);
-    throw message === error.rawMessage
-      ? error
-      : new ConnectError(message, error.code, error.metadata, undefined, error);
-  };
-  async function* all<T>(messages: AsyncIterable<T>): AsyncGenerator<T> {
-    try {
-      for await (const message of messages) yield await aliased(message);
-    } catch (error) {
-      await fail(error);
-    }
-  }
-  const response = await next(request).catch(fail);
-  return response.stream
-    ? { ...response, message: all(response.message) }
-    : { ...response, message: await aliased(response.message) };
-};
-
 const transport = createConnectTransport({
   baseUrl: location.origin,
   useBinaryFormat: true,
-  interceptors: [withVolumeAliases, withSession],
+  interceptors: [withSession],
 });
 
 /** Clients of the agent's services. */
@@ -70,7 +36,6 @@ export const api = {
   loss: createClient(LossService, transport),
   terminals: createClient(TerminalService, transport),
   volumes: createClient(VolumeService, transport),
-  aliases: createClient(VolumeAliasService, transport),
   certificates: createClient(CertificateService, transport),
 };
 

@@ -80,7 +80,7 @@ Deno.test("secrets are sealed, and those in use cannot be removed", async () => 
   };
   const files = [{ record: "secret/db", target: "/run/secrets/db" }];
   use({ name: "web", files, secretEnv: { KEY: "api-key" } });
-  use({ files, replica: { application: "shop", service: "db", slot: 1, slotId: "000000000000" } });
+  use({ files, replica: { application: "shop", service: "db", slot: 1, slotId: "shop.db/1" } });
   use({ name: "done", files }, "completed");
   schedules.push({ id: "bbbbbbbbbbbb", request: create(VmSpawnRequestSchema, { files }) } as Schedule);
   const { secrets } = await list();

@@ -16,7 +16,6 @@ import type { NodeSettings } from "../../settings/mod.ts";
 import type { Snapshots } from "../loss/snapshots.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, READ } from "../../rpc/access.ts";
-import type { AliasRecords } from "../../storage/volumes/alias_records.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { AlertRecords } from "./alert_records.ts";
 import { LOOK_MS, Notifier, type NotifierOptions } from "./notifier.ts";
@@ -31,7 +30,6 @@ export interface AlertsOptions {
   records: Records;
   snapshots: Pick<Snapshots, "take">;
   appStates: Pick<AppStates, "list">;
-  aliases: Pick<AliasRecords, "find">;
   log: Log;
 }
 
@@ -51,7 +49,6 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
   const notifier = new Notifier({
     ...shared,
     assessment: () => assess(snapshots.take(), appStates.list("")),
-    aliasesOf: (names) => options.aliases.find(names),
     isSender: () => !signal.aborted && senderId() === nodeId && !recordSync.isBehind,
     steadyMs: () => performance.now(),
     signal,

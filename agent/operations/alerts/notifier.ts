@@ -1,7 +1,6 @@
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { type Aliases, storedNamesIn, withAliases } from "../../../runtime/lib/wording/alias_text.ts";
 import { type Alert, AlertPlan } from "./alert_plan.ts";
 import type { AlertRecords } from "./alert_records.ts";
 import type { Assessment } from "./troubles.ts";
@@ -16,8 +15,6 @@ export interface NotifierOptions {
   records: AlertRecords;
   isSender: () => boolean;
   assessment: () => Assessment;
-  /** Returns the aliases of volumes. Only messages have them, so that a trouble keeps its key. */
-  aliasesOf: (names: readonly string[]) => Aliases;
   origin: () => Origin;
   /** Monotonic clock, milliseconds. */
   steadyMs: () => number;
@@ -47,7 +44,7 @@ export class Notifier {
   }
 
   async #look(): Promise<void> {
-    const { records, isSender, assessment, aliasesOf, origin, steadyMs, signal } = this.#options;
+    const { records, isSender, assessment, origin, steadyMs, signal } = this.#options;
     await this.#record();
     const webhook = records.webhook();
     if (webhook === undefined || !isSender()) return this.#plan.reset();
@@ -60,8 +57,7 @@ export class Notifier {
     const backoff = this.#backoff?.url === url ? this.#backoff : undefined;
     if (alerts.length === 0 || nowMs < (backoff?.untilMs ?? 0)) return;
     try {
-      const shown = withAliases(alerts, aliasesOf(storedNamesIn(alerts)));
-      await post(url, { payload: payloadOf(shown, origin()), signal });
+      await post(url, { payload: payloadOf(alerts, origin()), signal });
     } catch (error) {
       const failures = (backoff?.failures ?? 0) + 1;
       const delayMs = backoffMs(failures, { firstMs: LOOK_MS, maxMs: LONGEST_BACKOFF_MS });

@@ -3,7 +3,8 @@
 import { posix } from "node:path";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { anonymousName, isWithin } from "../../../runtime/volumes/names.ts";
+import { anonymousName } from "../../../runtime/volumes/generated_names.ts";
+import { isWithin } from "../../../runtime/volumes/names.ts";
 import { nearest } from "../../spec/folder_volumes.ts";
 
 /** Maximum length of a path in a request, as in Linux. */

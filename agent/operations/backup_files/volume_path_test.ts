@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { anonymousName } from "../../../runtime/volumes/names.ts";
+import { anonymousName } from "../../../runtime/volumes/generated_names.ts";
 import { findVolumePath } from "./volume_path.ts";
 
 const ID = "db0123456789", DECLARED = anonymousName(ID, "/var/lib");

@@ -9,7 +9,7 @@ import {
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts";
+import { slotId, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { declaredCopies } from "../../scheduling/apps/core/copies.ts";
 import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
@@ -243,7 +243,7 @@ export class Snapshots {
   ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadInfo {
     const { apps, imageRecords, folders } = this.#options;
     const byName = Map.groupBy(volumes, ({ register }) => register.name);
-    const ofSlots = [...byName.keys()].filter(isOfSlot);
+    const ofSlots = Map.groupBy(byName.keys(), slotOfVolume);
     const uses = folders.uses();
     const isLoaded = new Map<string, boolean>();
     return (state, { whole, nodeId }) => {
@@ -254,8 +254,7 @@ export class Snapshots {
       const names = new Set([...requestedVolumes(published), ...requestedVolumes(request)]);
       // Only the complete request of a running replica has the volumes that its image declares.
       if (replica !== undefined && (nodeId === undefined || (names.size > 0 && state.requestIsCut))) {
-        const prefix = slotPrefix(replica.slotId);
-        for (const name of ofSlots) if (name.startsWith(prefix)) names.add(name);
+        for (const name of ofSlots.get(replica.slotId) ?? []) names.add(name);
       }
       if (!isLoaded.has(imageRef)) isLoaded.set(imageRef, imageRecords.get(imageRef) !== undefined);
       const own = [...names].flatMap((name) => {

@@ -12,7 +12,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isDirectory, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
 import {

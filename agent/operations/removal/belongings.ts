@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { slotId } from "../../../runtime/volumes/names.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
 import { runRequest } from "../../scheduling/cron/scheduler.ts";
 import { folderUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";

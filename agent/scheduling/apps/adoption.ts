@@ -9,7 +9,7 @@ import {
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { revisionKey } from "../../cluster/state/core/revision_key.ts";

@@ -40,7 +40,7 @@ import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
 import type { Garbage, Holdings, RevisionSummary, Room } from "./core/retention.ts";
 import { serviceGroups } from "./core/service_groups.ts";
-import { slotId } from "../../../runtime/volumes/names.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 import { mountsPart, type VolumePart } from "../../spec/volume_parts.ts";

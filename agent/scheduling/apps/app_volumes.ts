@@ -1,5 +1,5 @@
 import type { Plan, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts";
+import { slotId, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
 import { type BackupPlan, parseBackup } from "../../spec/backup_plan.ts";
@@ -12,7 +12,7 @@ import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 
 export interface AppVolumesOptions {
   store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "homes">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   view: Pick<ClusterView, "withVolume">;
 }
 
@@ -60,26 +60,18 @@ export class AppVolumes {
     const [used, known] = [current, all].map(volumesOf);
     const external = new Set(all.flatMap(({ externalVolumes }) => externalVolumes));
     const slots = slotsOf(application, releases);
+    const isUsed = (name: string) => {
+      const service = slots.get(slotOfVolume(name) ?? "");
+      return used.has(name) || current.some((each) => each.name === service);
+    };
     const reasonOf = (name: string) => {
       if (external.has(name)) return "it is external";
       return reasonByName(application, name) ??
-        (used.has(name) ? this.#otherUser(application, name) : UNUSED);
+        (isUsed(name) ? this.#otherUser(application, name) : UNUSED);
     };
-    return () => {
-      const named = volumeRecords.holders().filter(({ name }) =>
-        known.has(name) || hasPrefix(application, name)
-      )
+    return () =>
+      volumeRecords.holders().filter(({ name }) => known.has(name) || hasPrefix(application, name))
         .map((holder) => ({ ...holder, keptFor: reasonOf(holder.name) }));
-      const declared = [...slots].flatMap(([id, service]) =>
-        volumeRecords.ofSlot(id).map((holder) => ({
-          ...holder,
-          keptFor: isOfSlot(holder.name) && current.some(({ name }) => name === service)
-            ? this.#otherUser(application, holder.name)
-            : UNUSED,
-        }))
-      );
-      return [...named, ...declared];
-    };
   }
 
   /** Returns the volumes of an application's services, with those that their images declare, ordered by name. */
@@ -99,12 +91,11 @@ export class AppVolumes {
         { length: replicaIds.length || 1 },
         (_, i) => slotId({ application, service: service!.name, slot: nodes.at(i)?.id ?? i + 1 }),
       );
-      const prefixes = (named.length > 0 && !service!.isGlobal ? own : current).map(slotPrefix);
+      const slotIds = named.length > 0 && !service!.isGlobal ? own : current;
       const plan = parseBackup(service!.template!.backup);
       for (const holder of holders) {
         const { id, name } = holder;
-        const isOwn = named.includes(name) ||
-          (isOfSlot(name) && prefixes.some((each) => name.startsWith(each)));
+        const isOwn = named.includes(name) || slotIds.some((each) => each === slotOfVolume(name));
         if (isOwn && !used.has(id)) used.set(id, { ...holder, plan });
       }
     }

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { nameWithTime, slotId, slotPrefix, slotVolumeName } from "../../../runtime/volumes/names.ts";
+import { slotId, slotVolumeName } from "../../../runtime/volumes/generated_names.ts";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { AppVolumes, type AppVolumesOptions } from "./app_volumes.ts";
 
@@ -25,7 +26,6 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
     volumeRecords: {
       holders: () => holders,
       homes: { ofVolumes() {} },
-      ofSlot: (id: string) => holders.filter(({ name }) => name.startsWith(slotPrefix(id))),
     },
     view: { withVolume() {} },
   }));
@@ -33,5 +33,5 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
   const all = volumes.of("shop")();
   assert.equal(all.length, holders.length);
   assert.deepEqual(all.filter(({ keptFor }) => keptFor === undefined).map(({ name }) => name), own);
-  assert.deepEqual(volumes.used("shop").map(({ name }) => name), own);
+  assert.deepEqual(volumes.used("shop").map(({ name }) => name), own.toSorted());
 });

@@ -13,7 +13,7 @@ import {
 import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
-import { slotId } from "../../../runtime/volumes/names.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
 import { ANN, BOB } from "../../proxy/testing/users.ts";

@@ -1,7 +1,7 @@
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { slotId } from "../../../runtime/volumes/names.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";

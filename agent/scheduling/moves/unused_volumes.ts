@@ -1,6 +1,6 @@
 import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";

@@ -1,6 +1,5 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isOfSlot } from "../../../runtime/volumes/names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import { namedNode, nodeSetting } from "../../spec/folders.ts";
@@ -11,7 +10,7 @@ import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
 export interface VolumeNodesOptions {
-  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers" | "homes">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
   view: Pick<ClusterView, "nodeName" | "withVolume">;
   apps: ServiceGroups;
 }
@@ -110,8 +109,8 @@ export class VolumeNodes {
   #own(request: VmSpawnRequest): string[] {
     const ofSlot = request.replica === undefined
       ? []
-      : this.#options.volumeRecords.ofSlot(request.replica.slotId);
-    return [...new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name).filter(isOfSlot)])];
+      : this.#options.volumeRecords.declaredBy(request.replica.slotId);
+    return [...new Set([...requestedVolumes(request), ...ofSlot])];
   }
 
   /** Returns the existing volumes of a replica's group. */

@@ -1,19 +1,24 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { nameWithTime, slotVolumeName } from "../../../runtime/volumes/names.ts";
+import { slotVolumeName } from "../../../runtime/volumes/generated_names.ts";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
+import { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { VolumeNodes, type VolumeNodesOptions } from "./volume_nodes.ts";
 
-const SLOT = "0123456789ab";
+const SLOT = "shop.db/1";
 const DATA = slotVolumeName(SLOT, "/data");
 const ASIDE = nameWithTime(DATA, 0);
 
 Deno.test("a copy of an image's volume that was set aside does not tie its replica to a node", () => {
   const all = [{ name: DATA, nodeId: "n2" }, { name: ASIDE, nodeId: "n1" }];
   const volumes = new VolumeNodes(fake<VolumeNodesOptions>({
-    volumeRecords: { ofSlot: () => all, holders: (name: string) => all.filter((each) => each.name === name) },
+    volumeRecords: {
+      declaredBy: VolumeRecords.prototype.declaredBy,
+      holders: (name?: string) => all.filter((each) => each.name === (name ?? each.name)),
+    },
     view: { nodeName: (id: string) => id },
   }));
   const request = create(VmSpawnRequestSchema, { replica: { slotId: SLOT } });
@@ -30,7 +35,7 @@ Deno.test("a copy that was set aside is not of its group, whose failover would n
 Deno.test("a service chooses between two volumes of one name by a constraint, as advised", () => {
   const nodes = ["n1", "n2"].map((id) => ({ id, name: id, nodeId: id }));
   const volumes = new VolumeNodes(fake<VolumeNodesOptions>({
-    volumeRecords: { ofSlot: () => [], holders: () => nodes },
+    volumeRecords: { declaredBy: () => [], holders: () => nodes },
     view: { nodeName: (id: string) => id },
   }));
   const request = create(VmSpawnRequestSchema, { replica: {}, mounts: [{ type: "volume", source: "pg" }] });

@@ -4,6 +4,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { imageUsage, treeUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { isOfSlot } from "../../../runtime/volumes/generated_names.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
@@ -330,13 +331,13 @@ export class SettingsManager {
     const sizes = new Map(
       mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
     );
-    const owners = [undefined, ...sizes.keys().map(ownerByName)];
+    const owners = [...sizes.keys().map(ownerByName)];
     const group = await Promise.all(
       groups.around([...sizes.keys()]).map(async (name) => ({
         name,
         settings: groups.own(name)?.mirroring && this.#settingsOf(name),
         isNew: await this.#isNew(name),
-        isForeign: !owners.includes(ownerByName(name)),
+        isForeign: !isOfSlot(name) && !owners.includes(ownerByName(name)),
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );

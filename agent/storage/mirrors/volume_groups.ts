@@ -1,5 +1,5 @@
 import type { Replica, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";

@@ -131,5 +131,5 @@ function summaryKey({ id, subpath }: KnownPart): string {
 
 function deltaPrefix({ id, volume, subpath }: KnownPart, version: string): string {
   const digest = createHash("sha256").update(`${subpath}/${version}`).digest("hex").slice(0, 16);
-  return `${DELTA_PREFIX}${id}/${ownerByName(volume) ?? volume}/${digest}/`;
+  return `${DELTA_PREFIX}${id}/${ownerByName(volume)}/${digest}/`;
 }

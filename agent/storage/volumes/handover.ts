@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { VolumeHandover } from "../../workloads/volume_provider.ts";

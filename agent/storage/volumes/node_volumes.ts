@@ -10,7 +10,8 @@ import {
   requireLiveFiles,
   resolveSources,
 } from "../../../runtime/volumes/node_paths.ts";
-import { isAnonymous, isReplacedName } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
+import { isReplacedName } from "../../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -18,7 +19,6 @@ import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
 import { boundPaths, type FolderSharers } from "./folder_sharers.ts";
-import type { AliasRecords } from "./alias_records.ts";
 import type { ReadFolders } from "./read_folders.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
@@ -62,7 +62,6 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /** These are set once the node has its records. */
   sharers: FolderSharers | undefined;
   readFolders: ReadFolders | undefined;
-  aliases: AliasRecords | undefined;
   readonly #leases: Leases;
   readonly #options: NodeVolumesOptions;
 

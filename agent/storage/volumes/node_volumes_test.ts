@@ -65,11 +65,11 @@ Deno.test("a failed start keeps a new volume that another service of the applica
   const { volumes } = await at.start("n1");
   const { manager, engine } = await startManager({ volumes });
   await using _manager = manager;
-  const spawn = (service: string, slotId: string) =>
+  const spawn = (service: string) =>
     manager.spawn(request({
       imageRef: `${service}:1`,
       ports: {},
-      replica: { application: "shop", service, slot: 1, slotId, sharers: ["web"] },
+      replica: { application: "shop", service, slot: 1, slotId: `shop.${service}/1`, sharers: ["web"] },
       mounts: [{ type: "volume", source: "pg", target: "/data" }],
     }));
   const pulling = Promise.withResolvers<void>(), missing = Promise.withResolvers<void>();
@@ -78,9 +78,9 @@ Deno.test("a failed start keeps a new volume that another service of the applica
     pulling.resolve();
     return missing.promise;
   };
-  const web = spawn("web", "aaaaaaaaaaaa");
+  const web = spawn("web");
   await pulling.promise;
-  await spawn("db", "bbbbbbbbbbbb");
+  await spawn("db");
   missing.reject(new RuntimeError("not-found", "Cannot pull image: the registry has no such image"));
   await assert.rejects(web, /no such image/);
   assert.deepEqual((await volumes.list()).map(({ name }) => name), ["pg"]);

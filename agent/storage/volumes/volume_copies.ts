@@ -3,7 +3,8 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import { isAnonymous, nameWithTime } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import {
   type CopyState,

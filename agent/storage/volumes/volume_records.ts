@@ -1,6 +1,7 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { RegisterValueSchema } from "../../../proto/gen/hypercore/v1/register_pb.ts";
-import { isOfSlot, isVolumeName, slotPrefix } from "../../../runtime/volumes/names.ts";
+import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
+import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { copiesOf, stagedOf } from "./core/mirroring.ts";
@@ -68,14 +69,11 @@ export class VolumeRecords {
     });
   }
 
-  /** Returns the volumes of a slot (the position of a replica in an application), and their copies that were set aside. */
-  ofSlot(slotId: string): VolumeHolder[] {
-    return this.holders().filter(({ name }) => name.startsWith(slotPrefix(slotId)));
-  }
-
   /** Returns the names of the volumes that the images of a slot's replicas have declared. */
   declaredBy(slotId: string): string[] {
-    return [...new Set(this.ofSlot(slotId).map(({ name }) => name).filter(isOfSlot))];
+    return [
+      ...new Set(this.holders().map(({ name }) => name).filter((name) => slotOfVolume(name) === slotId)),
+    ];
   }
 
   /** Publishes a chosen value, unless the record already has this version or a later one. */

@@ -17,7 +17,8 @@ import type { ConvertedPath } from "../../../proto/gen/hypercore/v1/origin_pb.ts
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
-import { isAnonymous, isOfSlot, isVolumeName } from "../../../runtime/volumes/names.ts";
+import { isAnonymous, isOfSlot } from "../../../runtime/volumes/generated_names.ts";
+import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";

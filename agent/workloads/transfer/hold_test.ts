@@ -4,7 +4,7 @@ import { drain, request, settle, startManager, UNCHECKED_VOLUMES } from "../test
 const HOLD = { nodeId: "n2", generation: 2, leaseMs: 30_000, volumes: ["html"] };
 
 function replica(service: string, slot = 1) {
-  const slotId = `${service.length}${slot}`.padStart(12, "0");
+  const slotId = `shop.${service}/${slot}`;
   return request({
     ports: {},
     replica: { application: "shop", service, slot, slotId, sharers: ["php", "nginx"] },

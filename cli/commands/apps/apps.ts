@@ -7,7 +7,6 @@ import {
 import { homeFolderText } from "../../../agent/spec/home_text.ts";
 import { likeGroups, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { connectApi } from "../../client/mod.ts";
-import { VolumeAliases } from "../../client/volume_aliases.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -27,8 +26,7 @@ export async function apps(
 ): Promise<number> {
   const api = connectApi(options, io);
   const action = application === undefined ? "Cannot list applications" : `Cannot show "${application}"`;
-  const listed = await api.client(AppService).list({ application }).catch(api.failure(action));
-  const { applications } = options.json ? listed : await new VolumeAliases({ options, io }).replaceIn(listed);
+  const { applications } = await api.client(AppService).list({ application }).catch(api.failure(action));
   if (application === undefined) {
     await io.out(
       options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),

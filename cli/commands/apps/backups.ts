@@ -1,6 +1,5 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
-import { VolumeAliases } from "../../client/volume_aliases.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
@@ -43,8 +42,7 @@ export async function backups(given: string | undefined, options: Options, io: I
     options,
     io,
   });
-  const shown = options.json ? moments : await new VolumeAliases({ options, io }).replaceIn(moments);
-  const rows = shown.map(({ atMs, volumes, nodes }) => [
+  const rows = moments.map(({ atMs, volumes, nodes }) => [
     formatTime(atMs),
     formatAge(Date.now() - Number(atMs)),
     nodes.join(", "),

@@ -1,6 +1,5 @@
 import { type Finding, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { VolumeAliases } from "../../client/volume_aliases.ts";
 import { checkCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -21,8 +20,7 @@ export async function check(
   if (options.json) {
     await io.out(`${JSON.stringify({ status, findings: findings.map(findingJson) }, null, 2)}\n`);
   } else {
-    const shown = await new VolumeAliases({ options, io }).replaceIn(findings);
-    await io.out(findingsText(shown, { isWhole: options.all === true }));
+    await io.out(findingsText(findings, { isWhole: options.all === true }));
   }
   return checkCode[status];
 }

@@ -12,7 +12,6 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { parseTime } from "../../parse/backup.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger } from "../../parse/values.ts";
-import { storedVolumeName } from "../../../agent/spec/volume_alias.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
 const TARGETS = "/FOLDER, s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER or rest:https://HOST/PATH";
@@ -56,12 +55,11 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteBackup(options, io)));
   clientCommand(offsite, "restore").description("create a new volume from an offsite backup")
-    .argument("<name>", "name or id of the volume that was backed up", storedVolumeName)
+    .argument("<name>", "name or id of the volume that was backed up")
     .addOption(at())
     .option(
       "--as <name>",
       "name of the new volume (default: the original name, plus the backup's time if that is taken)",
-      storedVolumeName,
     )
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await commands()).offsiteRestore(name, options, io)));

@@ -11,7 +11,6 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
-import { storedVolumeName } from "../../../agent/spec/volume_alias.ts";
 
 /** Adds the commands for volumes and their backups. */
 export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {
@@ -23,7 +22,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeList(options, io));
     });
   clientCommand(volume, "inspect").description("print everything known about a volume, as JSON")
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+    .argument("<name>", "volume name, or its path")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeInspect } = await import("./volume.ts");
@@ -31,7 +30,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     });
   addCopyCommands(volume, io, finish);
   clientCommand(volume, "backup").description("back up a volume to another node now")
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+    .argument("<name>", "volume name, or its path")
     .option("--node <node>", "its node, if several have a volume with this name")
     .addOption(jsonOption())
     .action(async (name, options) => {
@@ -39,12 +38,11 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeBackup(name, options, io));
     });
   clientCommand(volume, "restore").description("create a new volume from a backup")
-    .argument("<name>", "name or id of the volume that was backed up", storedVolumeName)
+    .argument("<name>", "name or id of the volume that was backed up")
     .addOption(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime))
     .option(
       "--as <name>",
       "name of the new volume (default: the original name, plus the backup's time if that is taken)",
-      storedVolumeName,
     )
     .option("--node <node>", "node of the new volume (default: this agent's)")
     .addOption(jsonOption())
@@ -53,18 +51,14 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeRestore(name, options, io));
     });
   clientCommand(volume, "acknowledge").description("dismiss the notice that a volume was restored")
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+    .argument("<name>", "volume name, or its path")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeAcknowledge } = await import("./volume.ts");
       finish(await volumeAcknowledge(name, options, io));
     });
   clientCommand(volume, "remove").description("delete volumes and their data")
-    .argument(
-      "<name...>",
-      "volume names, or their paths",
-      (text, earlier: string[] = []) => [...earlier, storedVolumeName(text)],
-    )
+    .argument("<name...>", "volume names, or their paths")
     .option("--node <node>", "its node, if several have a volume with this name")
     .option("--lost", "forget a volume whose data is missing on its node, to free its name")
     .option("--backups", "delete its backups, and not the volume")
@@ -76,7 +70,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",
   )
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+    .argument("<name>", "volume name, or its path")
     .option("--node <node>", "its node, if several have a volume with this name")
     .action(async (name, options) => {
       const { volumeExport } = await import("./volume.ts");
@@ -85,7 +79,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "import").description(
     "create a volume with the files of a tar archive from standard input",
   )
-    .argument("<name>", "name of the new volume", storedVolumeName)
+    .argument("<name>", "name of the new volume")
     .option("--node <node>", "node of the new volume (default: this agent's)")
     .addOption(jsonOption())
     .action(async (name, options) => {
@@ -99,7 +93,7 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   const copies = () =>
     onlyFlag(parsed("--copies <count>", "number of nodes that keep a live copy, 1 to 3", parseCopies));
   clientCommand(volume, "set").description("change a volume's copies, snapshots or size limit")
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+    .argument("<name>", "volume name, or its path")
     .addOption(copies())
     .addOption(onlyFlag(parsed("--min-copies <count>", "confirm no write on fewer copies", parseCopies)))
     .addOption(onlyFlag(new Option("--snapshots", "keep it in a disk image even without mirrors")))
@@ -110,7 +104,7 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
   clientCommand(volume, "compare").description("compare the copies of a mirrored volume now")
-    .argument("<name>", "volume name, or its path", storedVolumeName)
+    .argument("<name>", "volume name, or its path")
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
   clientCommand(volume, "default").description("show or set the number of copies of new volumes")

@@ -1,8 +1,8 @@
-/** Lets the user name a volume by the path whose place it has taken: `./data`, `/srv/uploads`, or either after `APP:`. */
+/** Lets the user name a volume by the path whose place it has taken: `./data` or `/srv/uploads`. */
 
 import { dirname, resolve } from "node:path";
 import { locationText } from "../../../agent/scheduling/apps/origins/mount_rules.ts";
-import { pathAlias } from "../../../agent/spec/volume_alias.ts";
+import { isFolderVolume } from "../../../agent/spec/mount_sources.ts";
 import type { VolumePart } from "../../../agent/spec/volume_parts.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -15,7 +15,7 @@ import { locationOf } from "../apps/mount_sources.ts";
 import { outlineOfFiles } from "../project.ts";
 
 /** No name of a volume has this form. */
-const PATH = /^([a-z0-9-]+:)?[./]/;
+const PATH = /^[./]/;
 
 interface Lookup {
   options: ClientOptions;
@@ -33,17 +33,18 @@ export async function findPart(text: string, lookup: Lookup): Promise<VolumePart
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   // A name is listed again for the backups of a former volume.
   const all = [...new Map(volumes.map(({ name, paths }) => [name, paths])).values()].flat();
-  const matching = (name = "") =>
-    all.filter((each) => each.path !== "" && [each.path, pathAlias(each)].includes(name));
   const path = resolve(lookup.io.cwd(), text);
-  const found = matching(/^[./]/.test(text) ? path : text.replace(/\/+$/, ""));
-  for (const folder of /^[./]/.test(text) ? [lookup.io.cwd(), dirname(path)] : []) {
-    if (found.length === 0) found.push(...matching(await aliasInProject(path, { ...lookup, folder })));
+  let found = all.filter((each) => each.path === path);
+  for (const folder of [lookup.io.cwd(), dirname(path)]) {
+    if (found.length > 0) break;
+    const known = await inProject(path, { ...lookup, folder });
+    if (known === undefined) continue;
+    found = all.filter((each) => isFolderVolume(each.volume, known.application) && each.path === known.path);
   }
   if (found.length !== 1) {
     const reason = found.length === 0
-      ? 'no volume has taken the place of exactly this path; "hypercore volume list" shows the paths'
-      : `it is in ${found.map(({ volume }) => volume).join(" and ")}; name one of these, or write APP:PATH`;
+      ? 'no volume has taken the place of exactly this path; "hypercore volume list" shows the names'
+      : `it is in ${found.map(({ volume }) => volume).join(" and ")}; name one of these`;
     throw new CommandError(`${action}: ${reason}`);
   }
   const [{ volume, subpath }] = found;
@@ -66,14 +67,13 @@ export async function wholeVolume(
   ));
 }
 
-/** Returns `APP:./PATH` for an absolute path, as the project at or around `folder` knows it; undefined without a project. */
-async function aliasInProject(
+/** Returns the project at or around `folder`, and an absolute path as that knows it; undefined without a project. */
+async function inProject(
   path: string,
   { folder, options, io }: Lookup & { folder: string },
-): Promise<string | undefined> {
+): Promise<{ application: string; path: string } | undefined> {
   const project = await outlineOfFiles({ options, io: { ...io, cwd: () => folder } });
   if (project?.folder === undefined) return undefined;
-  return `${project.name}:${
-    locationText(locationOf(path, { folder: project.folder, inPlace: foldersInPlace() }))
-  }`;
+  const location = locationOf(path, { folder: project.folder, inPlace: foldersInPlace() });
+  return { application: project.name, path: locationText(location) };
 }

@@ -5,7 +5,6 @@ import {
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { VolumeAliases } from "../../client/volume_aliases.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -30,7 +29,6 @@ import {
   withoutSubject,
 } from "../../../runtime/lib/wording/repeats.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
-import { pathAlias } from "../../../agent/spec/volume_alias.ts";
 import { findPart, wholeVolume } from "./paths.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
@@ -46,10 +44,7 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
   if (options.json) {
     await io.out(`${JSON.stringify(volumes.map((volume) => volumeJson(volume, operations)), null, 2)}\n`);
   } else {
-    const shown = await new VolumeAliases({ options, io }).replaceIn(volumes);
-    // The alias of a path has the name of the application, which the line of its volume needs.
-    shown.forEach((volume, at) => volume.paths = volumes[at].paths);
-    shown.sort((a, b) => compareTexts(a.name, b.name));
+    const shown = volumes.toSorted((a, b) => compareTexts(a.name, b.name));
     await io.out(volumeTable(shown, terminalWidth(io)));
     await io.out(
       formatLines([...shown.flatMap(pathLines), ...copyLines(shown), ...operationLines(operations)]),
@@ -256,10 +251,10 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
   return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
 }
 
-/** Returns the line with the paths whose data a volume has; none if its name is their alias. */
+/** Returns the line with the paths that share a volume. Any other volume is named after its path. */
 function pathLines({ name, paths }: Volume): string[] {
-  const aliases = paths.filter(({ path }) => path !== "").map(pathAlias).join(", ");
-  return ["", name].includes(aliases) ? [] : [`${name} holds ${aliases}`];
+  const shared = paths.filter(({ path, subpath }) => path !== "" && subpath !== "").map(({ path }) => path);
+  return shared.length === 0 ? [] : [`${name} holds ${shared.join(", ")}`];
 }
 
 /** Returns the lines about copies, snapshots, data paths and warnings. What is true of many volumes is said once. */

@@ -57,8 +57,7 @@ export async function listBackupFiles(
       const lines = options.json
         ? files.map((file) => `${JSON.stringify(fileJson(file, backup!))}\n`).join("")
         : formatLines(files.map(fileLine));
-      // As bytes, so that no name is taken for that of a volume, and replaced by its alias.
-      await io.out(new TextEncoder().encode(lines));
+      await io.out(lines);
     }
   } catch (error) {
     const action = `Cannot list "${printable(`${from.id}:${from.path}`)}"`;

@@ -1,7 +1,5 @@
-import { createHash } from "node:crypto";
 import { basename, dirname, join, relative, resolve } from "node:path";
 import { isPublicPath, isWithin } from "../../../agent/spec/mounts.ts";
-import { isSharedVolume } from "../../../agent/spec/volume_parts.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../contents.ts";
@@ -27,6 +25,7 @@ import { readVolumeCopies } from "../volume_copies.ts";
 import { externalName } from "./external.ts";
 import type { Project, ServiceDraft } from "./service_draft.ts";
 import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
+import { projectVolumeName, serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
 
 /** Sockets of container engines. Through one, a service would control its node. */
 const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
@@ -85,9 +84,8 @@ async function mountVolume(
   const { item, source, target } = entry;
   const { name } = draft.project;
   if (source === undefined) {
-    // Two dots prevent collisions with the volumes of local folders, whose names contain only single dots.
-    const path = target.slice(1).replace(/[^A-Za-z0-9_-]/g, ".");
-    return addMount(draft, entry, { type: "volume", source: `${name}.${owner}..${path}`, ...entry.volume });
+    const volume = serviceVolumeName({ application: name, service: owner }, target);
+    return addMount(draft, entry, { type: "volume", source: volume, ...entry.volume });
   }
   const definition = entriesOf(entryOf(draft.project.model, "volumes")).get(source);
   if (definition === undefined) {
@@ -485,17 +483,5 @@ function keepFolder(
 
 /** The name is relative to the project directory, because included files in different folders can have folders of the same name. */
 function volumeOf(path: string, project: Project): string {
-  return `${project.name}.${folderName(relative(project.model.source.folder, path))}`;
-}
-
-/**
- * Converts the path of a local folder to a part of its volume's name: `data.db` for `data/db`. Appends a hash to long paths and
- * those with special characters.
- */
-function folderName(path: string): string {
-  const isPlain = /^[\w-]+(\/[\w-]+)*$/.test(path) && !isSharedVolume(`app.${path}`);
-  if (isPlain && path.length <= 60) return path.replaceAll("/", ".");
-  const hash = createHash("sha256").update(path).digest("hex").slice(0, 8);
-  const readable = path.replace(/[^\w-]+/g, "-").replace(/^-+/, "").slice(-40);
-  return readable === "" ? `folder-${hash}` : `${readable}-${hash}`;
+  return projectVolumeName(project.name, relative(project.model.source.folder, path));
 }

@@ -51,7 +51,7 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
   const before = lines();
   const { at, volumes } = JSON.parse(await n3.ok("backup", "till", "--json"));
   const after = lines();
-  assert.match(volumes.join(), /^slot-\w+-\w+,till\.receipts$/);
+  assert.match(volumes.join(), /^till\.db\.\.[\w.]+--1,till\.receipts$/);
   await sellsMore(after);
   const isAtRestorePoint = async () => {
     const [rows, found] = (await n3.ok("exec", "till/client", "cat", "/tmp/found")).split(" ").map(Number);

@@ -82,9 +82,7 @@ async function startShop() {
   const contentOf = async ({ name, dataDir }: TestNode) => {
     const running = (await engines.get(name)!.list()).filter(({ status }) => status === "running");
     const stored = await Array.fromAsync(Deno.readDir(`${dataDir}/volumes`)).catch(() => []);
-    const volumes = stored.map(({ name }) => name.replace(/^slot-[0-9a-f-]{33}/, "slot")).filter((name) =>
-      name[0] !== "."
-    );
+    const volumes = stored.map(({ name }) => name).filter((name) => name[0] !== ".");
     return [...running.map(({ image }) => image.split(":")[0]), ...volumes].sort().join(" ");
   };
   /** Waits until a node has this content, and the other ones `among` have nothing. */
@@ -145,8 +143,8 @@ const file = ({ dataDir }: TestNode, volume: string) => `${dataDir}/volumes/shop
 const DB = { volumes: ["db"] };
 const APP = { volumes: ["files"], dependsOn: [{ service: "db", condition: "healthy" }] };
 const BACKUP = { volumes: ["db", "files", "archive"], dependsOn: [{ service: "app", condition: "started" }] };
-const ALL = "app backup db shop_archive shop_db shop_files slot";
-const WITHOUT_BACKUP = "app db shop_archive shop_db shop_files slot";
+const ALL = "app backup db shop.db..cache--1 shop_archive shop_db shop_files";
+const WITHOUT_BACKUP = "app db shop.db..cache--1 shop_archive shop_db shop_files";
 
 Deno.test("services that share volumes are placed, moved and drained together", async (t) => {
   await using shop = await startShop();

@@ -40,7 +40,7 @@ export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
       : [];
     return {
       key,
-      title: titleOf(key, volume),
+      title: titleOf(key),
       services: users.map(({ service }) => service.name),
       ...safety,
       notes: [...safety.notes, ...restored, ...(volume?.warnings ?? []).map((text) => `Warning: ${text}.`)],
@@ -106,9 +106,6 @@ function single(
   };
 }
 
-/** Volumes that an image declares have generated names (runtime/volumes/names.ts), which mean nothing to users. */
-function titleOf(key: string, volume: Volume | undefined): string {
-  if (key.startsWith("/")) return `Folder ${key}`;
-  if (!/^(slot-)?[0-9a-f]{12,24}-[0-9a-f]{8}$/.test(key)) return key;
-  return volume?.target ? `Volume at ${volume.target}` : "Volume of the image";
+function titleOf(key: string): string {
+  return key.startsWith("/") ? `Folder ${key}` : key;
 }

@@ -50,6 +50,4 @@ Deno.test("a plain volume or a folder has no copy, and says whether it has a bac
     /backup is 5 min old, on n2/,
   );
   assert.match(describe({ key: "/srv" }), /^Folder \/srv .* No copy .* Backups do not include folders/);
-  const key = "slot-0123456789abcdef01234567-89abcdef";
-  assert.match(describe({ key, listed: { target: "/var/lib/mysql" } }), /^Volume at \/var\/lib\/mysql \|/);
 });

@@ -75,7 +75,7 @@ export const QUOTAS = {
     remedy: "remove unused applications, or move large files into images or volumes",
   },
   volumes: {
-    kinds: ["volume", "volume-alias", "backup", "backup-key", "sent-folder"],
+    kinds: ["volume", "backup", "backup-key", "sent-folder"],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "volumes and backups",
     remedy: "remove unused volumes and their backups",

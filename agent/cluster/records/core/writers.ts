@@ -46,7 +46,6 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "sent-folder",
     "subnet",
     "tunnel",
-    "volume-alias",
   ]
     .map((kind) => [kind, "kept"] as const),
 ]);

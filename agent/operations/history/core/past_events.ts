@@ -42,7 +42,7 @@ export function storedEvent(
 /** Returns the application that a note names, itself or by its volume; empty if it names none, or several. */
 function applicationIn(note: string, isApplication: (name: string) => boolean): string {
   const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);
-  const [only = "", other] = new Set(quoted.map(([, name]) => ownerByName(name) ?? "").filter(isApplication));
+  const [only = "", other] = new Set(quoted.map(([, name]) => ownerByName(name)).filter(isApplication));
   return other === undefined ? only : "";
 }
 

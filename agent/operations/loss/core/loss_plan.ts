@@ -1,5 +1,6 @@
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { isAnonymous, isNameWithTime } from "../../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
+import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../../spec/folders.ts";

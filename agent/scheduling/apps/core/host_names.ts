@@ -1,12 +1,13 @@
 /** The default host names of replicas, which outlast their containers. See docs/explanations/applications.md. */
 
+import { createHash } from "node:crypto";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasOwnNetwork } from "../../../spec/namespaces.ts";
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { desiredReplicas, slotIdOf } from "./situation.ts";
 
-/** Number of digits of a slot's id that make its host name: as many as Docker's host names have. */
+/** Number of hexadecimal digits of a default host name: as many as Docker's host names have. */
 const DIGITS = 12;
 
 /** Host names by slot id, for the slots whose name does not follow from that id. */
@@ -38,7 +39,7 @@ export function inheritedNames(
     names[slotIdOf(application, replica)] = given || id;
   }
   return Object.fromEntries(
-    Object.entries(names).filter(([slotId, name]) => name !== slotId.slice(0, DIGITS)),
+    Object.entries(names).filter(([slotId, name]) => name !== defaultHostname(slotId)),
   );
 }
 
@@ -50,7 +51,11 @@ export function withHostnames(
   if (!usesDefaultHostname(release.service!.template!)) return release;
   const entries = desiredReplicas({ services: [release] }).map((replica) => {
     const slotId = slotIdOf(application, replica);
-    return [replica.id, inherited[slotId] ?? slotId.slice(0, DIGITS)];
+    return [replica.id, inherited[slotId] ?? defaultHostname(slotId)];
   });
   return { ...release, hostnames: Object.fromEntries(entries) };
+}
+
+function defaultHostname(slotId: string): string {
+  return createHash("sha256").update(slotId).digest("hex").slice(0, DIGITS);
 }

@@ -10,7 +10,7 @@ import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import { groupsOf, type ServiceGroup } from "../../../spec/service_groups.ts";
 import { inOrder, replicaCount } from "./releases.ts";
-import { slotId } from "../../../../runtime/volumes/names.ts";
+import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 
 /** Prefix with which a shared network ties a group like a volume. */
 const NETWORK = "network/";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ServiceSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { joinProblem, tiedGroups, withBackups } from "./service_groups.ts";
-import { slotId } from "../../../../runtime/volumes/names.ts";
+import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 
 function service(name: string, source: string, everySeconds?: number) {
   const mounts = [{ type: "volume", source }];

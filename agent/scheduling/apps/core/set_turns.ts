@@ -10,7 +10,7 @@ import {
 } from "../../../storage/volumes/stateful_sets.ts";
 import { READY_MS, SWEEP_MS } from "./limits.ts";
 import { hasCompleted, waitOf } from "./readiness.ts";
-import { slotId } from "../../../../runtime/volumes/names.ts";
+import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
 /** A member of a stateful set during one evaluation. */

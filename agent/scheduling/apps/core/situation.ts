@@ -1,5 +1,5 @@
 import { createHmac } from "node:crypto";
-import { slotId } from "../../../../runtime/volumes/names.ts";
+import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {
   AppRevision,

@@ -3,7 +3,7 @@
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service, TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isDigest } from "../../../../runtime/image/manifest.ts";
-import { slotId } from "../../../../runtime/volumes/names.ts";
+import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { httpPortsOf } from "../../../spec/routing.ts";
 import type { Rooms } from "./packing.ts";
 import { replicaCount } from "./releases.ts";

@@ -6,7 +6,7 @@ import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
-import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
+import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
@@ -23,8 +23,6 @@ export interface Move {
 /** A volume of the application, and the one of Docker from which it is filled. */
 export interface VolumeCopy {
   volume: string;
-  /** Name for the user; see `storedVolumeName`. */
-  alias: string;
   source: DockerVolume;
   service: Service;
   /** Set if only the image declares the volume. */
@@ -39,7 +37,6 @@ export function volumeCopies(move: Move): VolumeCopy[] {
     ...service.template!.mounts.flatMap((mount) =>
       sourcesOf(mount, { ...move, service }).map((source) => ({
         volume: mount.source,
-        alias: mount.source,
         source,
         service,
       }))
@@ -79,7 +76,6 @@ function declaredCopies(
       !mounts.some((each) => each.target === target)
     ).map(([target, source]) => ({
       volume: slotVolumeName(slot, target),
-      alias: `${application}/${service.name}.${at + 1}:${target}`,
       source,
       service,
       slotId: slot,
@@ -154,19 +150,19 @@ function copiedFolders({ Mounts }: DockerContainer, { folders }: Move["applicati
 }
 
 function copyProblem(
-  { volume, alias, source, service, slotId }: VolumeCopy,
+  { volume, source, service, slotId }: VolumeCopy,
   { move: { project }, copies }: { move: Move; copies: readonly VolumeCopy[] },
 ): string | undefined {
   if (source.Driver !== "local" || Object.keys(source.Options ?? {}).length > 0) {
     const kind = source.Driver === "local" ? "has driver options" : `has the driver ${source.Driver}`;
     return `Docker's volume ${source.Name} ${kind}, so its files cannot be read; mount its storage on the nodes and give the ` +
-      `path to the service, or bring the files with "hypercore volume import ${alias}" and declare the volume as external`;
+      `path to the service, or bring the files with "hypercore volume import ${volume}" and declare the volume as external`;
   }
   if (service.isGlobal) {
     return `the global service ${service.name} has other volumes on each node, and Docker has only ${source.Name}; remove its mode`;
   }
   if (copies.some((each) => each.volume === volume && each.source !== source)) {
-    return `the replicas of ${service.name} would share the volume ${alias}, and in Docker each has its own; ` +
+    return `the replicas of ${service.name} would share the volume ${volume}, and in Docker each has its own; ` +
       `run "docker compose up -d --no-recreate --scale ${
         labelOf(containersOf(service, project)[0], "service")
       }=1" to keep the first`;

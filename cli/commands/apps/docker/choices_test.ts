@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { slotId } from "../../../../agent/spec/volume_alias.ts";
+import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { readFiles } from "../../../compose/testing.ts";
 import { hostnamesOf, type Move, moveProblem, volumeCopies, volumesLeft } from "./choices.ts";
 import type { DockerContainer, DockerVolume } from "./engine.ts";
@@ -27,7 +27,7 @@ async function moveOf(
 }
 
 function pairsOf(move: Move): string[] {
-  return volumeCopies(move).map(({ source, alias }) => `${source.Name.slice(0, 9)} ${alias}`);
+  return volumeCopies(move).map(({ source, volume }) => `${source.Name.slice(0, 9)} ${volume}`);
 }
 
 function problemOf(move: Move): string {
@@ -39,7 +39,7 @@ Deno.test("named volumes are found by their names, and others by their paths", a
   assert.deepEqual(pairsOf(await moveOf('volumes: ["data:/new", /cache]', { containers })), [
     "shop_data shop_data",
     "111111111 shop.db..cache",
-    "222222222 shop/db.1:/declared",
+    "222222222 shop.db..declared--1",
   ]);
 });
 
@@ -64,7 +64,7 @@ Deno.test("each replica takes the volumes and the host name of one container", a
   ];
   const move = await moveOf("scale: 2", { containers }),
     slot = (slot: number) => slotId({ application: "shop", service: "db", slot });
-  assert.deepEqual(pairsOf(move), ["111111111 shop/db.1:/a", "222222222 shop/db.2:/a"]);
+  assert.deepEqual(pairsOf(move), ["111111111 shop.db..a--1", "222222222 shop.db..a--2"]);
   assert.deepEqual(hostnamesOf(move), { [slot(1)]: "3".repeat(12), [slot(2)]: "7".repeat(12) });
   assert.equal(problemOf(move), "");
   assert.deepEqual(hostnamesOf(await moveOf("hostname: db", { containers })), {});

@@ -68,8 +68,8 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   // Who gives another name wants a second instance.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
   const dataOf = (project: DockerProject) => [
-    ...volumeCopies({ application, project, docker }).map(({ alias, source: { Name }, slotId }) =>
-      slotId !== undefined || alias.includes("..") ? "anonymous volumes" : `the volume ${Name}`
+    ...volumeCopies({ application, project, docker }).map(({ volume, source: { Name } }) =>
+      volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
     // A copy of such files could be damaged, and so could the files if a second database opens them.
     ...writtenPaths(project.containers.filter(({ State }) => State.Running)).filter((path) =>

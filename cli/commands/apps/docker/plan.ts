@@ -41,8 +41,8 @@ export function planText(plan: MovePlan): string {
   const place = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
   return formatLines([
     ...running.length > 0 ? [`! stops Docker's project ${project.name}${place} (${running.join(", ")})`] : [],
-    ...copies.map(({ source: { Name }, alias, sizeBytes }) =>
-      `! copies Docker's volume ${shortName(Name)}${Name === alias ? "" : ` to ${alias}`} (${
+    ...copies.map(({ source: { Name }, volume, sizeBytes }) =>
+      `! copies Docker's volume ${shortName(Name)}${Name === volume ? "" : ` to ${volume}`} (${
         formatBytes(sizeBytes)
       })`
     ),
@@ -104,7 +104,11 @@ export function planJson(plan: MovePlan) {
   return {
     project: plan.project.name,
     stopped: runningNames(plan),
-    volumes: plan.copies.map(({ source, alias, sizeBytes }) => ({ from: source.Name, to: alias, sizeBytes })),
+    volumes: plan.copies.map(({ source, volume, sizeBytes }) => ({
+      from: source.Name,
+      to: volume,
+      sizeBytes,
+    })),
     images: plan.images.map(({ imageRef, image }) => ({
       name: imageRef,
       id: image.Id,

@@ -2,7 +2,7 @@
 
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { isVolumeOfSlot, slotId } from "../../../../agent/spec/volume_alias.ts";
+import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import type { Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Api } from "../../../client/mod.ts";
@@ -41,7 +41,7 @@ export async function selectedVolumes({ names, slots }: VolumeSelection, api: Ap
   const { volumes } = await api.client(VolumeService).list({});
   // A deleted volume whose backups remain is listed without a node.
   return volumes.filter(({ name, node }) =>
-    node !== "" && (names.includes(name) || slots.some((slot) => isVolumeOfSlot(name, slot)))
+    node !== "" && (names.includes(name) || slots.some((slot) => slot === slotOfVolume(name)))
   );
 }
 

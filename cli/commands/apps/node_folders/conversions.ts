@@ -1,6 +1,5 @@
 /** Decides which volumes take the place of folders, and from which nodes they are filled. */
 
-import { createHash } from "node:crypto";
 import { posix } from "node:path";
 import type { Placed } from "../../../../agent/spec/folder_volumes.ts";
 import { commonFolder, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
@@ -12,6 +11,7 @@ import type { SourceFacts } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import { type Bind, treesOf } from "./binds.ts";
+import { nodeVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 
 /** What a node has answered. See the message `NodeSurvey`. */
 export interface NodeView {
@@ -206,11 +206,8 @@ function leaveOut(path: string): string {
 
 /** Never returns the name of an existing volume, which a failed rollout may have left with outdated files. */
 function volumeName(path: string, { application, taken }: Situation): string {
-  const hash = createHash("sha256").update(path).digest("hex").slice(0, 8);
-  const stem = `${application}.${
-    path.slice(1).replace(/[^\w-]+/g, "-").slice(-40).replace(/^-+/, "")
-  }-${hash}`;
-  let name = stem;
-  for (let count = 2; taken.has(name); count++) name = `${stem}-${count}`;
-  return name;
+  for (let count = 1;; count++) {
+    const name = nodeVolumeName(application, { path, count });
+    if (!taken.has(name)) return name;
+  }
 }

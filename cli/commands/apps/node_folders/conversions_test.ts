@@ -63,7 +63,7 @@ function mountsAfter(services: Service[], situation: Partial<Situation> = {}): s
   assert.deepEqual(after.map((each) => withFolderVolumes(each, places)), after);
   return after.map(({ template }) =>
     template!.mounts.map(({ source, subpath, target }) =>
-      `${source.replace(/-\w{8}$/, "")}${subpath && `/${subpath}`}:${target}`
+      `${source.replace(/--node$/, "")}${subpath && `/${subpath}`}:${target}`
     )
   );
 }
@@ -74,8 +74,8 @@ Deno.test("nested and shared mounts, and links to them, become parts of one volu
     service("b", ["/srv/a:/all:ro", "/link:/l", "/media:/m:ro"]),
   ];
   assert.deepEqual(mountsAfter(services, { nodes: [node("n1", { "/link": "folder /srv/a/up/x" })] }), [
-    ["shop.srv-a/up:/up", "shop.srv-ab:/ab"],
-    ["shop.srv-a:/all", "shop.srv-a/up/x:/l", "/media:/m"],
+    ["shop.srv.a/up:/up", "shop.srv.ab:/ab"],
+    ["shop.srv.a:/all", "shop.srv.a/up/x:/l", "/media:/m"],
   ]);
 });
 
@@ -86,8 +86,8 @@ Deno.test("what is left out within a folder stays visible, unless a mount covers
     service("c", ["/srv/a/nfs/x:/x"]),
   ];
   assert.deepEqual(mountsAfter(services, { elsewhere: ["/srv/a/nfs"] }), [
-    ["shop.srv-a:/a", "/srv/a/nfs:/a/nfs"],
-    ["shop.srv-a:/a", "own:/a/nfs"],
+    ["shop.srv.a:/a", "/srv/a/nfs:/a/nfs"],
+    ["shop.srv.a:/a", "own:/a/nfs"],
     ["/srv/a/nfs/x:/x"],
   ]);
 });
@@ -166,5 +166,5 @@ Deno.test("a folder is that of the node where it was used, or else has files", (
 
 Deno.test("a volume that an interrupted deployment has left is never used", () => {
   const services = [service("a", ["/a:/a"])], [{ volume }] = plan(services);
-  assert.equal(plan(services, { taken: new Set([volume]) })[0].volume, `${volume}-2`);
+  assert.equal(plan(services, { taken: new Set([volume]) })[0].volume, `${volume}2`);
 });

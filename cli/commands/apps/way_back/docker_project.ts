@@ -2,7 +2,7 @@
 
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isFolderVolume } from "../../../../agent/spec/mount_sources.ts";
-import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
+import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { composeFlags } from "../../project.ts";
 import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../docker/choices.ts";

@@ -12,45 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEiKQoYRmluZFZvbHVtZUFsaWFzZXNSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJIpIBChlGaW5kVm9sdW1lQWxpYXNlc1Jlc3BvbnNlEkUKB2FsaWFzZXMYASADKAsyNC5oeXBlcmNvcmUudjEuRmluZFZvbHVtZUFsaWFzZXNSZXNwb25zZS5BbGlhc2VzRW50cnkaLgoMQWxpYXNlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEipAQKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEQoJc25hcHNob3RzGBogASgIEhAKCHdhcm5pbmdzGBcgAygJEhIKCm1pbl9jb3BpZXMYHiABKA0SEQoJZGF0YV9wYXRoGCggASgJEhgKEGRhdGFfcGF0aF9yZWFzb24YKSABKAkSKgoFcGF0aHMYMiADKAsyGy5oeXBlcmNvcmUudjEuQ29udmVydGVkUGF0aEINCgtfc2l6ZV9ieXRlcyJSCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESDwoHbm9kZV9pZBgLIAEoCUoECAoQCyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgi+AEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRIxCgpvcGVyYXRpb25zGAQgAygLMh0uaHlwZXJjb3JlLnYxLlZvbHVtZU9wZXJhdGlvbhouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKSAQoPVm9sdW1lT3BlcmF0aW9uEg4KBnZvbHVtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIMCgRraW5kGAMgASgJEgwKBG5vZGUYBCABKAkSEgoKZG9uZV9ieXRlcxgFIAEoARITCgt0b3RhbF9ieXRlcxgGIAEoARIYChBieXRlc19wZXJfc2Vjb25kGAcgASgBIhcKFUxpc3RPcGVyYXRpb25zUmVxdWVzdCJLChZMaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEjEKCm9wZXJhdGlvbnMYASADKAsyHS5oeXBlcmNvcmUudjEuVm9sdW1lT3BlcmF0aW9uIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSJZChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIVCg1mcm9tX3NuYXBzaG90GAMgASgIEg8KB3N1YnBhdGgYBCABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiTgoQQ2hlY2tSb29tUmVxdWVzdBIMCgRub2RlGAEgASgJEiwKB3ZvbHVtZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuUGxhbm5lZFZvbHVtZSJGCg1QbGFubmVkVm9sdW1lEhIKCnNpemVfYnl0ZXMYASABKAQSDgoGY29waWVzGAIgASgNEhEKCWlzX2RpcmVjdBgDIAEoCCITChFDaGVja1Jvb21SZXNwb25zZSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTLeBAoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlElsKDkxpc3RPcGVyYXRpb25zEiMuaHlwZXJjb3JlLnYxLkxpc3RPcGVyYXRpb25zUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJMCglDaGVja1Jvb20SHi5oeXBlcmNvcmUudjEuQ2hlY2tSb29tUmVxdWVzdBofLmh5cGVyY29yZS52MS5DaGVja1Jvb21SZXNwb25zZRJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZTJtChJWb2x1bWVBbGlhc1NlcnZpY2USVwoERmluZBImLmh5cGVyY29yZS52MS5GaW5kVm9sdW1lQWxpYXNlc1JlcXVlc3QaJy5oeXBlcmNvcmUudjEuRmluZFZvbHVtZUFsaWFzZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_origin]);
-
-/**
- * @generated from message hypercore.v1.FindVolumeAliasesRequest
- */
-export type FindVolumeAliasesRequest = Message<"hypercore.v1.FindVolumeAliasesRequest"> & {
-  /**
-   * Stored names of volumes.
-   *
-   * @generated from field: repeated string names = 1;
-   */
-  names: string[];
-};
-
-/**
- * Describes the message hypercore.v1.FindVolumeAliasesRequest.
- * Use `create(FindVolumeAliasesRequestSchema)` to create a new message.
- */
-export const FindVolumeAliasesRequestSchema: GenMessage<FindVolumeAliasesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 0);
-
-/**
- * @generated from message hypercore.v1.FindVolumeAliasesResponse
- */
-export type FindVolumeAliasesResponse = Message<"hypercore.v1.FindVolumeAliasesResponse"> & {
-  /**
-   * By stored name. Names without an alias are left out.
-   *
-   * @generated from field: map<string, string> aliases = 1;
-   */
-  aliases: { [key: string]: string };
-};
-
-/**
- * Describes the message hypercore.v1.FindVolumeAliasesResponse.
- * Use `create(FindVolumeAliasesResponseSchema)` to create a new message.
- */
-export const FindVolumeAliasesResponseSchema: GenMessage<FindVolumeAliasesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 1);
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEipAQKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEQoJc25hcHNob3RzGBogASgIEhAKCHdhcm5pbmdzGBcgAygJEhIKCm1pbl9jb3BpZXMYHiABKA0SEQoJZGF0YV9wYXRoGCggASgJEhgKEGRhdGFfcGF0aF9yZWFzb24YKSABKAkSKgoFcGF0aHMYMiADKAsyGy5oeXBlcmNvcmUudjEuQ29udmVydGVkUGF0aEINCgtfc2l6ZV9ieXRlcyJSCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESDwoHbm9kZV9pZBgLIAEoCUoECAoQCyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgi+AEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRIxCgpvcGVyYXRpb25zGAQgAygLMh0uaHlwZXJjb3JlLnYxLlZvbHVtZU9wZXJhdGlvbhouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKSAQoPVm9sdW1lT3BlcmF0aW9uEg4KBnZvbHVtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIMCgRraW5kGAMgASgJEgwKBG5vZGUYBCABKAkSEgoKZG9uZV9ieXRlcxgFIAEoARITCgt0b3RhbF9ieXRlcxgGIAEoARIYChBieXRlc19wZXJfc2Vjb25kGAcgASgBIhcKFUxpc3RPcGVyYXRpb25zUmVxdWVzdCJLChZMaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEjEKCm9wZXJhdGlvbnMYASADKAsyHS5oeXBlcmNvcmUudjEuVm9sdW1lT3BlcmF0aW9uIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSJZChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIVCg1mcm9tX3NuYXBzaG90GAMgASgIEg8KB3N1YnBhdGgYBCABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiTgoQQ2hlY2tSb29tUmVxdWVzdBIMCgRub2RlGAEgASgJEiwKB3ZvbHVtZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuUGxhbm5lZFZvbHVtZSJGCg1QbGFubmVkVm9sdW1lEhIKCnNpemVfYnl0ZXMYASABKAQSDgoGY29waWVzGAIgASgNEhEKCWlzX2RpcmVjdBgDIAEoCCITChFDaGVja1Jvb21SZXNwb25zZSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTLeBAoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlElsKDkxpc3RPcGVyYXRpb25zEiMuaHlwZXJjb3JlLnYxLkxpc3RPcGVyYXRpb25zUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJMCglDaGVja1Jvb20SHi5oeXBlcmNvcmUudjEuQ2hlY2tSb29tUmVxdWVzdBofLmh5cGVyY29yZS52MS5DaGVja1Jvb21SZXNwb25zZRJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_origin]);
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -218,7 +180,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
  * Use `create(VolumeSchema)` to create a new message.
  */
 export const VolumeSchema: GenMessage<Volume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 2);
+  messageDesc(file_hypercore_v1_volume, 0);
 
 /**
  * @generated from message hypercore.v1.VolumeCopy
@@ -256,7 +218,7 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
  * Use `create(VolumeCopySchema)` to create a new message.
  */
 export const VolumeCopySchema: GenMessage<VolumeCopy> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 3);
+  messageDesc(file_hypercore_v1_volume, 1);
 
 /**
  * @generated from message hypercore.v1.VolumeBackup
@@ -282,7 +244,7 @@ export type VolumeBackup = Message<"hypercore.v1.VolumeBackup"> & {
  * Use `create(VolumeBackupSchema)` to create a new message.
  */
 export const VolumeBackupSchema: GenMessage<VolumeBackup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 4);
+  messageDesc(file_hypercore_v1_volume, 2);
 
 /**
  * @generated from message hypercore.v1.ListVolumesRequest
@@ -308,7 +270,7 @@ export type ListVolumesRequest = Message<"hypercore.v1.ListVolumesRequest"> & {
  * Use `create(ListVolumesRequestSchema)` to create a new message.
  */
 export const ListVolumesRequestSchema: GenMessage<ListVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 5);
+  messageDesc(file_hypercore_v1_volume, 3);
 
 /**
  * @generated from message hypercore.v1.ListVolumesResponse
@@ -346,7 +308,7 @@ export type ListVolumesResponse = Message<"hypercore.v1.ListVolumesResponse"> & 
  * Use `create(ListVolumesResponseSchema)` to create a new message.
  */
 export const ListVolumesResponseSchema: GenMessage<ListVolumesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 6);
+  messageDesc(file_hypercore_v1_volume, 4);
 
 /**
  * Running work on a volume that takes longer with more data.
@@ -405,7 +367,7 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
  * Use `create(VolumeOperationSchema)` to create a new message.
  */
 export const VolumeOperationSchema: GenMessage<VolumeOperation> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 7);
+  messageDesc(file_hypercore_v1_volume, 5);
 
 /**
  * @generated from message hypercore.v1.ListOperationsRequest
@@ -418,7 +380,7 @@ export type ListOperationsRequest = Message<"hypercore.v1.ListOperationsRequest"
  * Use `create(ListOperationsRequestSchema)` to create a new message.
  */
 export const ListOperationsRequestSchema: GenMessage<ListOperationsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 8);
+  messageDesc(file_hypercore_v1_volume, 6);
 
 /**
  * @generated from message hypercore.v1.ListOperationsResponse
@@ -435,7 +397,7 @@ export type ListOperationsResponse = Message<"hypercore.v1.ListOperationsRespons
  * Use `create(ListOperationsResponseSchema)` to create a new message.
  */
 export const ListOperationsResponseSchema: GenMessage<ListOperationsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 9);
+  messageDesc(file_hypercore_v1_volume, 7);
 
 /**
  * @generated from message hypercore.v1.RemoveVolumeRequest
@@ -466,7 +428,7 @@ export type RemoveVolumeRequest = Message<"hypercore.v1.RemoveVolumeRequest"> & 
  * Use `create(RemoveVolumeRequestSchema)` to create a new message.
  */
 export const RemoveVolumeRequestSchema: GenMessage<RemoveVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 10);
+  messageDesc(file_hypercore_v1_volume, 8);
 
 /**
  * @generated from message hypercore.v1.RemoveVolumeResponse
@@ -479,7 +441,7 @@ export type RemoveVolumeResponse = Message<"hypercore.v1.RemoveVolumeResponse"> 
  * Use `create(RemoveVolumeResponseSchema)` to create a new message.
  */
 export const RemoveVolumeResponseSchema: GenMessage<RemoveVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 11);
+  messageDesc(file_hypercore_v1_volume, 9);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeRequest
@@ -496,7 +458,7 @@ export type AcknowledgeVolumeRequest = Message<"hypercore.v1.AcknowledgeVolumeRe
  * Use `create(AcknowledgeVolumeRequestSchema)` to create a new message.
  */
 export const AcknowledgeVolumeRequestSchema: GenMessage<AcknowledgeVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 12);
+  messageDesc(file_hypercore_v1_volume, 10);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeResponse
@@ -509,7 +471,7 @@ export type AcknowledgeVolumeResponse = Message<"hypercore.v1.AcknowledgeVolumeR
  * Use `create(AcknowledgeVolumeResponseSchema)` to create a new message.
  */
 export const AcknowledgeVolumeResponseSchema: GenMessage<AcknowledgeVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 13);
+  messageDesc(file_hypercore_v1_volume, 11);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeRequest
@@ -547,7 +509,7 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
  * Use `create(ExportVolumeRequestSchema)` to create a new message.
  */
 export const ExportVolumeRequestSchema: GenMessage<ExportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 14);
+  messageDesc(file_hypercore_v1_volume, 12);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeResponse
@@ -564,7 +526,7 @@ export type ExportVolumeResponse = Message<"hypercore.v1.ExportVolumeResponse"> 
  * Use `create(ExportVolumeResponseSchema)` to create a new message.
  */
 export const ExportVolumeResponseSchema: GenMessage<ExportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 15);
+  messageDesc(file_hypercore_v1_volume, 13);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeRequest
@@ -601,7 +563,7 @@ export type ImportVolumeRequest = Message<"hypercore.v1.ImportVolumeRequest"> & 
  * Use `create(ImportVolumeRequestSchema)` to create a new message.
  */
 export const ImportVolumeRequestSchema: GenMessage<ImportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 16);
+  messageDesc(file_hypercore_v1_volume, 14);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeStart
@@ -625,7 +587,7 @@ export type ImportVolumeStart = Message<"hypercore.v1.ImportVolumeStart"> & {
  * Use `create(ImportVolumeStartSchema)` to create a new message.
  */
 export const ImportVolumeStartSchema: GenMessage<ImportVolumeStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 17);
+  messageDesc(file_hypercore_v1_volume, 15);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeResponse
@@ -644,7 +606,7 @@ export type ImportVolumeResponse = Message<"hypercore.v1.ImportVolumeResponse"> 
  * Use `create(ImportVolumeResponseSchema)` to create a new message.
  */
 export const ImportVolumeResponseSchema: GenMessage<ImportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 18);
+  messageDesc(file_hypercore_v1_volume, 16);
 
 /**
  * @generated from message hypercore.v1.CheckRoomRequest
@@ -668,7 +630,7 @@ export type CheckRoomRequest = Message<"hypercore.v1.CheckRoomRequest"> & {
  * Use `create(CheckRoomRequestSchema)` to create a new message.
  */
 export const CheckRoomRequestSchema: GenMessage<CheckRoomRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 19);
+  messageDesc(file_hypercore_v1_volume, 17);
 
 /**
  * @generated from message hypercore.v1.PlannedVolume
@@ -699,7 +661,7 @@ export type PlannedVolume = Message<"hypercore.v1.PlannedVolume"> & {
  * Use `create(PlannedVolumeSchema)` to create a new message.
  */
 export const PlannedVolumeSchema: GenMessage<PlannedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 20);
+  messageDesc(file_hypercore_v1_volume, 18);
 
 /**
  * @generated from message hypercore.v1.CheckRoomResponse
@@ -712,7 +674,7 @@ export type CheckRoomResponse = Message<"hypercore.v1.CheckRoomResponse"> & {
  * Use `create(CheckRoomResponseSchema)` to create a new message.
  */
 export const CheckRoomResponseSchema: GenMessage<CheckRoomResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 21);
+  messageDesc(file_hypercore_v1_volume, 19);
 
 /**
  * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
@@ -757,7 +719,7 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
  * Use `create(FolderRecordSchema)` to create a new message.
  */
 export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 22);
+  messageDesc(file_hypercore_v1_volume, 20);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/storage/volumes/volume_service.ts.
@@ -835,23 +797,4 @@ export const VolumeService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_volume, 0);
-
-/**
- * The names under which screens show volumes whose stored names are hashes. Implemented in agent/storage/volumes/alias_records.ts.
- *
- * @generated from service hypercore.v1.VolumeAliasService
- */
-export const VolumeAliasService: GenService<{
-  /**
-   * Returns aliases such as "shop/db.1:/var/lib/mysql" or "shop:./uploads". Asks no other node, and also knows recently removed volumes.
-   *
-   * @generated from rpc hypercore.v1.VolumeAliasService.Find
-   */
-  find: {
-    methodKind: "unary";
-    input: typeof FindVolumeAliasesRequestSchema;
-    output: typeof FindVolumeAliasesResponseSchema;
-  },
-}> = /*@__PURE__*/
-  serviceDesc(file_hypercore_v1_volume, 1);
 

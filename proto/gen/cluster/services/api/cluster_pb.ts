@@ -944,7 +944,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   slot: number;
 
   /**
-   * Hexadecimal digits that are the same for all workloads of a slot. Anonymous volumes are named after it.
+   * The same for all workloads of a slot, such as "shop.db/1". Anonymous volumes are named after it.
    *
    * @generated from field: string slot_id = 4;
    */
