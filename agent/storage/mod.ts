@@ -131,6 +131,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & ServiceGroups
       & ServiceDependencies
       & PlacesOptions["apps"]
+      & ShareImagesOptions["apps"]
       & ReadFoldersOptions["apps"]
       & Pick<ClusterVolumesOptions, "convertedPaths">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
@@ -180,6 +181,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     engine,
     manager,
     schedules,
+    apps,
     volumeRecords,
     signatureRules: (image) => options.localTrust.policies.gate.signatureRules(image),
     required: () => desired.requiredImages(core),

@@ -251,7 +251,9 @@ export class ClusterCheck {
     },
   ): Promise<void> {
     const { nodeId, network } = this.#options;
-    const kept = workloads.filter(({ hasLoadedImage, state }) => hasLoadedImage || state.mirrored);
+    const kept = workloads.filter(({ hasLoadedImage, isProtected, state }) =>
+      hasLoadedImage || isProtected || state.mirrored
+    );
     const imageDigests = [...new Set(kept.map(({ request }) => request.imageDigest))];
     const paths = [
       ...new Set(
@@ -501,7 +503,7 @@ function liveNodes({ nodes }: Snapshot): NodeInfo[] {
 function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): NodeInfo[] {
   const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
   const images = new Map(
-    workloads.filter(({ hasLoadedImage }) => hasLoadedImage).map((
+    workloads.filter(({ hasLoadedImage, isProtected }) => hasLoadedImage || isProtected).map((
       { request, nodeId },
     ) => [request.imageDigest, nodeId]),
   );

@@ -42,7 +42,7 @@ const MAX_ASKED = 32;
 export interface SnapshotsOptions {
   core: Pick<ClusterCore, "nodes" | "list" | "reads" | "replicas" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
-  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
+  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf" | "hasCopies">;
   requestRecords: Pick<StoredRequests, "ofNode">;
   volumeRecords: Pick<VolumeRecords, "registers" | "get" | "homes">;
   backupRecords: Pick<BackupRecords, "places" | "key">;
@@ -279,6 +279,7 @@ export class Snapshots {
         request,
         isComplete: whole !== undefined,
         hasLoadedImage: imageDigest !== "" && isLoaded.get(imageRef)!,
+        isProtected: imageDigest !== "" && replica !== undefined && apps.hasCopies(replica.application),
         volumes: [...own, ...others],
         folderNodeId: pinnedFolders(request).length === 0
           ? undefined

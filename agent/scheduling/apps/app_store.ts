@@ -82,6 +82,8 @@ export class AppStore
   readonly #groups = new Map<string, ServiceGroup[]>();
   /** Rules by application, until one of its records changes. */
   readonly #rules = new Map<string, ApplicationRules>();
+  /** Results of {@linkcode hasCopies} by application, until one of its records changes. */
+  readonly #hasCopies = new Map<string, boolean>();
   /** Records of the applications whose invalid routes were logged. */
   readonly #reported = new WeakSet<AppRecord>();
   readonly #log?: Log;
@@ -114,6 +116,7 @@ export class AppStore
     else if (key.startsWith(APP)) this.#names.add(name);
     this.#groups.delete(name);
     this.#rules.delete(name);
+    this.#hasCopies.delete(name);
     for (const changed of this.#watchers) changed(name);
   }
 
@@ -248,6 +251,19 @@ export class AppStore
   /** Returns the services of the revisions that count now. */
   releases(name: string): ServiceRelease[] {
     return this.#current(name).flatMap(({ services }) => services);
+  }
+
+  /** Reports whether an application, or one of its services, has asked for more than one copy. */
+  hasCopies(name: string): boolean {
+    if (!this.#hasCopies.has(name)) {
+      const counts = this.#current(name).flatMap((
+        { copies = 0, services },
+      ) => [copies, ...services.map(({ service }) => service!.template!.volumeCopies)]);
+      // A sealed revision may become readable without a change of its record.
+      if (counts.length === 0) return false;
+      this.#hasCopies.set(name, counts.some((count) => count > 1));
+    }
+    return this.#hasCopies.get(name)!;
   }
 
   /** Returns the values of `Replica.application_id` in the revisions that count now. They differ only after a partition. */

@@ -11,7 +11,7 @@ import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 
 export interface FirstCopiesOptions extends AwaitImagesOptions {
-  store: Pick<AppStore, "releases">;
+  store: Pick<AppStore, "hasCopies">;
   core: Pick<ClusterCore, "nodes" | "unreachable" | "replicas" | "reads">;
   appVolumes: Pick<AppVolumes, "used">;
   volumeRecords: Pick<VolumeRecords, "get" | "registers">;
@@ -30,7 +30,7 @@ export async function awaitFirstCopies(
   { nodeId: selfId, signal, ...options }: FirstCopiesOptions & { signal: AbortSignal },
 ): Promise<string[]> {
   const { store, core, appVolumes, volumeRecords, volumes, recordSync, network } = options;
-  if (store.releases(application).every(({ service }) => service!.template!.volumeCopies < 2)) return [];
+  if (!store.hasCopies(application)) return [];
   // The holders have just written the settings of their volumes.
   const hosts = new Set(
     core.replicas(application).filter(({ isLive, isSelf }) => isLive && !isSelf).map(({ nodeId }) => nodeId),
@@ -54,6 +54,11 @@ export async function awaitFirstCopies(
     return (await network.client(CopyService, nodeId).awaitSync({ volumes: names }, call)).problems;
   }));
   if (holders.size > 0) await catchUp();
-  const lackingImages = await awaitImages(core.replicas(application), { ...options, nodeId: selfId, signal });
+  const lackingImages = await awaitImages(core.replicas(application), {
+    ...options,
+    apps: store,
+    nodeId: selfId,
+    signal,
+  });
   return [...problems.flat(), ...lackingImages];
 }

@@ -10,7 +10,7 @@ import { copiesOf, isSingleImage } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
-import { keepersOf } from "./spare_images.ts";
+import { keepersOf, type SpareImagesOptions } from "./spare_images.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 export interface AwaitImagesOptions {
@@ -24,12 +24,12 @@ export interface AwaitImagesOptions {
 
 /**
  * Brings the images of workloads to the nodes that need them for a failover, as `SpareImages` does in the background: to each live node
- * with a copy of their volumes or, for a loaded image without such copies, to at least one other node. Returns a sentence for each image
+ * with a copy of their volumes or, for an image with spare copies, to at least one other node. Returns a sentence for each image
  * that a node cannot get. Throws only if `signal` aborts.
  */
 export async function awaitImages(
   instances: readonly ListedInstance[],
-  options: AwaitImagesOptions & { signal: AbortSignal },
+  options: AwaitImagesOptions & Pick<SpareImagesOptions, "apps"> & { signal: AbortSignal },
 ): Promise<string[]> {
   const { core, imageRecords, volumeRecords } = options, nodes = core.nodes();
   const downloads = new Map<string, Promise<string | undefined>>();
@@ -45,7 +45,8 @@ export async function awaitImages(
     // The published state may not tell yet that the volumes are mirrored.
     const isMirrored = copies.length > 0;
     if (!failoverOf(workload, { isMirrored }).failsOver) return [];
-    if (!isMirrored && imageRecords.get(imageRef) === undefined) return [];
+    const isProtected = request.replica !== undefined && options.apps.hasCopies(request.replica.application);
+    if (!isMirrored && !isProtected && imageRecords.get(imageRef) === undefined) return [];
     const ids = isMirrored
       ? copies.map((copy) => copy.nodeId)
       : keepersOf(nodes)({ digest: imageDigest, nodeId });

@@ -34,7 +34,8 @@ import { requireBuiltImage, ScopedImages } from "./scoped_images.ts";
 import { SharedImages } from "./shared_images.ts";
 import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
 
-export interface ShareImagesOptions extends Pick<SpareImagesOptions, "volumeRecords" | "signatureRules"> {
+export interface ShareImagesOptions
+  extends Pick<SpareImagesOptions, "apps" | "volumeRecords" | "signatureRules"> {
   config: AgentConfig;
   nodeId: string;
   images: Images;
@@ -86,6 +87,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
       schedules,
       images,
       imageRecords,
+      apps: options.apps,
       volumeRecords: options.volumeRecords,
       signatureRules: options.signatureRules,
       steadyMs: () => performance.now(),

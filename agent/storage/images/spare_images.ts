@@ -16,7 +16,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
-/** Number of nodes that keep an image which no registry has. */
+/** Number of nodes that keep a spare copy of an image. */
 export const IMAGE_HOLDERS = 3;
 /** Interval at which a node looks for images that it must keep, milliseconds. */
 export const SPARE_INTERVAL_MS = 3_000;
@@ -27,6 +27,8 @@ export interface SpareImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "list" | "nodes">;
   schedules: { list(): readonly { request: VmSpawnRequest }[] };
+  /** `hasCopies` reports whether an application has asked to survive the loss of a node. */
+  apps: { hasCopies(application: string): boolean };
   images: Pick<Images, "ensure">;
   imageRecords: Pick<ImageRecords, "get" | "list">;
   volumeRecords: Pick<VolumeRecords, "registers">;
@@ -44,13 +46,14 @@ interface Needed {
   digest: string;
   /** Id of a node that can run it. */
   nodeId: string;
-  /** Whether this node is the one to start it after a failover, so that it needs the signatures too. */
+  /** Whether this node may start it after a failover, so that it needs the signatures too. */
   startsHere?: boolean;
 }
 
 /**
- * Keeps spare copies of loaded images, which no registry has, so that workloads and schedules can start after the node with their
- * image has failed. The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
+ * Keeps spare copies of loaded images, which no registry has, and of the images of applications with copies, whose registry may refuse
+ * them by then. So workloads and schedules can start after the node with their image has failed.
+ * The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
  * any other one asks for this image.
  *
  * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a failover needs no registry.
@@ -120,7 +123,7 @@ export class SpareImages {
     return needed;
   }
 
-  /** Returns this node's share of the loaded images, by `versionName`. */
+  /** Returns this node's share of the spare copies, by `versionName`. */
   #own(): Map<string, Needed> {
     const { nodeId: selfId, core } = this.#options;
     const needed = this.#needed();
@@ -129,12 +132,11 @@ export class SpareImages {
     return new Map([...needed].filter(([, image]) => keepers(image, selfId).includes(selfId)));
   }
 
-  /** Returns the loaded images of all workloads and schedules that can start without their node, by `versionName`. */
+  /** Returns the images that get spare copies, of workloads and schedules that can start without their node, by `versionName`. */
   #needed(): Map<string, Needed> {
-    const { core, schedules, imageRecords } = this.#options;
+    const { core, schedules, apps, imageRecords } = this.#options;
     const needed = new Map<string, Needed>();
     const latest = new Set(imageRecords.list().map(({ name, digest }) => versionName(name, digest)));
-    if (latest.size === 0) return needed;
     const isRespawning = core.nodes().some(({ member }) => member?.tags[TAG.respawn] !== undefined);
     const seen = new Set<string>();
     for (const { nodeId, workload } of core.list()) {
@@ -143,12 +145,18 @@ export class SpareImages {
         request === undefined || !mayStartElsewhere(workload, isRespawning)
       ) continue;
       const { imageRef, imageDigest } = request;
-      if (imageDigest === "" || seen.has(`${imageRef} ${imageDigest}`)) continue;
-      seen.add(`${imageRef} ${imageDigest}`);
+      // The nodes with the mirrors of a workload keep its image.
+      const isProtected = !workload.mirrored && request.replica !== undefined &&
+        apps.hasCopies(request.replica.application);
+      const key = `${imageRef} ${imageDigest} ${isProtected}`;
+      if (imageDigest === "" || (!isProtected && latest.size === 0) || seen.has(key)) continue;
+      seen.add(key);
       const version = versionName(imageRef, imageDigest);
       // A workload keeps its version of an image, also after a later one was loaded under the same name.
       if (latest.has(version) || imageRecords.get(imageRef)) {
         needed.set(version, { imageRef, digest: imageDigest, nodeId });
+      } else if (isProtected) {
+        needed.set(version, { imageRef, digest: imageDigest, nodeId, startsHere: true });
       }
     }
     for (const { request } of schedules.list()) {
@@ -163,7 +171,7 @@ export class SpareImages {
 }
 
 /**
- * Returns a function that gives the ids of the live nodes that keep a loaded image. Only those with the architecture of the node that
+ * Returns a function that gives the ids of the live nodes that keep spare copies of an image. Only those with the architecture of the node that
  * runs it can store it. If that node is unknown, the architecture of the node `fallbackId` is assumed.
  */
 export function keepersOf(

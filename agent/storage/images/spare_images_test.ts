@@ -47,6 +47,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
           return state.isFailing ? Promise.reject(new Error("the disk is full")) : Promise.resolve();
         },
       },
+      apps: { hasCopies: (name: string) => name === "protected" },
       imageRecords,
       volumeRecords: { registers: () => [] },
       signatureRules: () => [],
@@ -104,6 +105,16 @@ Deno.test("spare copies exist only of loaded images that can start without their
   assert.deepEqual(await after(0), ["n0 loaded"]);
 });
 
+Deno.test("a few nodes keep the pulled image of a stateless service if its app has copies", async () => {
+  const replicas = ["shop", "protected"].map((application) => ({
+    imageRef: "nginx",
+    imageDigest: "pulled",
+    replica: { application },
+  }));
+  const { after } = await scene(8, replicas);
+  assert.equal((await after(0)).length, IMAGE_HOLDERS);
+});
+
 Deno.test("a failed download of a spare image is retried with exponential backoff", async () => {
   const { state, after } = await scene(1, [REPLICA]);
   state.isFailing = true;
@@ -137,8 +148,8 @@ Deno.test("a node keeps images and signatures for the workloads that can fail ov
   const fetched: unknown[] = [];
   await new SpareImages(fake<SpareImagesOptions>({
     nodeId: "n1",
-    core: { list: () => [on("here"), on("pinned", { node: "n0" }), on("elsewhere")] },
-    schedules: {},
+    core: { nodes: () => [], list: () => [on("here"), on("pinned", { node: "n0" }), on("elsewhere")] },
+    schedules: { list: () => [] },
     imageRecords: { list: () => [] },
     volumeRecords: {
       registers: () =>

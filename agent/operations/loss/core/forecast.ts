@@ -176,7 +176,7 @@ export class Forecast {
         workload,
         nodeId,
         outcome: obstacle ? "waits" : "returns",
-        ...obstacle ?? this.#lackOfFiles(workload),
+        ...obstacle ?? this.#lackOfFiles(workload) ?? this.#lackOfSpareImage(workload),
       };
     }
     const { backup } = state.sourceRequest!;
@@ -219,6 +219,15 @@ export class Forecast {
     return isReady ? undefined : {
       reason: `no node with a mirror has its image ${request.imageRef} yet`,
       remedy: "the nodes with copies of its volumes download its image; if they fail, their logs say why",
+    };
+  }
+
+  /** Returns why the failover of a stateless replica would need the registry although its application has copies; else undefined. */
+  #lackOfSpareImage(workload: WorkloadInfo): Obstacle | undefined {
+    if (!workload.isProtected || this.#isImageElsewhere(workload)) return undefined;
+    return {
+      reason: `no other node has its image ${workload.request.imageRef} yet`,
+      remedy: "other nodes download its image; if they fail, their logs say why",
     };
   }
 

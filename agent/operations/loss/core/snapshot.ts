@@ -90,6 +90,8 @@ export interface WorkloadInfo {
   isComplete: boolean;
   /** Whether its image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
+  /** Whether its application has copies, so that other nodes should keep its image. */
+  isProtected?: boolean;
   /** Whether it is a replica for which neither its service nor its application sets a number of copies. */
   lacksCopies?: boolean;
   /** Its own, and the others of its group on the same node. */
