@@ -3,15 +3,8 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
-import type { PortTable, Publisher, RouteUpdate } from "../cluster/state/route_set.ts";
-import {
-  HTTPS_PORT,
-  PLAIN_HTTP_PORT,
-  type PortFailure,
-  type Proxy,
-  type RelayTable,
-  type Route,
-} from "../proxy/mod.ts";
+import type { OwnRoute, PortTable, Publisher, RouteUpdate } from "../cluster/state/route_set.ts";
+import { HTTPS_PORT, PLAIN_HTTP_PORT, type PortFailure, type Proxy, type RelayTable } from "../proxy/mod.ts";
 import { hostPortsOf } from "../proxy/routing/route_groups.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import type { PublishedMapping } from "../spec/ports.ts";
@@ -148,20 +141,21 @@ export interface Routable {
   >;
   /**
    * IP address to which the proxy sends the workload's HTTP requests; absent while the workload must not receive any, for example
-   * because it is unhealthy.
+   * because its health check has no result yet.
    */
   address?: string;
   /** IP address for TCP and UDP relays to the container; set while the workload runs or sleeps, even if it is unhealthy. */
   containerAddress?: string;
+  isUnhealthy?: boolean;
 }
 
 /**
  * Returns the proxy's routes to workloads, one per exposed port. Omits workloads without an `address`. The routes of a replica have
  * no domains, because the domains belong to its service.
  */
-export function planRoutes(workloads: Iterable<Routable>): Route[] {
-  const routes: Route[] = [];
-  for (const { id, createdAtMs, startedAtMs, spec, address } of workloads) {
+export function planRoutes(workloads: Iterable<Routable>): OwnRoute[] {
+  const routes: OwnRoute[] = [];
+  for (const { id, createdAtMs, startedAtMs, spec, address, isUnhealthy } of workloads) {
     if (address === undefined) continue;
     const { name, responseTimeoutMs, idleTimeoutMs } = spec;
     const domains = spec.replica === undefined ? spec.domains : [];
@@ -175,6 +169,7 @@ export function planRoutes(workloads: Iterable<Routable>): Route[] {
         hostPort,
         ownsPort: spec.replica === undefined && spec.ownPorts.includes(hostPort),
         ...(spec.rules && { isHidden: true }),
+        ...(isUnhealthy && { isUnhealthy }),
         upstream: { kind: "tcp", hostname: address, port: containerPort },
         isHttp2,
         responseTimeoutMs,

@@ -291,8 +291,8 @@ export class Workload {
   }
 
   /**
-   * Input for the proxy's routes. `address` is set only while the workload can receive requests: it is running and healthy, or
-   * sleeping.
+   * Input for the proxy's routes. `address` is set only while the workload can receive requests: it runs and its start is over,
+   * or it sleeps.
    */
   get routable(): Routable {
     const { id, spec, record, phase, health } = this;
@@ -300,7 +300,7 @@ export class Workload {
     const containerAddress = (phase === "running" || phase === "sleeping") && record.takenFrom === undefined
       ? this.container?.address
       : undefined;
-    const isServing = health === undefined || health.status === "healthy" ||
+    const isServing = health?.status !== "starting" ||
       // During a move, the old instance serves until the new one has a result.
       (this.healthIsOptional && this.probationMs === 0);
     return {
@@ -310,6 +310,7 @@ export class Workload {
       spec,
       address: isServing && !this.givenUp?.hasEnded ? containerAddress : undefined,
       containerAddress,
+      isUnhealthy: health?.status === "unhealthy",
     };
   }
 

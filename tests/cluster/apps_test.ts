@@ -326,13 +326,16 @@ Deno.test("an application is deployed, updated and removed through any node", as
     });
   });
 
-  await t.step("a deploy that changes nothing fails while a service is down", async () => {
+  await t.step("a deploy that changes nothing fails while a service is unhealthy", async () => {
     for (const { engine } of nodes) engine.onExec = withoutShell(() => ({ output: "", exitCode: 1 }));
     await until(
-      "it is down",
-      async () => (await first.list({ application: "blog" })).applications[0].status === "down",
+      "it is unhealthy",
+      async () => (await first.list({ application: "blog" })).applications[0].status === "unhealthy",
     );
-    assert.match((await blog({ db })).problem!, /nothing to change, but "db" is down: it is unhealthy/);
+    assert.match(
+      (await blog({ db })).problem!,
+      /nothing to change, but "db" gets requests although it is unhealthy/,
+    );
   });
 
   await t.step("a service whose check has never passed is deployed and moved", async () => {
@@ -346,7 +349,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     assert.equal(problem, "");
     assert.match(
       outcome!.warnings.join(),
-      /"db" is down.*"web" serves although its health check has never passed/,
+      /"db" gets requests although.*"web" serves although its health check has never passed/,
     );
     // The test engine mounts nothing.
     const { dataDir } = nodes.find(({ name }) => steps.includes(`files.1 unhealthy on ${name}`))!;

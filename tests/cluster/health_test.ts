@@ -25,12 +25,14 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
     const { routes, outages = [] } = n1.running.cluster.routes.group(id);
     return routes.length > 0 ? "served" : outages[0]?.reason;
   };
+  const healthSeen = () => n1.running.cluster.core.list()[0].workload.health;
   // Only takes effect after the next line.
   mayCheck.resolve();
   assert.equal(seen(), "has not passed its health check yet");
-  await until("it is unhealthy", () => seen() === "is unhealthy");
+  await until("it is unhealthy", () => healthSeen() === "unhealthy");
+  await until("it is served all the same", () => seen() === "served");
   exitCodes.set(n2, 0);
-  await until("it is healthy", () => seen() === "served");
+  await until("it is healthy", () => healthSeen() === "healthy");
 
   const move = () =>
     Array.fromAsync(

@@ -12,6 +12,7 @@ import { UNGROUPED } from "../../proxy/routing/route_groups.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { applicationOf, type PlannedOutage, type PlannedRoute, type RouteTarget } from "./core/route_plan.ts";
 import { hopPortOf, isForeign, TAG } from "./core/tags.ts";
+import type { OwnRoute } from "./route_set.ts";
 import type { SerfMember } from "./serf_member.ts";
 import { protectionsVersion, type StoredRules, withStoredRoutes } from "./service_rules.ts";
 
@@ -30,7 +31,7 @@ export class ClusterRoutes {
   #members?: ReturnType<SerfMember["members"]>;
   readonly #usedEndpoints = new Map<string, string>();
   /** The routes to this node's workloads at that call, by group. */
-  #own: ReadonlyMap<string, readonly Route[]> = new Map([[UNGROUPED, []]]);
+  #own: ReadonlyMap<string, readonly OwnRoute[]> = new Map([[UNGROUPED, []]]);
   /** Groups whose rules were not known for certain at that call. */
   #unsure = new Set<string>();
 
@@ -39,7 +40,7 @@ export class ClusterRoutes {
   }
 
   /** Returns the groups that may have changed since the last call; see {@linkcode group}. `own` are the routes to this node's workloads. */
-  changes(own: readonly Route[]): RouteChanges {
+  changes(own: readonly OwnRoute[]): RouteChanges {
     const { core } = this.#options, { routePlan } = core, before = this.#own;
     this.#own = Map.groupBy(
       own.filter(({ id }) => !core.isStopped(id)),
@@ -126,7 +127,11 @@ export class ClusterRoutes {
     return `${member.address.host} ${member.tags[TAG.hopPort]} ${isForeign(member)}`;
   }
 
-  #routes(all: readonly PlannedRoute[], own: readonly Route[]): Route[] {
+  #routes(all: readonly PlannedRoute[], local: readonly OwnRoute[]): Route[] {
+    const remote = new Set(all.filter(({ target }) => target.kind !== "local").map(key));
+    const own = local.flatMap(({ isUnhealthy, ...route }) =>
+      isUnhealthy && remote.has(key(route)) ? [] : route
+    );
     const isOwn = new Set(own.map(key));
     const others = (targets: readonly RouteTarget[], hostPort: number) =>
       targets.flatMap((target) => {
@@ -217,7 +222,6 @@ function outageReason(
   if (status === "starting") return "is starting";
   if (status === "stopping") return "is being replaced";
   if (health === "starting") return "has not passed its health check yet";
-  if (health === "unhealthy") return "is unhealthy";
   if (status !== "backing-off") return "does not run";
   return exitCode === undefined ? "is restarting" : `is restarting after exit code ${exitCode}`;
 }

@@ -4,7 +4,7 @@ import type { PublishedMapping } from "../../spec/ports.ts";
 
 /** The ways to this node's workloads: routes for HTTP, and published ports for TCP and UDP. */
 export interface OwnRoutes extends Partial<Pick<PortTable, "publishers" | "workloads">> {
-  routes: readonly Route[];
+  routes: readonly OwnRoute[];
 }
 
 /** The routes for HTTP that have changed since the previous update, and all published ports. No update may be skipped. */
@@ -42,3 +42,6 @@ export interface Publisher {
   address: string;
   published: readonly PublishedMapping[];
 }
+
+/** A route to a container of this node. One that `isUnhealthy` yields to a healthy instance of its workload on another node. */
+export type OwnRoute = Route & { isUnhealthy?: boolean };

@@ -130,7 +130,7 @@ async function settle(
     const observed = observe(core.replicas(name), store.rollout(name)?.value), { instances } = observed;
     const troubles = troublesOf(services, observed);
     const texts = troubles.map(({ text }) => text);
-    const isDown = isNoChange(plan.changes) && troubles.some(({ status }) => status === "down");
+    const isDown = isNoChange(plan.changes) && troubles.some(({ isTotal }) => isTotal);
     if (!isDown && !instances.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
     const isStarting = desiredReplicas({ services }).map(({ id }) => instances.get(id)?.workload)
       .some((state) => state === undefined || state.status === "starting" || state.health === "starting");

@@ -32,7 +32,7 @@ async function pass(clock: FakeClock, ms: number): Promise<void> {
   }
 }
 
-Deno.test("a workload gets requests after its first successful check, and none while unhealthy", async () => {
+Deno.test("a workload gets requests after its first successful check, also while unhealthy", async () => {
   const clock = new FakeClock();
   const { engine, health } = checkedEngine(clock);
   const first = await startManager({ engine, clock });
@@ -48,7 +48,7 @@ Deno.test("a workload gets requests after its first successful check, and none w
   assert.deepEqual(shown(), ["running", "healthy", "", 1]);
   health.exitCode = 1;
   await pass(clock, 3 * INTERVAL_MS);
-  assert.deepEqual(shown(), ["running", "unhealthy", "exit code 1: connection refused", 0]);
+  assert.deepEqual(shown(), ["running", "unhealthy", "exit code 1: connection refused", 1]);
   health.exitCode = 0;
   await pass(clock, 2 * INTERVAL_MS);
   assert.deepEqual(shown(), ["running", "healthy", "", 1]);
@@ -105,7 +105,7 @@ Deno.test("a check that a failed runtime does not launch leaves the workload hea
   conditions.pop();
   assert.deepEqual(
     await afterChecks(),
-    ["unhealthy", 0],
+    ["unhealthy", 1],
     "with a working runtime, the container is the cause",
   );
 });

@@ -231,7 +231,7 @@ export class Sleeper implements WorkloadSleeper {
 
   #msUntilSleep({ workload, sinceMs, sessions }: Watch, use: WorkloadActivity): number {
     const { health, spec: { sleepAfterMs = 0 } } = workload;
-    // While a workload is not healthy, it receives no HTTP requests, so their absence does not mean that it is idle.
+    // While a workload is not healthy, requests wait or go to other replicas, so their absence does not mean that it is idle.
     if (health !== undefined && health.status !== "healthy") return sleepAfterMs;
     const awakeMs = this.#context.options.steadyMs() - sinceMs;
     return msUntilSleep({ sleepAfterMs, use, sessions, awakeMs });

@@ -40,7 +40,7 @@ export async function printForecast(
       if (finding.topic === "firewall") {
         await io.err(`warning: the firewall of ${printable(finding.subject)}: ${text}\n`);
       } else if (!hasFailed) {
-        const isForecast = !["", "down"].includes(finding.outcome);
+        const isForecast = !["", "down", "unhealthy"].includes(finding.outcome);
         await notes.print([{
           kind: finding.status === "ok" ? "detail" : isForecast ? "warning" : "problem",
           text,

@@ -119,11 +119,10 @@ Deno.test("a workload is configured by flags, file and environment", async (t) =
     await until("it is healthy", () => serves(id));
     await sh("touch /tmp/hang");
     await until("the check has timed out", () => isUnhealthy(/^no result within 3 s$/));
-    const refusal = await agent.curl("-i", "-H", `Host: ${id}`, "http://127.0.0.1:8080/");
-    assert.match(refusal, /^HTTP\/1.1 503 .*^Retry-After: 5\r$.*is unhealthy/ms);
+    assert.ok(await serves(id));
     assert.match(await agent.ok("list"), /running \(unhealthy\)/);
     await sh("rm /tmp/hang");
-    await until("it is healthy again", () => serves(id));
+    await until("it is healthy again", async () => (await agent.list())[0].health === "healthy");
     assert.equal(await sh("pidof sleep || echo none"), "none\n");
     await sh("touch /tmp/sick");
     await until("its output is the reason", () => isUnhealthy(/^exit code 3: no database$/));

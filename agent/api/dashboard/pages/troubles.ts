@@ -279,7 +279,7 @@ function ofFindings(
 ): (Trouble & { hasEffects: boolean })[] {
   const short = new Set(outage?.volumes.map(({ volume }) => volume));
   const isSymptom = ({ topic, subject, outcome, text }: Finding) =>
-    ["majority", "node"].includes(topic) || outcome === "down" ||
+    ["majority", "node"].includes(topic) || ["down", "unhealthy"].includes(outcome) ||
     (topic === "unreachable" && !text.includes("revoked")) ||
     (topic === "port" && down.some(({ name }) => name === subject)) ||
     (topic === "copies" && short.has(subject) && text.includes("copies in sync"));

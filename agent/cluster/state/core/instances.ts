@@ -37,9 +37,19 @@ export function servesUnchecked(state: WorkloadState): boolean {
   return isRunning(state) && !isHealthy(state) && state.sourceRequest?.replica?.healthIsOptional === true;
 }
 
-/** Reports whether an instance has finished its start and receives requests: it is healthy, or its optional health check has failed. */
+/** Reports whether an instance has finished its start and counts as working: it is healthy, or its optional health check has failed. */
 export function isServing(state: WorkloadState): boolean {
   return isHealthy(state) || (state.health === "unhealthy" && servesUnchecked(state));
+}
+
+/** Reports whether an instance runs and its start is over, whatever its health check has found. */
+export function isPastStart(state: WorkloadState): boolean {
+  return isRunning(state) && state.health !== "starting";
+}
+
+/** Reports whether an instance receives requests if no healthy one does. A failing check need not mean that requests fail. */
+export function isRoutable(state: WorkloadState): boolean {
+  return isPastStart(state) || servesUnchecked(state);
 }
 
 /** Reports whether a workload has ended permanently: it is neither restarted nor rescheduled. */

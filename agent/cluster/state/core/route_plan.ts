@@ -4,7 +4,14 @@ import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
 import { httpPortsOf } from "../../../spec/routing.ts";
 import type { ServedPort } from "../route_set.ts";
-import { type Instance, type InstanceIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
+import {
+  type Instance,
+  type InstanceIndex,
+  isHealthy,
+  isPastStart,
+  isRoutable,
+  isServing,
+} from "./instances.ts";
 import { type PlannedReplica, planServices, type ServicePlan, type Serving } from "./service_plan.ts";
 import type { SwitchingView } from "./switching.ts";
 
@@ -38,7 +45,7 @@ export interface PlannedDestination {
 /** Route for requests to a workload: the nodes that serve it, and its proxy settings. */
 export interface PlannedRoute extends PlannedDestination {
   target: RouteTarget;
-  /** Fallback targets: the remaining healthy instances on live nodes, highest rank first. */
+  /** Fallback targets: the remaining instances on live nodes, highest rank first. */
   fallbacks: readonly RouteTarget[];
   /** Whether the workload speaks HTTP/2. */
   isHttp2: boolean;
@@ -72,7 +79,7 @@ interface PlannedPort {
   /** Milliseconds since the epoch. */
   createdAtMs: number;
   mapping: PublishedMapping;
-  /** Healthy instances, in order of preference: that of this node first, then by rank. */
+  /** Instances that get connections, in order of preference: that of this node first, then by rank. */
   targets: ServedPort["targets"];
   /** Whether its service serves or is switching. */
   isAwaited: boolean;
@@ -97,8 +104,8 @@ const LOCAL: RouteTarget = { kind: "local" };
 const NOTHING: Plan = { routes: [], outages: [], published: [] };
 
 /**
- * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on live nodes, with the local
- * instance first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}. The results
+ * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on live nodes, or else the unhealthy ones,
+ * with the local instance first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}. The results
  * are in groups that do not depend on each other: one for each application, and one for each other workload.
  */
 export class RoutePlan {
@@ -274,7 +281,7 @@ export class RoutePlan {
   #plan(id: string): Plan {
     const live = this.#instances.live(id);
     const serving = live.filter(({ state }) => isServing(state));
-    const running = serving.length > 0 ? serving : live.filter(({ state }) => servesUnchecked(state));
+    const running = serving.length > 0 ? serving : live.filter(({ state }) => isRoutable(state));
     if (running.length > 0) return this.#route(id, running);
     const unattended = this.#unattended?.(id);
     if (unattended !== undefined) return this.#route(id, [unattended]);
@@ -299,7 +306,7 @@ export class RoutePlan {
       isAwaited: this.#isAwaited(id),
     });
     // The kernel of a node whose agent is away still forwards.
-    const published = this.#ports(best, isServing(best.state) ? [best] : []);
+    const published = this.#ports(best, isPastStart(best.state) ? [best] : []);
     return whole({ outages, routes: [], published, replica });
   }
 
@@ -335,14 +342,14 @@ export class RoutePlan {
     return state.status === "sleeping" && !this.#instances.isLive(nodeId);
   }
 
-  /** Returns the published ports of a workload, which lead to its `healthy` instances; none if its node has sent invalid ones. */
+  /** Returns the published ports of a workload, which lead to its `routed` instances; none if its node has sent invalid ones. */
   #ports(
     { state: { id, sourceRequest, createdAtMs } }: Instance,
-    healthy: readonly Instance[],
+    routed: readonly Instance[],
   ): PlannedPort[] {
     if (!sourceRequest?.publish.length) return [];
     const canSleep = sourceRequest.sleepAfterMs > 0;
-    const targets = healthy
+    const targets = routed
       .map(({ nodeId, state: { address } }) => ({
         id,
         nodeId,

@@ -62,7 +62,7 @@ Deno.test("a workload is routed by its id and name on each of its host ports", (
 Deno.test("rule 7b: only running instances on live nodes are routed to", () => {
   const { dead, plan, set } = planned();
   for (const status of ["starting", "backing-off", "stopping"]) set(status, "n1", { status });
-  for (const health of ["starting", "unhealthy"]) set(health, "n1", { health });
+  set("unchecked", "n1", { health: "starting" });
   set("w", "n1", { health: "healthy" });
   plan.update();
   assert.deepEqual(plan.list().map(({ id }) => id), ["w"]);
@@ -70,6 +70,25 @@ Deno.test("rule 7b: only running instances on live nodes are routed to", () => {
   plan.touch("w");
   assert.equal(plan.update(), true);
   assert.deepEqual(plan.list(), []);
+});
+
+Deno.test("unhealthy replicas get requests and connections only while none is healthy", () => {
+  const { plan, set } = planned();
+  const sourceRequest = create(VmSpawnRequestSchema, {
+    ports: { 80: 8080 },
+    publish: [{ hostPort: 5432, port: 5432 }],
+    replica: { application: "shop", service: "web" },
+  });
+  const receivers = (healths: Record<string, string>) => {
+    for (const [id, health] of Object.entries(healths)) set(id, "self", { sourceRequest, health });
+    plan.update();
+    return [plan.group("shop/").services[0].replicas, plan.published()[0].targets].map((all) =>
+      all.map(({ id }) => id).join()
+    );
+  };
+  assert.deepEqual(receivers({ a: "unhealthy", b: "healthy", c: "starting" }), ["b", "b"]);
+  assert.deepEqual(receivers({ b: "unhealthy" }), ["a,b", "a,b"]);
+  assert.deepEqual(receivers({ c: "healthy" }), ["c", "c"]);
 });
 
 Deno.test("rule 7a: the local instance comes first, others are fallbacks by rank", () => {
@@ -100,9 +119,9 @@ Deno.test("a workload that does not run is an outage until it is stopped", () =>
   set("w", "n1", { sourceRequest, status: "running" });
   assert.equal(plan.update(), true);
   assert.deepEqual([plan.list().length, outage()], [1, []]);
-  set("w", "n1", { sourceRequest, status: "running", health: "unhealthy" });
+  set("w", "n1", { sourceRequest, status: "running", health: "starting" });
   assert.equal(plan.update(), true);
-  assert.deepEqual([plan.list(), outagesOf(plan)[0].health], [[], "unhealthy"]);
+  assert.deepEqual([plan.list(), outagesOf(plan)[0].health], [[], "starting"]);
   set("w", "n1", { sourceRequest, status: "running" });
   plan.update();
   dead.add("n1");

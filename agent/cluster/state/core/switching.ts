@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { BACKOFF_FIRST_MS } from "../../../spec/restart_policy.ts";
-import { type Instance, type InstanceIndex, isServing, servesUnchecked } from "./instances.ts";
+import { type Instance, type InstanceIndex, isRoutable } from "./instances.ts";
 import { MAX_SWITCH_MS } from "./limits.ts";
 import type { Serving } from "./service_plan.ts";
 import { STOPPED_ON_REQUEST } from "./workload_change.ts";
@@ -137,7 +137,7 @@ export class Switching {
   #decide(service: Service, nowMs: number): void {
     const { instances } = this.#options, deadlineMs = this.#deadlines.get(service) ?? nowMs + MAX_SWITCH_MS;
     const serving = service.ids.flatMap((id) =>
-      instances.live(id).find(({ state }) => isServing(state) || servesUnchecked(state)) ??
+      instances.live(id).find(({ state }) => isRoutable(state)) ??
         this.#options.unattended(id) ?? []
     );
     if (serving.length > 0) {

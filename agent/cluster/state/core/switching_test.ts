@@ -104,10 +104,9 @@ Deno.test("clients wait for a restart, but not for a workload that keeps crashin
   }
 });
 
-Deno.test("nobody waits for a service that is stopped, unhealthy, ended or new", () => {
+Deno.test("nobody waits for a service that is stopped, ended or new", () => {
   const ends = [
     { status: "backing-off", reason: STOPPED_ON_REQUEST },
-    { health: "unhealthy" },
     ...["stopped", "completed", "failed"].map((status) => ({ status })),
   ];
   for (const end of ends) {

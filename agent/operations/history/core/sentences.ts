@@ -144,7 +144,7 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
       return `The cluster cannot start ${who} yet: ${detail}.`;
     default:
       if (kind === "unhealthy" && outcome === "restart-no") {
-        return "It gets no requests until the check passes again.";
+        return "Until the check passes again, it gets requests only if no replica is healthy.";
       }
       if (kind === "stalled") {
         return `${it} ${
@@ -219,6 +219,11 @@ function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: 
   if (kind === "agent-stopped" && (outcome === "recovered" || !isOver)) {
     if (!hasHttp) return `${who} may still serve, because containers outlive their agent.`;
     return `HTTP requests to ${who} ${isOver ? "failed" : "have been failing"} for ${time}.`;
+  }
+  if (kind === "unhealthy") {
+    return isOver
+      ? `${who} had no healthy replica for ${time}.`
+      : `${who} has had no healthy replica for ${time} so far.`;
   }
   if (!isOver) return `Nothing has served ${who} for ${time} so far.`;
   const isUnchecked = !hasHealthCheck && outcome !== "removed" &&

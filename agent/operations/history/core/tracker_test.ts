@@ -76,7 +76,7 @@ Deno.test("a failing health check gives a lower bound, and never its output", ()
   const witness = well().sees(10, {
     web: [replica({ health: "unhealthy", healthReason: "exit code 2: password hunter2" })],
   });
-  assert.match(told(witness, 20)[0], /It gets no requests until the check passes again/);
+  assert.match(told(witness, 20)[0], /it gets requests only if no replica is healthy/);
   assert.deepEqual(told(witness.sees(100.9, { web: [replica()] })), [
     `10-100 "web" failed its health check on node n1: exit code 2. It got no requests until the check passed again. ` +
     `Nothing served "web" for at least 1 min 30 s.`,

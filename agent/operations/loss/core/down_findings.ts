@@ -7,14 +7,15 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { mergeSentences, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
-import { absenceOf, isKnownToServe } from "../../../scheduling/apps/core/troubles.ts";
+import { absenceOf, isKnownToServe, isOnlyUnhealthy } from "../../../scheduling/apps/core/troubles.ts";
 import type { Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;
+const UNHEALTHY = { status: "critical", outcome: "unhealthy" } as const;
 /** Maximum number of services whose troubles a finding words. */
 const MAX_CAUSES = 3;
 
-/** Returns a finding for each application with a service that is down, and for each such workload of `spawn`. */
+/** Returns a finding for each application with a service that has no healthy replica, and for each such workload of `spawn`. */
 export function downFindings(
   applications: readonly AppState[],
   instances: readonly ListedInstance[],
@@ -43,7 +44,7 @@ function addsNews(causes: string, verdict: string): boolean {
 }
 
 function ofApplication({ name, status, problem, troubles, services }: AppState): Finding[] {
-  const line = { ...DOWN, topic: "application", subject: name };
+  const line = { ...status === "unhealthy" ? UNHEALTHY : DOWN, topic: "application", subject: name };
   if (status === "failed") {
     return [{
       ...line,
@@ -71,6 +72,15 @@ function ofWorkload(instance: ListedInstance): Finding[] {
   if (isKnownToServe(instance) && !failsToWake(instance.workload)) return [];
   const subject = instance.workload.sourceRequest!.name || instance.workload.id;
   const remedy = `see "hypercore inspect ${subject}" and "hypercore logs ${subject}"`;
+  if (isOnlyUnhealthy(instance)) {
+    return [{
+      ...UNHEALTHY,
+      topic: "workload",
+      subject,
+      text: `it gets requests although ${absenceOf(instance)}`,
+      remedy,
+    }];
+  }
   const reason = absenceOf(instance), summary = { text: `it is down now: ${withoutVolumes(reason)}`, remedy };
   return [{ ...DOWN, topic: "workload", subject, text: `down now: ${reason}`, remedy, summary }];
 }

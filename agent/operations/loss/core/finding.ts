@@ -8,7 +8,7 @@ export const STATUSES = ["ok", "warning", "critical"] as const;
 export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
   status: typeof STATUSES[number];
   commands?: string[];
-  outcome?: Fate["outcome"] | "down";
+  outcome?: Fate["outcome"] | "down" | "unhealthy";
   maxLossMs?: number;
   /** Ids of the nodes of which any one explains it, if that node has failed. `withCauses` makes `cause` of them. */
   blamed?: readonly string[];

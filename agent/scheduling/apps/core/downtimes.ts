@@ -1,5 +1,5 @@
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { absenceOf, isAvailable, type Observed, type Trouble } from "./troubles.ts";
+import { absenceOf, isAvailable, type Observed, type Trouble, unhealthyTrouble } from "./troubles.ts";
 
 /** Time for which a rollout may leave a service without a replica before that is a trouble, milliseconds. */
 export const BRIEF_UPDATE_MS = 15_000;
@@ -34,7 +34,7 @@ export class Downtimes {
       const stalled = instances.find(({ impairment }) => impairment?.status === "stalled");
       if (stalled === undefined && nowMs - after.get(name)! < BRIEF_UPDATE_MS) return [];
       const successor = instances.find(({ workload }) => !replicaIds.includes(workload.id));
-      return {
+      return unhealthyTrouble(name, instances) ?? {
         status: "down",
         text: `"${name}" is down during a rollout: ${absenceOf(stalled ?? successor ?? instances.at(0))}`,
       };

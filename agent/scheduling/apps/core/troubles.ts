@@ -11,6 +11,8 @@ export const TROUBLES = ["down", "degraded", "unhealthy"] as const;
 export interface Trouble {
   status: typeof TROUBLES[number];
   text: string;
+  /** Set if no replica works as it should: each is missing, or fails a health check that is not optional. */
+  isTotal?: boolean;
 }
 
 /** The replicas of an application as the cluster knows them. */
@@ -30,23 +32,29 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
   return services.flatMap(({ service, replicaIds, nodes }): Trouble | [] => {
     const { name } = service!;
     if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
-      return { status: "down", text: `"${name}" is down: no schedulable node meets its constraints` };
+      return {
+        status: "down",
+        isTotal: true,
+        text: `"${name}" is down: no schedulable node meets its constraints`,
+      };
     }
     const unavailable = unavailableIds({ service, replicaIds }, observed);
     const absent = unavailable.filter((id) => !isSuspended(id, observed));
     if (absent.length > 0) {
+      const isTotal = unavailable.length === replicaIds.length;
+      const lastResort = isTotal &&
+        unhealthyTrouble(name, absent.flatMap((id) => observed.instances.get(id) ?? []));
+      if (lastResort) return lastResort;
       const instance = observed.instances.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
       // A mirrored workload runs on without its agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
         instance?.impairment?.status === "unreachable";
       const verb = mayServe ? "may be" : "is";
-      return unavailable.length === replicaIds.length
-        ? { status: "down", text: `"${name}" ${verb} down: ${reason}` }
-        : {
-          status: "degraded",
-          text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
-        };
+      return isTotal ? { status: "down", isTotal, text: `"${name}" ${verb} down: ${reason}` } : {
+        status: "degraded",
+        text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
+      };
     }
     const unchecked = replicaIds.flatMap((id) => observed.instances.get(id)?.workload ?? []).find(
       servesUnchecked,
@@ -58,6 +66,23 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
       text: `"${name}" serves although its health check has never passed${reason}`,
     };
   });
+}
+
+/** Returns the trouble of a service without a healthy replica, if one of these instances gets its requests all the same. */
+export function unhealthyTrouble(service: string, instances: readonly ListedInstance[]): Trouble | undefined {
+  const instance = instances.find(isOnlyUnhealthy);
+  return instance &&
+    {
+      status: "unhealthy",
+      isTotal: true,
+      text: `"${service}" gets requests although ${absenceOf(instance)}`,
+    };
+}
+
+/** Reports whether an instance runs, and nothing but its health check is known to fail. */
+export function isOnlyUnhealthy({ isLive, impairment, workload }: ListedInstance): boolean {
+  return isLive && impairment === undefined && workload.status === "running" &&
+    workload.health === "unhealthy";
 }
 
 /** Returns the replicas of a service that are not available or fail to wake, less one for each new replica that serves in their place. */
@@ -74,7 +99,7 @@ export function unavailableIds(
   return replicaIds.filter((id) => !isAvailable(id, observed) || staysAsleep(id)).slice(successors.length);
 }
 
-/** Reports whether a replica can receive requests, or has completed. */
+/** Reports whether a replica is known to work, or has completed. */
 export function isAvailable(id: string, { instances, completedIds }: Observed): boolean {
   const instance = instances.get(id);
   return completedIds.includes(id) || instance?.workload.status === "completed" ||

@@ -2,7 +2,7 @@ import type { StateUpdate } from "../../../../../proto/gen/hypercore/v1/peer_pb.
 import { requestedVolumes } from "../../../../spec/mounts.ts";
 import type { ClusterCoreOptions, CoreContext } from "../context.ts";
 import type { ProxyProbe } from "../contract.ts";
-import { type Instance, isServing } from "../instances.ts";
+import { type Instance, isPastStart, isServing } from "../instances.ts";
 import { MAX_MACHINE_PROBES, PROXY_MISSES, PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_MS } from "../limits.ts";
 import type { NodeView } from "../state_table.ts";
 import { hopPortOf } from "../tags.ts";
@@ -110,7 +110,7 @@ export class LoneProxies {
     if (best === undefined || this.#proxies.get(best.nodeId)?.replaced.has(id)) return undefined;
     // A node that returns is live before its state arrives.
     if (!this.isUp(best.nodeId) && !instances.isLive(best.nodeId)) return undefined;
-    return isServing(best.state) && best.state.givenUp === "" ? best : undefined;
+    return isPastStart(best.state) && best.state.givenUp === "" ? best : undefined;
   }
 
   /** Reports whether the proxy of an unreachable node serves. */
