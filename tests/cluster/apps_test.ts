@@ -308,6 +308,27 @@ Deno.test("an application is deployed, updated and removed through any node", as
     await follow(first.remove({ application: "blog" }));
   });
 
+  await t.step("a failed update keeps a new replica with data, until its rollback", async () => {
+    const mounts = [{ type: "volume", source: "blog_pages", target: "/data" }];
+    const dependsOn = [{ service: "store", condition: "healthy" }];
+    const version = (store: string, web: string) => ({
+      store: { image: store, template: { mounts } },
+      web: { image: web, dependsOn },
+    });
+    const state = async () => (await first.list({ application: "blog" })).applications[0];
+    const images = async () => (await state()).services.map(({ image }) => image);
+    for (const { engine } of nodes) engine.images!.add("db:2");
+    assert.equal((await blog(version("db:1", "web:1"))).problem, "");
+    const { problem } = await blog(version("db:2", "web:missing"));
+    assert.match(problem!, /The new version of "store" is left running.*"hypercore rollback blog 1"/);
+    assert.deepEqual((await state()).revisions.map(({ status }) => status), ["partly serving", "replaced"]);
+    assert.equal((await follow(second.scale({ application: "blog", replicas: { web: 2 } }))).problem, "");
+    assert.deepEqual(await images(), ["db:2", "web:1"]);
+    assert.equal((await follow(first.rollback({ application: "blog", revision: 1n }))).problem, "");
+    assert.deepEqual(await images(), ["db:1", "web:1"]);
+    await follow(first.remove({ application: "blog" }));
+  });
+
   const publish = [{ hostPort: 6379, port: 6379 }];
   const db = {
     image: "db:1",

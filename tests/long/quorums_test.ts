@@ -137,13 +137,16 @@ Deno.test("etcd keeps its quorum and its writes through updates and a drain", as
 
   await step(t, "an update that fails at the last member, and its rollback", () =>
     keepsQuorum(async () => {
-      const healthyIds = async () =>
-        (await members()).filter(({ health }) => health === "healthy").map(({ id }) => id).sort().join();
-      const before = await healthyIds();
+      const isWhole = async () => (await members()).filter(({ health }) => health === "healthy").length === 3;
       const broken = etcdFile("test/etcd:1").replace("--name etcd3", "--no-such-flag")
         .replace("  etcd3:\n", "  etcd3:\n    depends_on: [etcd1, etcd2]\n");
-      await assert.rejects(deploy(n1, "kv", broken), /replica 1 of "etcd3"/);
-      await cluster.until("the old members are back", async () => await healthyIds() === before);
+      await assert.rejects(
+        deploy(n1, "kv", broken),
+        /replica 1 of "etcd3".*"etcd1", "etcd2" is left running/,
+      );
+      await cluster.until("the last member is back", isWhole);
+      await run(n1, ["rollback", "kv"]);
+      await cluster.until("the old members are back", isWhole);
     }));
 
   await step(t, "the drain of two nodes at once", async () => {

@@ -200,6 +200,9 @@ export class AppNode implements AppsView {
         if (canary === "no-stop") return done();
         return this.#stop(step.id, done);
       case "write":
+        if (step.partial !== undefined) {
+          this.#records.put(`app-revision/${application}/${step.rollout.serving}`, step.partial);
+        }
         this.#records.put(`app-rollout/${application}`, step.rollout);
         return done();
       case "replace": {

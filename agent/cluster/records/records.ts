@@ -44,7 +44,7 @@ export interface PutOptions {
   replaces?: RecordVersion;
   /** Id of a revoked node from whose unconfirmed record the value is derived. The new record is then unconfirmed too. */
   revokedWriter?: string;
-  /** The record was removed by mistake. It may exceed its quota as far as the records of other members may. */
+  /** The record was removed by mistake, or describes what already runs. It may exceed its quota as far as the records of other members may. */
   isRestored?: boolean;
 }
 

@@ -2,7 +2,8 @@ import type { WorkloadState } from "../../../proto/gen/cluster/services/api/clus
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
-import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
+import { lastComplete } from "../../scheduling/apps/core/partial_revision.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { usesHttp } from "../../spec/routing.ts";
 import { SHUTTING_DOWN } from "../../workloads/shutdown.ts";
@@ -124,7 +125,8 @@ export class Observer {
       services,
       rollout: {
         revision: numberOf(revision),
-        servingRevision: numberOf(serving),
+        servingRevision: numberOf(lastComplete(serving, apps.revision(name, serving))),
+        isPartlyKept: isPartial(serving),
         phase,
         problem,
         isOld: revision === serving || nowMs - Number(changedAtMs) > OLD_ROLLOUT_MS,

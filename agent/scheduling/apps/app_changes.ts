@@ -23,7 +23,7 @@ import {
 import type { GetProjectResponse, Project } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
@@ -690,6 +690,7 @@ export class AppChanges {
       bases: [...bases, { services: current?.survivors ?? [] }],
       isRenewed,
       keepsDependents,
+      keepsOutdated: (service) => next.sources === undefined || next.isChosen?.(service) === false,
       isUsable: (id) =>
         (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
       liveNodes: this.#options.view.liveNodes(),
@@ -764,10 +765,10 @@ export class AppChanges {
   ): AppRevision {
     const { store } = this.#options, revisions = store.revisions(name);
     const found = number > 0
-      ? revisions.find(({ value }) => Number(value.number) === number)?.value
+      ? revisions.find(({ key }) => numberOf(key) === number && !isPartial(key))?.value
       : earlierRevision(revisions, { desired, rollout });
     if (found !== undefined && store.hasContents(found)) return found;
-    const known = revisions.map(({ value }) => value.number).join(", ");
+    const known = [...new Set(revisions.map(({ value }) => value.number))].join(", ");
     const policy = `the cluster keeps the last ${MAX_REVISIONS}, and fewer if it lacks room`;
     const advice = "deploy the earlier files again";
     if (found !== undefined) {

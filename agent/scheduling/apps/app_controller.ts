@@ -190,7 +190,10 @@ export class AppController implements Disposable {
     }
   }
 
-  async #write(application: string, { rollout, logsOf }: AppStep & { kind: "write" }): Promise<void> {
+  async #write(
+    application: string,
+    { rollout, logsOf, partial }: AppStep & { kind: "write" },
+  ): Promise<void> {
     const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
     const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
@@ -198,6 +201,7 @@ export class AppController implements Disposable {
     if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
     // Whoever has removed it meanwhile relies on that no client reaches it.
     if (rollout.isWithheld && store.record(application)?.isRemoving) return;
+    if (partial !== undefined) await store.putPartial(application, { key: rollout.serving, value: partial });
     await store.putRollout(application, { ...rollout, logs }, before);
     if (rollout.phase === "rolling" || rollout.phase === before?.phase) return;
     const number = numberOf(rollout.revision);
@@ -220,7 +224,12 @@ export class AppController implements Disposable {
     { revision, servingIds }: Pick<AppRollout, "revision" | "servingIds">,
   ) {
     const { store, view } = this.#options;
-    const requests = view.replicas(application).filter(({ workload }) => servingIds.includes(workload.id))
+    const outdated = store.revision(application, revision)?.services.flatMap((each) =>
+      Object.keys(each.outdated)
+    );
+    const requests = view.replicas(application).filter(({ workload: { id } }) =>
+      servingIds.includes(id) && !outdated?.includes(id)
+    )
       .flatMap(({ workload: { sourceRequest } }) => sourceRequest ?? []);
     const digests = new Map(
       requests.map(({ replica, imageDigest }) => [replica?.service ?? "", imageDigest]),

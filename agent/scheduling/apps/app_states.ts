@@ -13,7 +13,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isRunning } from "../../cluster/state/core/instances.ts";
-import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -27,7 +27,9 @@ import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
 import { Downtimes } from "./core/downtimes.ts";
 import { changesBetween } from "./core/plan.ts";
-import { replicaCount } from "./core/releases.ts";
+import { lastComplete } from "./core/partial_revision.ts";
+import { replicaCount, survivorsOf } from "./core/releases.ts";
+import { desiredReplicas } from "./core/situation.ts";
 import {
   isSuspended,
   observe,
@@ -102,7 +104,7 @@ export class AppStates {
       status: status ?? TROUBLES.find((worst) => troubles.some(({ status }) => status === worst)) ??
         activityOf(services, observed),
       troubles: troubles.map(({ text }) => text),
-      problem: rollout?.phase === "failed" ? rollout.problem : "",
+      problem: rollout?.phase === "failed" ? rollout.problem + keptText(name, this.#options) : "",
       services,
       urls: urls.of(name),
       copies: shown?.copies,
@@ -150,7 +152,7 @@ export class AppStates {
 
   #revisions(name: string): RevisionState[] {
     const { store } = this.#options;
-    const revisions = store.revisions(name);
+    const revisions = store.revisions(name).filter(({ key }) => !isPartial(key));
     const rollout = store.rollout(name)?.value;
     const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");
     const byKey = new Map(revisions.map(({ key, value }) => [key, value]));
@@ -160,7 +162,10 @@ export class AppStates {
       // A failed revision was taken back, so its successor changes the one before it.
       const previous = [...lineageOf(revisions, value.previous)].find((each) => !problems.has(each));
       const isReplaced = lineage.has(key) || numberOf(key) < Math.min(...[...lineage].map(numberOf));
-      const earlier = problem === "" ? isReplaced ? "replaced" : "lost" : "failed";
+      const failure = numberOf(key) === numberOf(rollout?.serving ?? "") && isPartial(rollout!.serving)
+        ? "partly serving"
+        : "failed";
+      const earlier = problem === "" ? isReplaced ? "replaced" : "lost" : failure;
       return revisionState(value, {
         before: byKey.get(previous ?? value.previous),
         status: rollout?.serving === key
@@ -172,6 +177,47 @@ export class AppStates {
       });
     });
   }
+}
+
+/**
+ * Returns the sentences to append to the reason of a failed rollout: which services keep their new version, and the way back. Empty
+ * if everything is undone.
+ */
+export function keptText(
+  application: string,
+  { store, core }: { store: AppStore; core: Pick<ClusterCore, "replicas"> },
+): string {
+  const rollout = store.rollout(application)?.value;
+  // A move from Docker that fails is removed as a whole.
+  if (rollout?.phase !== "failed" || rollout.isWithheld || store.record(application)?.isRemoving) return "";
+  const serving = store.revision(application, rollout.serving);
+  const complete = lastComplete(rollout.serving, serving);
+  const oldIds = new Set(desiredReplicas(store.revision(application, complete)).map(({ id }) => id));
+  const instances = core.replicas(application);
+  const survivors = survivorsOf(
+    store.revision(application, rollout.revision) ?? { services: [] },
+    rollout,
+    instances,
+  )
+    .filter(({ replicaIds }) =>
+      instances.some(({ workload }) => isRunning(workload) && replicaIds.includes(workload.id))
+    );
+  const names = [...serving?.services ?? [], ...survivors]
+    .filter(({ replicaIds }) => replicaIds.some((id) => !oldIds.has(id)))
+    .map(({ service, replicaIds, outdated }) => {
+      const updated = replicaIds.filter((id) => !(id in outdated)).length;
+      return `"${service!.name}"${
+        updated < replicaIds.length ? ` (${updated} of ${replicaIds.length} replicas)` : ""
+      }`;
+    });
+  if (names.length === 0) return "";
+  const kept = `. The new version of ${
+    names.join(", ")
+  } is left running, because it may have changed its data`;
+  if (complete === "") return kept;
+  const number = numberOf(complete);
+  return `${kept}; anything else returns to revision ${number}. Deploy again, or run "hypercore rollback ${application} ${number}", ` +
+    "which starts the old version on the data as it is then";
 }
 
 /** Returns the status of an application without troubles. */

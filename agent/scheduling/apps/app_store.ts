@@ -22,7 +22,7 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredRequests } from "../../cluster/state/core/contract.ts";
-import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { ApplicationRules, StoredRules } from "../../cluster/state/service_rules.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { Amount, Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
@@ -147,7 +147,7 @@ export class AppStore
     const serving = this.rollout(name)?.value.serving ?? desired;
     const revision = serving === desired ? undefined : this.revision(name, serving);
     if (revision === undefined) return [];
-    return applicationAddresses(name, revision.services.map(({ service }) => service!))
+    return revision.services.flatMap(({ service }) => applicationAddresses(name, [service!]))
       .map(({ kind, value }) => `${kind}/${value}`);
   }
 
@@ -388,6 +388,12 @@ export class AppStore
     await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
   }
 
+  /** Stores what stays of a failed revision. No quota refuses it, because the rollout could not end then. */
+  async putPartial(name: string, { key, value }: StoredRevision): Promise<void> {
+    const options = { isSecret: true, isRestored: true };
+    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
+  }
+
   /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
   async addContents(name: string, contents: readonly Content[]): Promise<void> {
     // If the application was just removed, the removal of its contents may arrive here later. They are then stored again.
@@ -549,6 +555,7 @@ export class AppStore
       contents: new Map(contents),
       desired,
       serving,
+      complete: isPartial(serving) ? this.revision(name, serving)?.previous : undefined,
       failed: failures.map((each) => each.revision),
     };
   }
@@ -660,7 +667,9 @@ function newestFirst(a: { key: string }, b: { key: string }): number {
 
 /** Returns the keys of the records with the files of a revision, each once, without those of the cluster's secrets. */
 function contentsOf({ services, project }: AppRevision): string[] {
-  const records = services.flatMap(({ service }) => service!.template!.files.map(({ record }) => record));
+  const records = services.flatMap(({ service, outdated }) => [service!, ...Object.values(outdated)]).flatMap(
+    ({ template }) => template!.files.map(({ record }) => record),
+  );
   return [...new Set(records), project].filter((key) => key.startsWith(CONTENT));
 }
 

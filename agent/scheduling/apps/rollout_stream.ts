@@ -9,7 +9,7 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Change } from "./app_changes.ts";
-import type { AppUrls } from "./app_states.ts";
+import { type AppUrls, keptText } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import type { AppWatcher } from "./app_watcher.ts";
@@ -69,7 +69,7 @@ export async function* followRollout(
       const fileNotes = isUnchanged ? [] : await awaitFiles(name, { revision, sources, signal });
       const result = end.problem === undefined
         ? await settle(name, { plan, revision }, { sources, signal })
-        : end;
+        : { ...end, problem: end.problem + keptText(name, sources) };
       // The client may connect at once, and the rules of published ports take a moment.
       await sources.manager.syncRoutes();
       const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, fileNotes, ...result });

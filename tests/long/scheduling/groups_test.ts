@@ -242,11 +242,14 @@ Deno.test("services that share volumes are placed, moved and drained together", 
     engine.ill.add("db:2");
     engine.create = async (spec, options) => {
       const container = await create.call(engine, spec, options);
-      if (spec.image === "db:2") await cordon("n3");
+      if (spec.image === "db:2") {
+        await cordon("n3");
+        globalThis.setTimeout(() => engine.exit(spec.id, 1));
+      }
       return container;
     };
-    const broken = { ...DB, template: { imageRef: "db:2" } };
-    await assert.rejects(deploy({ db: broken, app: APP, backup: BACKUP }), /unhealthy/);
+    const broken = { ...DB, template: { imageRef: "db:2", restart: "no" } };
+    await assert.rejects(deploy({ db: broken, app: APP, backup: BACKUP }), /exit code 1/);
     await until(
       "the old replica runs again",
       async () => (await engine.list()).some((each) => each.id === id && each.status === "running"),

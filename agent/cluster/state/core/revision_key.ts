@@ -10,3 +10,13 @@ export function revisionKey(number: number, random: string): string {
 export function numberOf(key: string): number {
   return Number(/^(\d{1,15})-/.exec(key)?.[1] ?? 0);
 }
+
+/** Returns the key of the part of a revision that stays after its failure. It has the same number; `digest` tells such parts apart. */
+export function partialKey(revision: string, digest: string): string {
+  return revisionKey(numberOf(revision), `part${digest}`);
+}
+
+/** Reports whether a key is one of {@linkcode partialKey}. */
+export function isPartial(key: string): boolean {
+  return key.includes("-part");
+}

@@ -4,6 +4,7 @@ import {
   PublishedPortSchema,
   Rank,
   ReplicaSchema,
+  VmSpawnRequestSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { InstanceIndex } from "./instances.ts";
 import { RoutePlan } from "./route_plan.ts";

@@ -53,6 +53,8 @@ export interface ObservedRollout {
   /** Number of the revision that it is about, and of the one that serves; 0 for none. */
   revision: number;
   servingRevision: number;
+  /** Whether services with data have a later version than `servingRevision`, whose update has failed. */
+  isPartlyKept?: boolean;
   phase: string;
   problem: string;
   /** Whether it was written long before this node has got it, or only repeats the failure of an earlier revision. */

@@ -131,7 +131,7 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
       if (kind === "stalled") return `${it} continued without a restart.`;
       return isAboutNode(part)
         ? `${who} kept running there, and ${kind === "agent-stopped" ? "the agent" : node} came back.`
-        : "It got no requests until the check passed again.";
+        : "The check passed again later.";
     case "replaced":
       return `Other replicas took the place of ${who}.`;
     case "removed":
@@ -161,8 +161,11 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
   }
 }
 
-function rollbackText({ servingRevision, outcome }: StoredIncident, isOver: boolean): string {
+function rollbackText({ servingRevision, isPartlyKept, outcome }: StoredIncident, isOver: boolean): string {
   if (servingRevision === 0) return "There was no earlier revision to roll back to.";
+  if (isPartlyKept) {
+    return `Running services with data kept their new version; any others returned to revision ${servingRevision}.`;
+  }
   if (!isOver) return `The cluster is rolling back to revision ${servingRevision}.`;
   return outcome === "recovered"
     ? `The cluster rolled back to revision ${servingRevision}.`

@@ -91,7 +91,10 @@ export class IncidentTracker {
       rollout?.phase === "failed" && rollout.revision !== rollout.servingRevision && (isPending || isNews)
     ) {
       const reason = withoutSecrets(rollout.problem);
-      for (const each of update()) if (!open.has(topicOf(each))) open.set(topicOf(each), { ...each, reason });
+      const { isPartlyKept = false } = rollout;
+      for (const each of update()) {
+        if (!open.has(topicOf(each))) open.set(topicOf(each), { ...each, reason, isPartlyKept });
+      }
     }
     if (services.length === 0 && rollout === undefined) this.#subjects.delete(subject);
     else this.#subjects.set(subject, memory);

@@ -78,8 +78,8 @@ Deno.test("a failing health check gives a lower bound, and never its output", ()
   });
   assert.match(told(witness, 20)[0], /it gets requests only if no replica is healthy/);
   assert.deepEqual(told(witness.sees(100.9, { web: [replica()] })), [
-    `10-100 "web" failed its health check on node n1: exit code 2. It got no requests until the check passed again. ` +
-    `Nothing served "web" for at least 1 min 30 s.`,
+    `10-100 "web" failed its health check on node n1: exit code 2. The check passed again later. ` +
+    `"web" had no healthy replica for at least 1 min 30 s.`,
   ]);
   assert.equal(
     withoutSecrets("it is unhealthy: GET /up?key=hunter2: status 500"),

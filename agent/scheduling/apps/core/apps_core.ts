@@ -16,6 +16,7 @@ import {
   UNRECORDED_MS,
 } from "./limits.ts";
 import { begin, nextSteps, removalSteps } from "./next_steps.ts";
+import { keptReplicas, partialRevision } from "./partial_revision.ts";
 import type { AppStep, Situation } from "./situation.ts";
 
 /**
@@ -214,6 +215,16 @@ export class AppsCore {
       declaredBy: (slotId) => view.declaredBy(slotId),
       memory,
     };
+    const abandoned = !isBegun && known?.phase === "rolling" && view.revision(application, known.revision);
+    if (abandoned) {
+      // If this rollout fails too, it must not return to a version from before the one that has the data now.
+      const earlier = { ...situation, revision: known.revision, target: abandoned };
+      const kept = keptReplicas(earlier);
+      const isReplaced = kept.some(({ id }) =>
+        !target.services.some(({ replicaIds }) => replicaIds.includes(id))
+      );
+      if (isReplaced) return [{ kind: "write", ...partialRevision(earlier, kept) }];
+    }
     const files = folderSteps(situation), steps = files.isAwaited ? [] : nextSteps(situation);
     if (isBegun) return [...files.steps, ...steps];
     return steps.some(({ kind }) => kind === "write") ? steps : [{ kind: "write", rollout }, ...steps];

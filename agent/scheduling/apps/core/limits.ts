@@ -98,3 +98,5 @@ export const DRAINED_MS = 1_000;
 export const APART_MS = 60_000;
 /** Interval at which a withheld application looks at the one with which it opens, milliseconds. */
 export const OPENING_MS = 100;
+/** Time for which the failure of a rollout waits to see whether new replicas with data keep running, milliseconds. */
+export const UNDECIDED_MS = 60_000;

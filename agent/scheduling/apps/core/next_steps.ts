@@ -6,9 +6,9 @@ import {
   FailedRevisionSchema,
   type ReplicaNode,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { hasEnded, isServing } from "../../../cluster/state/core/instances.ts";
+import { hasEnded, isRunning, isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
-import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
@@ -19,13 +19,14 @@ import {
   DRAIN_MS,
   DRAINED_MS,
   MAX_REVISIONS,
-  MAX_STARTS,
   MISSING_MS,
   READY_MS,
   SWEEP_MS,
+  UNDECIDED_MS,
   UNKNOWN_MS,
   UNREACHABLE_MS,
 } from "./limits.ts";
+import { isUndecided, keptReplicas, partialRevision, spreadingFailure } from "./partial_revision.ts";
 import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import {
@@ -92,10 +93,14 @@ function roll(situation: Situation): AppStep[] {
     const { addedIds, drainedIds, failures } = rollout, problem = failures.at(0)?.problem ?? "";
     return [{ ...step, rollout: { ...step.rollout, phase: "failed", problem, addedIds, drainedIds } }];
   }
+  const unhealthy = spreadingFailure(situation);
+  if (unhealthy !== undefined) {
+    return failed(situation, unhealthy, "it is still unhealthy, so no further replica gets its version");
+  }
   for (const replica of desired) {
     if (serving.has(replica.id)) continue;
     const reason = failureOf(situation, replica) ?? lossOf(situation, replica);
-    if (reason !== undefined) return [failed(situation, replica, reason)];
+    if (reason !== undefined) return failed(situation, replica, reason);
   }
   const isDesired = new Set(desired.map(({ id }) => id));
   for (const instance of instances.values()) {
@@ -107,7 +112,7 @@ function roll(situation: Situation): AppStep[] {
   for (const replica of starts.rolling.returning) {
     const limitMs = READY_MS + (replica.release.service!.template!.health?.startPeriodMs ?? 0);
     if (memory.hasHeld(`returning ${replica.id}`, limitMs, nowMs)) {
-      return [failed(situation, replica, `it is not ready after ${limitMs / 60_000} minutes`)];
+      return failed(situation, replica, `it is not ready after ${limitMs / 60_000} minutes`);
     }
   }
   let areReady = !starts.turns.isReturning && !starts.rolling.isUnfinished;
@@ -119,15 +124,15 @@ function roll(situation: Situation): AppStep[] {
     const wait = waitOf(situation, service!);
     if (wait === undefined) starts.rollOut(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
-      return [failed(situation, replica, `it waits: ${wait.reason}`)];
+      return failed(situation, replica, `it waits: ${wait.reason}`);
     }
   }
-  if (starts.refusal !== undefined) return [failed(situation, starts.refusal.replica, starts.refusal.reason)];
+  if (starts.refusal !== undefined) return failed(situation, starts.refusal.replica, starts.refusal.reason);
   return areReady ? [succeeded(situation, desired)] : starts.finish();
 }
 
 /**
- * Returns the next steps after a failed rollout, which keep the old replicas running.
+ * Returns the next steps after a failed rollout, which keep the replicas of the serving revision running.
  *
  * If the node with the mirrored volumes of a stopped old replica has failed, only the rescheduling of its successor takes them over. The
  * successor is therefore stopped only once it has started elsewhere, or the old replica has.
@@ -153,18 +158,13 @@ function rollBack(situation: Situation): AppStep[] {
 
 /** Returns the ids of the new replicas that continue to run although their rollout has failed. */
 function survivors(situation: Situation): Set<string> {
-  const { target, serving, rollout, instances, memory } = situation;
-  // An old replica that this rollout has stopped may need the memory or ports of the new ones to start again.
-  const isBlocked = desiredReplicas(serving).some(({ id }) =>
-    !instances.has(id) && (memory.failureOf(`start ${id}`)?.count ?? 0) >= MAX_STARTS
-  );
-  if (isBlocked) return new Set();
+  const { target, rollout, instances } = situation;
   const services = survivorsOf(target, rollout, instances.values());
   const replicas = desiredReplicas({ services }).filter((replica) => {
     const instance = instances.get(replica.id);
     // Without an instance, `failureOf` would only keep the failed start in memory, and the next rollout would fail at once.
     return instance !== undefined && instance.workload.status !== "completed" &&
-      failureOf(situation, replica) === undefined;
+      (failureOf(situation, replica) === undefined || isRunning(instance.workload));
   });
   return new Set(replicas.map(({ id }) => id));
 }
@@ -198,14 +198,23 @@ function keep(
     if (!isDesired.has(id) && !instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
   const stopped = partedOwners(situation, desired);
+  const unstarted = isPartial(rollout.serving)
+    ? desired.map(({ id }) => id).filter((id) => !rollout.servingIds.includes(id))
+    : [];
   for (const replica of desired) {
     const { id } = replica;
     if (instances.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
     if (isHalted && mayBeOutdated) continue;
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
+    const isNew = unstarted.includes(id);
+    if (
+      isNew && waitOf({ ...situation, target: situation.serving! }, replica.release.service!) !== undefined
+    ) continue;
     // No other node can be about to report a global replica.
-    if (!isHalted && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) {
+    if (
+      !isHalted && !isNew && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)
+    ) {
       continue;
     }
     if (isStopped(id)) stopped.push(id);
@@ -217,7 +226,14 @@ function keep(
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { instances, suspendedIds: rollout.suspendedIds };
   const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
-  if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
+  const started = unstarted.filter((id) => instances.has(id));
+  if (started.length > 0) {
+    const addedIds = rollout.addedIds.filter((id) => !started.includes(id));
+    steps.push({
+      kind: "write",
+      rollout: { ...rollout, addedIds, servingIds: [...rollout.servingIds, ...started] },
+    });
+  } else if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
   } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
     steps.push({ kind: "write", rollout: { ...rollout, suspendedIds } });
@@ -311,13 +327,18 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
   };
 }
 
-function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep {
-  const { rollout, revision, instances, nowMs } = situation;
+/** Returns the step that ends a rollout as failed; none while it is too early to say which new replicas stay. */
+function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
+  const { revision, instances, memory, nowMs } = situation;
+  if (isUndecided(situation) && !memory.hasHeld("undecided", UNDECIDED_MS, nowMs)) return [];
+  const kept = keptReplicas(situation);
+  const { rollout = situation.rollout, partial } = kept.length > 0 ? partialRevision(situation, kept) : {};
   const name = release.service!.name;
   const problem = `replica ${slot} of "${name}": ${reason}`;
   const failures = withFailure(rollout.failures, revision, problem);
-  return {
+  return [{
     kind: "write",
+    partial,
     rollout: create(AppRolloutSchema, {
       ...rollout,
       phase: "failed",
@@ -327,7 +348,7 @@ function failed(situation: Situation, { id, slot, release }: DesiredReplica, rea
       changedAtMs: BigInt(nowMs),
     }),
     logsOf: instances.has(id) ? id : undefined,
-  };
+  }];
 }
 
 /** Returns the volumes of the new replicas that serve or have completed. */

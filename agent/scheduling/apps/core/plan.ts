@@ -17,7 +17,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { publishedText } from "../../../spec/ports.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
-import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { declaredCopies } from "./copies.ts";
 import { differingFolders } from "./folder_versions.ts";
 import { replicaCount } from "./releases.ts";
@@ -182,6 +182,7 @@ export interface Restoring {
 /**
  * Returns the revision to which a rollback without a number leads; undefined if there is none. `revisions` are ordered newest first.
  *
+ * - after an update that was kept in part, the revision that has served before it
  * - the serving revision, unless it is already the desired one
  * - otherwise the latest earlier revision that has different settings and no failed rollout
  */
@@ -190,8 +191,12 @@ export function earlierRevision(
   { desired, rollout }: { desired: string; rollout: AppRollout | undefined },
 ): AppRevision | undefined {
   const serving = revisions.find(({ key }) => key === rollout?.serving);
+  if (serving !== undefined && isPartial(serving.key)) {
+    return revisions.find(({ key }) => key === serving.value.previous)?.value;
+  }
   if (serving === undefined || serving.key !== desired) return serving?.value;
-  const isFailed = (key: string) => rollout?.failures.some(({ revision }) => revision === key);
+  const isFailed = (key: string) =>
+    isPartial(key) || rollout?.failures.some(({ revision }) => revision === key);
   return revisions.find(({ key, value }) =>
     numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
     (differingFolders(value, serving.value.folderVersions).length > 0 ||

@@ -89,7 +89,7 @@ export interface Wait {
   reason: string;
   /**
    * Whether the rollout fails if this wait takes too long: only if the dependency is an old replica. A new one has its own time
-   * limit, and a job has none.
+   * limit, and a job has none unless it has failed.
    */
   hasLimit: boolean;
 }
@@ -103,7 +103,10 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
       const replica = { id, slot: at + 1, release: release! };
       const hasLimit = rollout.servingIds.includes(id);
       if (condition === "completed" && !hasCompleted(situation, id)) {
-        return { reason: `"${name}" has not completed`, hasLimit: false };
+        return {
+          reason: `"${name}" has not completed`,
+          hasLimit: hasLimit && instances.get(id)?.workload.status === "failed",
+        };
       }
       if (condition === "healthy" && !isReady(situation, replica)) {
         return { reason: `"${name}" is not healthy`, hasLimit };
@@ -133,7 +136,7 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
     ? 0
     : restarts - memory.first(`alone ${id}`, restarts);
   const hasEndedAgain = status === "backing-off" && loneRestarts >= MAX_LONE_RESTARTS;
-  if (restarts >= MAX_RESTARTS || hasEndedAgain) {
+  if ((restarts >= MAX_RESTARTS && !isRunning(instance.workload)) || hasEndedAgain) {
     return `it was restarted ${restarts} times: ${endOf(instance.workload)}`;
   }
   if (

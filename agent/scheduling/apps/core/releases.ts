@@ -23,6 +23,8 @@ export interface ReleaseOptions {
   isRenewed?: (service: string) => boolean;
   /** Whether services keep their replicas although a dependency with `restart` gets new ones. */
   keepsDependents?: boolean;
+  /** Reports whether a service keeps its `ServiceRelease.outdated` replicas; none does by default. */
+  keepsOutdated?: (service: string) => boolean;
   /** Returns a new workload id. */
   newId: () => string;
   /** The nodes for global services; none by default. */
@@ -48,8 +50,10 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
         service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name)));
     const base = isRenewed ? undefined : baseOf(service, options.bases);
     const owner = releases.get(joinedService(service.template!) ?? "");
+    const keepsOutdated = options.keepsOutdated?.(service.name) === true;
     const isUsable = (id: string | undefined, node?: ReplicaNode): id is string =>
       id !== undefined && options.isUsable(id) &&
+      (base?.outdated[id] === undefined || keepsOutdated) &&
       (owner === undefined || joined.get(id) === replicaOn(owner, node));
     const nodes = !service.isGlobal ? [] : nodesFor(service, {
       live: options.liveNodes ?? [],
@@ -63,28 +67,35 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
     const replicaIds = kept.map((id, at) => isUsable(id, nodes.at(at)) ? id : options.newId());
     const isReplaced = kept.some((id, at) => id !== undefined && id !== replicaIds[at]);
     if (isRenewed || isReplaced || isNewFor(service, options)) renewed.add(service.name);
+    const outdated = Object.fromEntries(
+      kept.flatMap((id = "", at) =>
+        keepsOutdated && base?.outdated[id] ? [[replicaIds[at], base.outdated[id]]] : []
+      ),
+    );
     releases.set(
       service.name,
-      create(ServiceReleaseSchema, { service: withDigest(service, base), replicaIds, nodes }),
+      create(ServiceReleaseSchema, { service: withDigest(service, base), replicaIds, nodes, outdated }),
     );
   }
   return services.map(({ name }) => releases.get(name)!);
 }
 
 /**
- * Returns the services of a failed revision whose replicas continue to run until the next one, which can reuse them: new services
- * with data, also in volumes that only their image declares. Databases that are stopped while they create their data often never
- * start again.
+ * Returns the services of a failed revision whose replicas continue to run until the next one, which can reuse them: services
+ * with their first data, also in volumes that only their image declares. Databases that are stopped while they create their data often
+ * never start again.
  */
 export function survivorsOf(
   { services }: { services: readonly ServiceRelease[] },
-  { servingServices }: Pick<AppRollout, "servingServices">,
+  { servingServices, servingIds }: Pick<AppRollout, "servingServices" | "servingIds">,
   instances: Iterable<Pick<ListedInstance, "workload">>,
 ): ServiceRelease[] {
   // Unlike the template, the spawn request of a running replica includes the volumes that its image declares.
   const requests = new Map(Array.from(instances, ({ workload }) => [workload.id, workload.sourceRequest]));
+  const stateless = servingIds.flatMap((id) => requests.get(id) ?? []).filter((request) => !hasData(request))
+    .map(({ replica }) => replica?.service);
   return services.filter(({ service, replicaIds }) =>
-    !servingServices.includes(service!.name) &&
+    (!servingServices.includes(service!.name) || stateless.includes(service!.name)) &&
     [service!.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>
       request !== undefined && hasData(request)
     )

@@ -1,7 +1,7 @@
 /** Which revisions and file contents of an application are kept: normally, and while the record store lacks room. */
 
 import type { Amount, QuotaLevel } from "../../../cluster/records/core/quotas.ts";
-import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { MAX_REVISIONS, ORPHAN_MS } from "./limits.ts";
 
 /** The quotas in which old revisions can make room. */
@@ -38,6 +38,8 @@ export interface Holdings {
   /** Keys of the desired and of the serving revision; empty if there is none. */
   desired: string;
   serving: string;
+  /** While a partial revision serves: the key of the one to which a rollback returns. */
+  complete?: string;
   /** Keys of the revisions whose rollouts have failed. */
   failed: readonly string[];
 }
@@ -52,17 +54,20 @@ export interface Garbage {
  * Returns what an application no longer needs after a rollout: the revisions beyond {@linkcode MAX_REVISIONS}, those of an earlier
  * application of the same name, which a returning member can bring back, and all contents that no other revision has.
  */
-export function garbageOf({ revisions, contents, desired, serving }: Holdings, nowMs: number): Garbage {
+export function garbageOf(
+  { revisions, contents, desired, serving, complete }: Holdings,
+  nowMs: number,
+): Garbage {
   const lineage = revisions.find(({ key }) => key === desired)?.lineage;
   const own = revisions.filter((each) =>
     !lineage || !each.lineage || each.lineage === lineage || !isOld(each, nowMs)
   );
   // Nodes that come and go must not push out the revisions to which one may roll back.
-  const declared = own.filter(({ followsNodes }) => !followsNodes);
+  const declared = own.filter(({ key, followsNodes }) => !followsNodes && !isPartial(key));
   const kept = new Set([
     ...own.slice(0, MAX_REVISIONS),
     ...declared.slice(0, MAX_REVISIONS),
-    ...revisions.filter(({ key }) => key === desired || key === serving),
+    ...revisions.filter(({ key }) => [desired, serving, complete].includes(key)),
   ]);
   const used = new Set([...kept].flatMap(({ contents }) => contents));
   return {
@@ -88,10 +93,10 @@ export interface EvictionOptions {
 export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: Room } {
   const { revisions, contents, desired, serving, failed } = holdings, { needed, nowMs } = options;
   const previous = revisions.filter(({ key, followsNodes }) =>
-    numberOf(key) < numberOf(serving) && !followsNodes && !failed.includes(key)
+    numberOf(key) < numberOf(serving) && !followsNodes && !isPartial(key) && !failed.includes(key)
   ).slice(0, options.spared);
   const stays = (each: RevisionSummary) =>
-    each.key === desired || each.key === serving || needed.has(each.key) ||
+    [desired, serving, holdings.complete].includes(each.key) || needed.has(each.key) ||
     previous.includes(each) ||
     (numberOf(each.key) >= numberOf(desired) && !isOld(each, nowMs));
   const users = Map.groupBy(revisions.flatMap((each) => each.contents), (key) => key);

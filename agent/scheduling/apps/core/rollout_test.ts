@@ -227,7 +227,7 @@ Deno.test("a new database outlives a failure also if only its image declares the
   assert.deepEqual(bench.log.filter((step) => step.includes("db")), ["start db.1 v1"]);
 });
 
-Deno.test("a new database stops if an old replica cannot return beside it", () => {
+Deno.test("a new database runs on even if an old replica cannot return beside it", () => {
   const bench = deployed({ db: { image: "db:v1", volume: "shop_db" } });
   const { template } = bench.revisions.get(bench.app!.revision)!.services[0].service!;
   bench.deploy({
@@ -236,7 +236,7 @@ Deno.test("a new database stops if an old replica cannot return beside it", () =
   });
   template!.imageRef = "db:missing"; // each start fails
   bench.advance(SETTLED_MS);
-  assert.deepEqual([bench.phase, bench.running], ["failed", []]);
+  assert.deepEqual([bench.phase, bench.running], ["failed", ["cache.1 v1"]]);
 });
 
 Deno.test("a new database whose image was missing is started again by the next rollout", () => {
@@ -290,14 +290,14 @@ Deno.test("a replica with volumes stops before its successor starts, and returns
   bench.advance(SETTLED_MS);
   assert.deepEqual(bench.log, ["pull db.1 v2", "halt db.1 v1", "start db.1 v2", "stop db.1 v1"]);
   bench.log.length = 0;
-  bench.deploy({ db: { image: "db:sick", volume: "data" }, web: { image: "web:v1" } });
+  bench.deploy({ db: { image: "db:exit", volume: "data" }, web: { image: "web:v1" } });
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.phase, bench.running], ["failed", ["db.1 v2", "web.1 v1"]]);
   assert.deepEqual(bench.log, [
-    "pull db.1 sick",
+    "pull db.1 exit",
     "halt db.1 v2",
-    "start db.1 sick",
-    "stop db.1 sick",
+    "start db.1 exit",
+    "stop db.1 exit",
     "start db.1 v2",
   ]);
   const db = bench.instances.values().find(({ workload }) => workload.sourceRequest!.mounts.length > 0)!;
@@ -309,7 +309,7 @@ Deno.test("a failed update does not pin a service to the node that once had its 
   for (const fate of ["missing", "updated", "moved"]) {
     const bench = deployed({ db: { image: "db:v1", volume } });
     bench.controller = "n2";
-    bench.deploy({ db: { image: "db:sick", volume } });
+    bench.deploy({ db: { image: "db:exit", volume } });
     bench.advance(SETTLED_MS);
     const [[id, instance]] = bench.instances;
     assert.deepEqual([bench.phase, instance.nodeId], ["failed", "n1"]);
@@ -325,7 +325,7 @@ Deno.test("a failed update does not pin a service to the node that once had its 
 });
 
 Deno.test("an update and its rollback follow volumes that have moved off a live node meanwhile", () => {
-  for (const [image, running] of [["db:v2", "db.1 v2"], ["db:sick", "db.1 v1"]]) {
+  for (const [image, running] of [["db:v2", "db.1 v2"], ["db:exit", "db.1 v1"]]) {
     const bench = deployed({ db: { image: "db:v1", volume: "data" } });
     bench.dataOn = "n1";
     bench.check = () => {
@@ -357,6 +357,7 @@ Deno.test("the old replica gets the mirrors of a node that fails during an updat
   bench.deploy({ db: db("db:slow") });
   bench.advance(2_000);
   const [[id, instance]] = bench.instances;
+  instance.workload.status = "backing-off"; // one that runs would be kept
   bench.dataOn = "n1";
   bench.kill("n1");
   bench.advance(600_000);
@@ -546,7 +547,7 @@ Deno.test("a node leaves a newer rollout to its writer while the desired revisio
 Deno.test("an outdated rollback does not take the volume from a replica of a newer revision", () => {
   const db = (tag: string) => ({ db: { image: `db:${tag}`, volume: "data" } });
   const bench = deployed(db("v1"));
-  bench.deploy(db("sick"));
+  bench.deploy(db("exit"));
   bench.advance(SETTLED_MS);
   const { app, latest } = bench;
   bench.deploy(db("slow"));

@@ -62,14 +62,17 @@ Deno.test("a member without a health check must run for a while before the next 
   ends(bench, "done", all("plain"));
 });
 
-Deno.test("a failed update of a stateful set is rolled back one at a time", () => {
+Deno.test("a failed update of a stateful set goes no further, also if it is repeated", () => {
   const bench = deployed(members("etcd:slow"));
-  bench.deploy(members("etcd:sick"));
-  ends(bench, "failed", all("slow"));
+  for (const _attempt of [1, 2]) {
+    bench.deploy(members("etcd:sick"));
+    ends(bench, "failed", ["a.1 sick", "b.1 slow", "c.1 slow"]);
+  }
   assert.deepEqual(bench.log.filter((step) => step.startsWith("halt")), ["halt a.1 slow"]);
-  bench.deploy(members("etcd:v2", { c: { image: "etcd:sick" } }));
-  ends(bench, "failed", all("slow"));
-  assert.ok(bench.log.includes("start b.1 v2"));
+  bench.deploy(members("etcd:v2", { c: { image: "etcd:exit" } }));
+  ends(bench, "failed", ["a.1 v2", "b.1 v2", "c.1 slow"]);
+  bench.deploy(members("etcd:slow"));
+  ends(bench, "done", all("slow"));
 });
 
 Deno.test("a stateful set keeps its turns if its update is replaced or taken over at any moment", () => {
@@ -107,7 +110,7 @@ Deno.test("an update waits only for a while for a broken member that it cannot r
   }
 });
 
-Deno.test("a failed update takes no member back while the node of another is unreachable", () => {
+Deno.test("a failed update takes no member back, also when a lost node returns", () => {
   const bench = deployed(members("etcd:v1"));
   const { workload: { id } } = instanceOf(bench, "c");
   bench.instances.set(id, { ...instanceOf(bench, "c"), nodeId: "n3" });
@@ -120,7 +123,7 @@ Deno.test("a failed update takes no member back while the node of another is unr
   bench.advance(2 * READY_MS);
   ends(bench, "failed", ["a.1 v2", "b.1 v2"]);
   bench.instances.set(id, { ...instanceOf(bench, "c"), isLive: true });
-  ends(bench, "failed", all("v1"));
+  ends(bench, "failed", ["a.1 v2", "b.1 v2", "c.1 v1"]);
 });
 
 Deno.test("members take turns in the order of their dependencies, each with its group", () => {

@@ -93,9 +93,9 @@ export type AppStep =
   | { kind: "halt"; id: string; generation: number; nodeId: string }
   /**
    * Stores the state of a rollout. If the rollout has failed, `logsOf` is the replica that caused the failure, and the end of its
-   * log is stored too.
+   * log is stored too. `partial` is a revision to store first, with the key `rollout.serving`.
    */
-  | { kind: "write"; rollout: AppRollout; logsOf?: string }
+  | { kind: "write"; rollout: AppRollout; logsOf?: string; partial?: AppRevision }
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }
   /** Adapts the global services to the nodes. `ids` are replicas that cordoned or unreachable nodes have lost. */
@@ -123,8 +123,11 @@ export function desiredReplicas(
     const common = resolved(release, { releases });
     return release.replicaIds.map((id, at) => {
       const node = release.nodes.at(at);
-      if (node === undefined) return { id, slot: at + 1, release: common };
-      return { id, slot: node.slot, release: resolved(release, { releases, node }), node };
+      const own = id in release.outdated ? { ...release, service: release.outdated[id] } : release;
+      if (node === undefined) {
+        return { id, slot: at + 1, release: own === release ? common : resolved(own, { releases }) };
+      }
+      return { id, slot: node.slot, release: resolved(own, { releases, node }), node };
     });
   });
 }

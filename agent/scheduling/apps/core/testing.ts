@@ -253,6 +253,7 @@ export class AppBench implements AppsView {
       case "halt":
         return this.#end(step.id, done);
       case "write":
+        if (step.partial !== undefined) this.revisions.set(step.rollout.serving, step.partial);
         this.latest = { value: step.rollout, ...this.#version() };
         return done();
       case "files": {

@@ -100,7 +100,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
 
   /**
    * The worst that the death of one node causes: "serves", "returns" (by itself), "waits" (for its node or an operator) or "lost"
-   * (data); "down" if it does not run now. Empty for other topics.
+   * (data); "down" if it does not run now, "unhealthy" if it runs without a healthy replica. Empty for other topics.
    *
    * @generated from field: string outcome = 6;
    */

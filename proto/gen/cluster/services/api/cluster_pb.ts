@@ -1813,8 +1813,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   restartAtMs: bigint;
 
   /**
-   * While it runs: "starting", "healthy" or "unhealthy" according to its health check; empty without one. Only a
-   * healthy workload and one without a check receive requests.
+   * While it runs: "starting", "healthy" or "unhealthy" according to its health check; empty without one. An
+   * unhealthy workload receives requests only if no replica of its service is healthy.
    *
    * @generated from field: string health = 140;
    */

@@ -1,0 +1,250 @@
+/**
+ * What stays of an update that has failed or was abandoned. A new replica that runs with data may be migrating it, or may have done
+ * so, and then neither its end nor the old version is safe. Its service and the old versions of the others form a partial revision,
+ * which becomes the serving one. So failovers, repairs and later updates all start from what runs.
+ *
+ * @module
+ */
+import { createHash } from "node:crypto";
+import type {
+  AppRevision,
+  AppRollout,
+  Service,
+  ServiceRelease,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isRunning } from "../../../cluster/state/core/instances.ts";
+import { isPartial, numberOf, partialKey } from "../../../cluster/state/core/revision_key.ts";
+import { hasData } from "../../../spec/folders.ts";
+import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
+import { joinedService } from "../../../spec/namespaces.ts";
+import { conflicts } from "../../placement/uniqueness.ts";
+import { applicationAddresses } from "../check_application.ts";
+import { mountedParts } from "./folder_versions.ts";
+import { failureOf, isReady } from "./readiness.ts";
+import { allDependencies, survivorsOf } from "./releases.ts";
+import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
+import { shareData } from "./start_plan.ts";
+
+/** Returns the new replicas that run with the data of the serving revision, or did when their node was last heard of. */
+export function keptReplicas(situation: Situation): DesiredReplica[] {
+  return dataWriters(situation).filter(({ id }) => {
+    const workload = situation.instances.get(id)?.workload;
+    if (workload === undefined || situation.isStopped(id)) return false;
+    const isFailingOver = workload.status === "starting" && workload.generation > 1n;
+    // One that its agent restarts for a failing health check has not exited by itself.
+    const isInterrupted = workload.status === "backing-off" && workload.exitReason === "unhealthy";
+    return isRunning(workload) || isFailingOver || isInterrupted;
+  });
+}
+
+/** Reports whether a new replica with data is starting or has only just started, so that it is too early to say whether it runs. */
+export function isUndecided(situation: Situation): boolean {
+  const { instances, memory, nowMs } = situation;
+  // Each is evaluated, because the memory drops observations that are not repeated.
+  return dataWriters(situation).filter((replica) => {
+    if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
+    const instance = instances.get(replica.id);
+    if (instance === undefined) {
+      return memory.isBusy(`start ${replica.id}`) || memory.hasDone(`start ${replica.id}`);
+    }
+    return instance.isLive &&
+      !(isRunning(instance.workload) && memory.isUpFor(instance, MIN_UPTIME_MS, nowMs));
+  }).length > 0;
+}
+
+/** Returns the partial revision with the `kept` replicas of the target, and the state of the rollout in which it serves. */
+export function partialRevision(
+  situation: Situation,
+  kept: readonly DesiredReplica[],
+): { partial: AppRevision; rollout: AppRollout } {
+  const { target, rollout, instances } = situation;
+  const serving = situation.serving!;
+  const names = updatedServices(situation, kept);
+  const updated = target.services.filter(({ service }) => names.has(service!.name))
+    .map((release) => keptRelease(release, { situation, kept }));
+  const services = withValidDependencies([
+    ...updated,
+    ...serving.services.filter(({ service }) => !names.has(service!.name)),
+  ]);
+  const parts = mountedParts(updated.map(({ service }) => service!));
+  const partial = {
+    ...target,
+    services,
+    previous: lastComplete(rollout.serving, serving),
+    backup: serving.backup,
+    // Either number would make the next repair convert the volumes of some services.
+    copies: target.copies === serving.copies ? target.copies : undefined,
+    folderVersions: Object.fromEntries([
+      ...Object.entries(serving.folderVersions).filter(([name]) => !parts.has(name)),
+      ...Object.entries(target.folderVersions).filter(([name]) => parts.has(name)),
+    ]),
+  };
+  const ids = services.flatMap(({ replicaIds }) => replicaIds);
+  const isOfOthers = (id: string) => !ids.includes(id);
+  return {
+    partial,
+    rollout: {
+      ...rollout,
+      serving: partialKey(
+        situation.revision,
+        createHash("sha256").update(ids.join()).digest("hex").slice(0, 12),
+      ),
+      // The others have yet to start, once their dependencies allow it.
+      servingIds: ids.filter((id) => rollout.servingIds.includes(id) || instances.has(id)),
+      servingServices: services.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) =>
+        service!.name
+      ),
+      addedIds: rollout.addedIds.filter(isOfOthers),
+    },
+  };
+}
+
+/**
+ * Returns a kept replica that is still unhealthy, if the target would give its image to another one that serves with data. Each
+ * repetition of a failed update would otherwise cost a stateful set one more member.
+ */
+export function spreadingFailure(situation: Situation): DesiredReplica | undefined {
+  const { application, target, serving, rollout, instances } = situation;
+  if (!isPartial(rollout.serving) || serving === undefined) return undefined;
+  const busySlots = new Set(
+    desiredReplicas(serving).filter((each) => isReady(situation, each)).map((each) =>
+      slotIdOf(application, each)
+    ),
+  );
+  const images = dataWriters(situation).filter((each) => busySlots.has(slotIdOf(application, each)))
+    .map(({ release }) => release.service!.template!.imageRef);
+  return desiredReplicas(target).find((replica) => {
+    const { health, sourceRequest } = instances.get(replica.id)?.workload ?? {};
+    return health === "unhealthy" && rollout.servingIds.includes(replica.id) &&
+      !isReady(situation, replica) &&
+      numberOf(sourceRequest!.replica!.revision) > numberOf(serving.previous) &&
+      images.includes(sourceRequest!.imageRef);
+  });
+}
+
+/** Returns the key of the last revision that has served as a whole, given the serving one. */
+export function lastComplete(key: string, serving: AppRevision | undefined): string {
+  return isPartial(key) && serving !== undefined ? serving.previous : key;
+}
+
+/** Returns the new replicas that can write to data, without the survivors that take nothing from the serving revision. */
+function dataWriters(situation: Situation): DesiredReplica[] {
+  const { application, target, serving, rollout, instances, declaredBy } = situation;
+  if (serving === undefined) return [];
+  const apart = survivorsOf(target, rollout, instances.values())
+    .filter(({ service }) =>
+      !serving.services.some((old) => shareData(old.service!.template!, service!.template!))
+    )
+    .flatMap(({ replicaIds }) => replicaIds);
+  return desiredReplicas(target).filter((replica) => {
+    const { id, release } = replica;
+    if (rollout.servingIds.includes(id) || apart.includes(id)) return false;
+    const mounts = [
+      ...release.service!.template!.mounts,
+      ...instances.get(id)?.workload.sourceRequest?.mounts ?? [],
+    ];
+    return hasData({ mounts: mounts.filter(({ readOnly }) => !readOnly) }) ||
+      declaredBy(slotIdOf(application, replica)).length > 0;
+  });
+}
+
+/** Returns the names of the services that stay as the target has them: those of the `kept` replicas, and those that are tied to them. */
+function updatedServices(situation: Situation, kept: readonly DesiredReplica[]): Set<string> {
+  const { application, target, serving, instances } = situation;
+  const [before, after] = [serving!, target].map(({ services }) =>
+    new Map(services.map(({ service }) => [service!.name, service!]))
+  );
+  const replicas = Map.groupBy(desiredReplicas(target), ({ release }) => release.service!.name);
+  const isIntact = (name: string) =>
+    (replicas.get(name) ?? []).every((each) => failureOf(situation, each) === undefined);
+  const isWaiting = (name: string) =>
+    isIntact(name) && !replicas.get(name)?.some(({ id }) => instances.has(id));
+  const names = new Set(kept.map(({ release }) => release.service!.name));
+  // The iteration of a set also visits the items that are added during it.
+  for (const name of names) {
+    const own = after.get(name);
+    for (const old of before.values()) if (joinedService(old.template!) === name) names.add(old.name);
+    if (own === undefined) continue;
+    const owner = joinedService(own.template!);
+    if (owner !== undefined) names.add(owner);
+    for (const { service } of own.dependsOn) {
+      if (!before.has(service) && isIntact(service)) names.add(service);
+    }
+    const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
+    const sharesData = (other?: Service) => other !== undefined && shareData(own.template!, other.template!);
+    for (const old of before.values()) {
+      // An old version must not return to data that it has handed over, or that may be half migrated.
+      const losesData = sharesData(old) &&
+        (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
+      if (losesData || shareAddress(application, [own, old])) names.add(old.name);
+    }
+  }
+  return names;
+}
+
+/** Reports whether two services have a domain or a port that only one can have. */
+function shareAddress(application: string, services: [Service, Service]): boolean {
+  const [own, theirs] = services.map((service) =>
+    applicationAddresses(application, [service]).filter(({ kind }) =>
+      !["name", "volume", "HTTP port"].includes(kind)
+    )
+  );
+  return own.some((address) =>
+    theirs.some(({ kind, value }) =>
+      kind.endsWith("port")
+        ? conflicts(address, `${kind}/${value}`)
+        : address.kind === kind && address.value === value
+    )
+  );
+}
+
+/**
+ * Returns a release of the target with the image that its replicas run. If each has its own data, the update goes no further: the slots
+ * without a kept replica have their old ones.
+ */
+function keptRelease(
+  release: ServiceRelease,
+  { situation, kept }: { situation: Situation; kept: readonly DesiredReplica[] },
+): ServiceRelease {
+  const { application, serving, instances } = situation;
+  const { name, template, isGlobal } = release.service!;
+  const running = release.replicaIds.map((id) => instances.get(id)?.workload.sourceRequest?.imageDigest).find(
+    Boolean,
+  );
+  const imageDigest = template!.imageRef.includes("@")
+    ? template!.imageDigest
+    : template!.imageDigest || (running ?? "");
+  const service = { ...release.service!, template: { ...template!, imageDigest } };
+  const isKept = (id: string) => kept.some((each) => each.id === id);
+  const old = serving!.services.find((each) => each.service!.name === name);
+  if (old === undefined || !release.replicaIds.some(isKept)) return { ...release, service };
+  const hasOwnData = isGlobal || !shareData(old.service!.template!, template!);
+  const oldIds = new Map(
+    desiredReplicas({ services: [old] }).map((each) => [slotIdOf(application, each), each.id]),
+  );
+  const outdated = { ...release.outdated };
+  const replicaIds = desiredReplicas({ services: [release] }).map((replica) => {
+    const oldId = oldIds.get(slotIdOf(application, replica));
+    if (!hasOwnData || oldId === undefined || oldId === replica.id || isKept(replica.id)) return replica.id;
+    outdated[oldId] = old.outdated[oldId] ?? old.service!;
+    return oldId;
+  });
+  // Added replicas that do not run are given up.
+  const count = Math.max(old.replicaIds.length, replicaIds.findLastIndex(isKept) + 1);
+  if (!isGlobal && replicaIds.splice(count).length > 0) service.replicas = count;
+  return { ...release, service, replicaIds, outdated, hostnames: { ...old.hostnames, ...release.hostnames } };
+}
+
+/** Drops the dependencies on absent services, and those that would close a cycle with the releases before them. */
+function withValidDependencies(releases: readonly ServiceRelease[]): ServiceRelease[] {
+  const names = new Set(releases.map(({ service }) => service!.name));
+  const valid: Service[] = [];
+  return releases.map((release) => {
+    const own = release.service!;
+    const dependsOn = own.dependsOn.filter(({ service }) =>
+      names.has(service) && !allDependencies(valid, service).some((each) => each.service === own.name)
+    );
+    valid.push({ ...own, dependsOn });
+    return { ...release, service: valid.at(-1) };
+  });
+}
