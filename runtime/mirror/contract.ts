@@ -268,7 +268,7 @@ export interface Mirror {
   /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of a range that are not holes, in order. */
   listData(range: BlockRange): Promise<number[]>;
   /** Returns the SHA-256 of each block, concatenated; nothing if all are holes. */
-  checksums(blocks: readonly number[]): Promise<Uint8Array>;
+  checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array>;
   /** Returns the copy's stamp and size. `isUninterrupted` is set if it has received a new stamp while its export stayed open. */
   inspect(): Promise<CopyReport>;
   /** Starts or settles a dirty bitmap. Throws `precondition` unless the export is open, and has started the one to settle. */
@@ -283,7 +283,7 @@ export interface Mirror {
   state(): Promise<{ kind: "closed" | "open" } | { kind: "failed"; reason: string }>;
 }
 
-/** Another node's {@linkcode Mirror}, reached over an encrypted connection. */
+/** Another node's {@linkcode Mirror}, reached over an encrypted connection. The calls have no deadline but their `signal`. */
 export interface Peer {
   /** Id of that copy, `[\w-]{1,64}`. */
   id: string;
@@ -297,6 +297,8 @@ export interface Peer {
 export interface CopyReport extends CopyAge {
   /** Size of the whole image. */
   sizeBytes: number;
+  /** Number of blocks of any copy that its agent has hashed. It shows that a call for checksums advances, also while that waits for its turn. */
+  hashedBlocks: number;
   /** Why its export takes no writes; absent if it does. */
   exportFailure?: string;
 }

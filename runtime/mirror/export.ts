@@ -89,12 +89,12 @@ export class MirrorExport implements Mirror {
     return await this.#image.listData([range]);
   }
 
-  async checksums(blocks: readonly number[]): Promise<Uint8Array> {
+  async checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array> {
     if (blocks.length === 0 || blocks.length > MAX_CHECKSUM_BLOCKS) {
       throw refusal("invalid", "the number of blocks is invalid");
     }
     await this.#requireRanges(rangesOf(blocks));
-    return await this.#image.checksums(blocks);
+    return await this.#image.checksums(blocks, signal);
   }
 
   async inspect(): Promise<CopyReport> {
@@ -106,6 +106,7 @@ export class MirrorExport implements Mirror {
       stamp,
       isUninterrupted: isOpen && isRenewed,
       sizeBytes: await this.#image.sizeBytes(),
+      hashedBlocks: this.#image.hashing.blocks,
       ...exportFailure && { exportFailure },
     };
   }

@@ -46,6 +46,13 @@ export type BlockImage = Pick<
   "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "listData" | "checksums"
 >;
 
+/** What the images of a node share, so that many comparisons take no more threads, memory and seeks than one. */
+export class Hashing {
+  readonly turn = new Semaphore(1);
+  /** Number of blocks that were hashed so far. */
+  blocks = 0;
+}
+
 /**
  * The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. The daemons must not use
  * O_DIRECT, because the agent's small writes could then put stale pages back.
@@ -54,14 +61,9 @@ export class Image {
   /** Whether daemons that start from now on store written zeros as holes. */
   skipsZeros = false;
   readonly #calls: SystemCalls;
-  readonly #hashing: Semaphore;
 
-  /**
-   * `path` changes when the volume's directory is renamed. The images of a node share `hashing`, so that many comparisons take no more
-   * threads, memory and seeks than one.
-   */
-  constructor(public path: string, calls: SystemCalls, hashing = new Semaphore(1)) {
-    this.#hashing = hashing;
+  /** `path` changes when the volume's directory is renamed. */
+  constructor(public path: string, calls: SystemCalls, readonly hashing = new Hashing()) {
     this.#calls = calls;
   }
 
@@ -203,7 +205,7 @@ export class Image {
     await using file = await open(this.path);
     this.#calls.preferDirectIo(file.fd);
     const sums = holeChecksums(blocks.length);
-    await this.#hashing.run(() =>
+    await this.hashing.turn.run(() =>
       inParallel(filled, async (runs) => {
         const buffer = alignedBlocks(READ_BLOCKS);
         for (const { first, count } of runs) {
@@ -214,6 +216,7 @@ export class Image {
             const sum = await crypto.subtle.digest("SHA-256", blockOf(buffer, at));
             sums.set(new Uint8Array(sum), (start + at) * CHECKSUM_BYTES);
           }));
+          this.hashing.blocks += count;
         }
       }), signal);
     return sums;

@@ -18,7 +18,7 @@ import { type BlockCopy, type BlockStore, type CopyUsage, FORCED_UNMOUNT } from 
 import { MirrorExport } from "./export.ts";
 import { ExportSockets } from "./export_socket.ts";
 import { HolderStack } from "./holder.ts";
-import { Image } from "./image.ts";
+import { Hashing, Image } from "./image.ts";
 import { missingForCopies } from "./requirements.ts";
 import { SystemCalls } from "./system_calls.ts";
 
@@ -35,7 +35,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #options: BlockStoreOptions;
   readonly #calls = new SystemCalls();
   readonly #sockets = new ExportSockets();
-  readonly #hashing = new Semaphore(1);
+  readonly #hashing = new Hashing();
   readonly #checkedDaemons: CopyContext["checkedDaemons"] = { results: new Map(), turn: new Semaphore(1) };
   readonly #copies = new Map<string, QemuCopy>();
 
@@ -107,7 +107,7 @@ class QemuCopy implements BlockCopy {
   readonly holder: HolderStack;
   readonly mirror: MirrorExport;
 
-  constructor(context: CopyContext, hashing: Semaphore) {
+  constructor(context: CopyContext, hashing: Hashing) {
     this.dir = context.dir;
     const image = this.image = new Image("", context.calls, hashing);
     this.mirror = new MirrorExport(context, { image, isHeld: () => this.holder.isActive });

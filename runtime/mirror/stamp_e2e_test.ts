@@ -37,7 +37,8 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     await holder.catchUp(b, FULL_SPEED);
     await a.mount([b]);
     const stamp = { ...await stampOf(a), counter: 2 };
-    assert.deepEqual(await b.inspect(signal), {
+    const { hashedBlocks: _, ...report } = await b.inspect(signal);
+    assert.deepEqual(report, {
       stamp,
       isUninterrupted: true,
       sizeBytes: sizeBytes + TRAILER_BYTES,

@@ -10,7 +10,7 @@ import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { BRIEF_PROBES, measureLoss, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
-import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { NO_TIMEOUT, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
@@ -159,10 +159,11 @@ export class CopyNodes {
       if (!this.isRevoked(nodeId)) return this.client(nodeId);
       throw new RuntimeError("denied", `Cannot call node "${nodeName}": it is revoked`);
     };
+    const until = (signal: AbortSignal) => ({ signal, timeoutMs: NO_TIMEOUT });
     return {
       id,
       open: async (request, signal) => {
-        const { port, isOneTrip, recent } = await client().open({ copy, ...request }, { signal });
+        const { port, isOneTrip, recent } = await client().open({ copy, ...request }, until(signal));
         const host = this.#options.membership.locate(nodeId)?.host;
         if (host !== undefined) return { host, port, isOneTrip, recent };
         throw new RuntimeError(
@@ -170,15 +171,18 @@ export class CopyNodes {
           `Cannot reach node "${nodeName}": it is not a member of the cluster`,
         );
       },
-      listData: async (range, signal) => (await client().listData({ copy, ...range }, { signal })).blocks,
+      listData: async (range, signal) => (await client().listData({ copy, ...range }, until(signal))).blocks,
       checksums: async (blocks, signal) => {
         const ranges = rangesOf(blocks), request = ranges.length === 1 ? ranges[0] : { blocks };
-        return (await client().checksums({ copy, ...request }, { signal })).checksums;
+        return (await client().checksums({ copy, ...request }, until(signal))).checksums;
       },
-      track: async (request, signal) => void await client().track({ copy, ...request }, { signal }),
+      track: async (request, signal) => void await client().track({ copy, ...request }, until(signal)),
       inspect: async (signal) => {
-        const { stamp, isUninterrupted, sizeBytes, exportFailure } = await client().inspect(copy, { signal });
-        return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes, exportFailure };
+        const { stamp, isUninterrupted, sizeBytes, hashedBlocks, exportFailure } = await client().inspect(
+          copy,
+          until(signal),
+        );
+        return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes, hashedBlocks, exportFailure };
       },
     };
   }

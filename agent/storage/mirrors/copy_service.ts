@@ -119,7 +119,9 @@ export function copyService(
     async checksums({ copy, first, count, blocks }, call) {
       // The mirror refuses the empty list that an excessive count leaves.
       if (count > 0 && count <= MAX_CHECKSUM_BLOCKS) blocks = blocksOf({ first, count });
-      const checksums = await withMirror(copy, call, (mirror) => mirror.checksums(blocks));
+      // Read without the lock, for which a takeover and the holder's other calls would wait.
+      const mirror = await withMirror(copy, call, (mirror) => Promise.resolve(mirror));
+      const checksums = await mirror.checksums(blocks, call.signal);
       return { checksums: checksums as Uint8Array<ArrayBuffer> };
     },
     async inspect(copy, call) {

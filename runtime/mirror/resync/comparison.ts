@@ -7,6 +7,7 @@
  * @module
  */
 import { allDone } from "../../lib/async.ts";
+import { whileProgressing } from "../../lib/progress.ts";
 import {
   type BlockRange,
   MAX_CHECKSUM_BLOCKS,
@@ -15,7 +16,7 @@ import {
   PeerError,
 } from "../contract.ts";
 import { type BlockImage, differingBlocks } from "../image.ts";
-import { callPeer } from "../peer_link.ts";
+import { CALL_TIMEOUT_MS, callPeer } from "../peer_link.ts";
 import { batchesOf, endOf, rangesOf, subtract } from "./block_ranges.ts";
 import { pipeline } from "./pipeline.ts";
 
@@ -67,7 +68,7 @@ export async function compareBlocks(
   if (blocks.length === 0) return { differing: [], readCount: 0 };
   const sums = await allDone([
     image.checksums(blocks, signal),
-    callPeer(peer, (signal) => peer.checksums(blocks, signal), { signal }),
+    peerChecksums(peer, blocks, signal),
   ]);
   const isHole = sums.every(({ length }) => length === 0);
   return { differing: differingBlocks(blocks, sums), readCount: isHole ? 0 : blocks.length };
@@ -81,6 +82,19 @@ export async function listPeerData(peer: Peer, range: BlockRange, signal: AbortS
     return blocks;
   }
   throw new PeerError(peer.id, "its list of blocks is invalid");
+}
+
+/** Waits for a peer's checksums for as long as it reads, however slow or busy its disk is. Throws {@linkcode PeerError}. */
+function peerChecksums(peer: Peer, blocks: number[], signal: AbortSignal): Promise<Uint8Array> {
+  const counter = async () =>
+    (await callPeer(peer, (signal) => peer.inspect(signal), { signal })).hashedBlocks;
+  const ask = () =>
+    whileProgressing((signal) => peer.checksums(blocks, signal), {
+      counter,
+      idleMs: CALL_TIMEOUT_MS,
+      signal,
+    });
+  return callPeer(peer, ask, { signal, timeoutMs: Infinity });
 }
 
 async function* listParts(peer: Peer, { ranges, ...options }: Options): AsyncGenerator<Part> {

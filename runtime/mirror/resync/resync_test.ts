@@ -2,11 +2,19 @@ import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { sleep } from "../../lib/async.ts";
-import { BLOCK_BYTES, type BlockRange, MAX_COPY_BYTES, MAX_LISTED_BLOCKS, type Peer } from "../contract.ts";
+import {
+  BLOCK_BYTES,
+  type BlockRange,
+  type CopyReport,
+  MAX_COPY_BYTES,
+  MAX_LISTED_BLOCKS,
+  type Peer,
+} from "../contract.ts";
 import type { BlockImage } from "../image.ts";
+import { CALL_TIMEOUT_MS } from "../peer_link.ts";
 import { FULL_SPEED } from "../testing/store_node.ts";
 import { blocksOf, countBlocks, endOf, rangesOf, subtract, takeBlocks, unite } from "./block_ranges.ts";
-import { compareParts } from "./comparison.ts";
+import { compareBlocks, compareParts } from "./comparison.ts";
 import { pipeline } from "./pipeline.ts";
 import { extentsOf } from "./differences.ts";
 import { type Channel, type Slice, transfer } from "./transfer.ts";
@@ -84,6 +92,42 @@ Deno.test("a slice that a slower link delays is repeated in small parts", async 
   const slices = await slicesOf({ roundTripMs: 1, blockMs: (first) => first < 500 ? 0.1 : 10 });
   assert.equal(countBlocks(slices.flatMap(({ ranges }) => ranges)), DATA.count + HOLE.count);
   assert.ok(slices.every(({ ranges, windowBlocks }) => ranges[0].first < 500 || windowBlocks <= 6));
+});
+
+Deno.test("a comparison waits for a slow mirror, but not for one that reads nothing", async () => {
+  using time = new FakeTime();
+  const image = fake<BlockImage>({ checksums: () => Promise.resolve(new Uint8Array()) });
+  const compare = (hashedBlocks: () => number) => {
+    const peer = fake<Peer>({
+      id: "b",
+      checksums: (_, signal) => sleep(5 * CALL_TIMEOUT_MS, signal).then(() => new Uint8Array()),
+      inspect: () => Promise.resolve({ hashedBlocks: hashedBlocks() } as CopyReport),
+    });
+    return time.run(compareBlocks(peer, [0], { image, signal }), { stepMs: 10_000 });
+  };
+  assert.deepEqual((await compare(() => performance.now())).differing, []);
+  await assert.rejects(compare(() => 0), { peerId: "b", message: /no progress/ });
+});
+
+Deno.test("a fast link gives a slow disk no more than it can flush in time", async () => {
+  using time = new FakeTime();
+  const blockMs = 125;
+  let cachedBlocks = 0;
+  const channel = fake<Channel>({
+    roundTripMs: 1,
+    copy({ ranges }) {
+      cachedBlocks += countBlocks(ranges);
+      return Promise.resolve(1);
+    },
+    async flush() {
+      const neededMs = cachedBlocks * blockMs;
+      cachedBlocks = 0;
+      assert.ok(neededMs < CALL_TIMEOUT_MS, `a flush takes ${neededMs} ms`);
+      await sleep(neededMs);
+    },
+  });
+  const copied = transfer(channel, { data: [DATA], holes: [] }, FULL_SPEED);
+  await time.run(copied.then(() => channel.flush()), { stepMs: 10_000 });
 });
 
 interface Link {

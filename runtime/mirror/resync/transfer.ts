@@ -24,6 +24,10 @@ const QUEUE_MS = 50;
 const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
 /** Amount that is copied during a flush before the transfer waits for it, bytes. It bounds the duration of the next one. */
 const MAX_UNFLUSHED_BYTES = 64 << 20;
+/** Time that a flush should take at most, milliseconds. A slow disk gets less data between two, so that none of them times out. */
+const FLUSH_MS = 10_000;
+/** Amount that even the slowest disk gets between two flushes, bytes. */
+const MIN_UNFLUSHED_BYTES = 4 << 20;
 /** Interval at which a paused pass asks whether it may continue, milliseconds. */
 const PAUSE_MS = 100;
 
@@ -71,17 +75,27 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
   const totalBytes = Math.max(leftBytes, options.comparedBytes ?? 0);
   const report = () => options.onProgress?.({ doneBytes: totalBytes - leftBytes, totalBytes, leftBytes });
   let flushed = Promise.resolve(), isFlushing = false, unflushedBytes = 0;
+  let flushableBytes = MIN_UNFLUSHED_BYTES;
+  const flush = async (bytes: number) => {
+    const startedMs = performance.now();
+    await channel.flush();
+    const bytesPerMs = bytes / Math.max(1, performance.now() - startedMs);
+    flushableBytes = Math.max(MIN_UNFLUSHED_BYTES, bytesPerMs * FLUSH_MS);
+  };
+  const maxSliceBytes = () => Math.min(options.bytesPerSecond, flushableBytes);
   await report();
   try {
-    for await (const { bytes, left } of copySlices(channel, extents, options)) {
+    for await (const { bytes, left } of copySlices(channel, extents, maxSliceBytes)) {
       leftBytes -= bytes;
       unflushedBytes += bytes;
       // The disk writes some slices while the link carries the next ones. The caller flushes the last one.
       const isLast = left.data.length + left.holes.length === 0;
-      if (!isLast && (!isFlushing || unflushedBytes > MAX_UNFLUSHED_BYTES)) {
+      if (!isLast && (!isFlushing || unflushedBytes >= Math.min(flushableBytes, MAX_UNFLUSHED_BYTES))) {
         await flushed;
+        flushed = flush(unflushedBytes).then(() => options.afterFlush?.(left)).finally(() =>
+          isFlushing = false
+        );
         [isFlushing, unflushedBytes] = [true, 0];
-        flushed = channel.flush().then(() => options.afterFlush?.(left)).finally(() => isFlushing = false);
         flushed.catch(() => {}); // thrown where it is awaited
       }
       await report();
@@ -96,13 +110,13 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
 async function* copySlices(
   channel: Channel,
   left: Extents,
-  { bytesPerSecond }: PassOptions,
+  maxSliceBytes: () => number,
 ): AsyncGenerator<{ bytes: number; left: Extents }> {
   const windowMs = 2 * channel.roundTripMs + QUEUE_MS;
   const overrunMs = Math.max(MIN_OVERRUN_MS, OVERRUN * SLICE_WINDOWS * windowMs);
   for (const kind of ["holes", "data"] as const) {
-    const maxBlocks = kind === "data" ? Math.ceil(bytesPerSecond / BLOCK_BYTES) : Infinity;
     for (let windowBlocks = FIRST_WINDOW, windows = PROBE_WINDOWS; left[kind].length > 0;) {
+      const maxBlocks = kind === "data" ? Math.ceil(maxSliceBytes() / BLOCK_BYTES) : Infinity;
       const [ranges, rest] = takeBlocks(left[kind], Math.min(windows * windowBlocks, maxBlocks));
       const limitMs = windowBlocks > FIRST_WINDOW ? overrunMs : Infinity;
       const busyMs = await channel.copy({ ranges, windowBlocks, limitMs });

@@ -72,6 +72,7 @@ export class MemoryMirror implements Mirror {
       stamp,
       isUninterrupted: this.key !== undefined && isRenewed,
       sizeBytes: image.layout.sizeBytes,
+      hashedBlocks: 0,
       ...this.key === undefined && { exportFailure: "its export is closed" },
     };
   }

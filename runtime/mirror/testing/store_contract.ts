@@ -62,7 +62,8 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   await step("a mount advances the stamps of all copies by two", async () => {
     await a.mount([b]);
     const stamp = { ...await stampOf(a), counter: 2 };
-    assert.deepEqual(await b.inspect(signal), {
+    const { hashedBlocks: _, ...report } = await b.inspect(signal);
+    assert.deepEqual(report, {
       stamp,
       isUninterrupted: true,
       sizeBytes: sizeBytes + TRAILER_BYTES,
