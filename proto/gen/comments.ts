@@ -1184,6 +1184,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ProbeCopyRequest.copy_id": "Asks only for the room of this existing copy.",
   "hypercore.v1.ProbeCopyResponse.refusal": "Why the callee cannot store a copy; empty if it can.",
   "hypercore.v1.ProbeCopyResponse.room_bytes": "Space that the copy can take without the disk's reserve, including what it has; can be negative.",
+  "hypercore.v1.ProbeCopyResponse.taken_bytes": "Space that the copy has.",
   "hypercore.v1.CopyChecksumsRequest.blocks": "Blocks that are not consecutive. `count` is then zero.",
   "hypercore.v1.InspectCopyResponse.stamp": "The copy's version, encoded as in the image's last sector; empty if it has none.",
   "hypercore.v1.ConvertVolumesRequest": "The fields are those of a VmSpawnRequest.",

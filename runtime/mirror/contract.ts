@@ -99,10 +99,13 @@ export interface DataPath {
 export interface Holder {
   /**
    * Closes the copy's export, and mounts it. Each write is confirmed by all `peers`, which must be equal to this copy: after a clean
-   * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError}, and then leaves nothing mounted.
+   * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError} or {@linkcode FileSystemError}, and then
+   * leaves nothing mounted.
    * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then has neither stamps nor heartbeats.
    */
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
+  /** Reports whether the kernel has noted an error in the unmounted file system since its last check. */
+  hasErrors(): Promise<boolean>;
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
   fileSystem(): Promise<FileSystemState | undefined>;
   /** Returns the path, which {@linkcode mount} chooses and {@linkcode serve} can change; undefined without a mount. Does not wait. */
@@ -142,7 +145,9 @@ export interface Holder {
    */
   fetch(
     peer: Peer,
-    options: { isOutdated: boolean } & Pick<PassOptions, "dataBytes" | "onProgress" | "signal">,
+    options:
+      & { isOutdated: boolean }
+      & Pick<PassOptions, "onlyIfEqual" | "dataBytes" | "onProgress" | "signal">,
   ): Promise<void>;
   /**
    * Keeps the {@linkcode RecentWrites} of two or more served peers known and few. They must be in sync. Call it every few seconds; it
@@ -239,6 +244,8 @@ export interface PassOptions {
   isPaused?(): boolean;
   /** Timeout of a catch-up without a mount that must compare all data, because {@linkcode RecentWrites} are unknown; milliseconds. */
   fullPassMs?: number;
+  /** Whether a pass without a mount throws {@linkcode CopiesDifferError} rather than overwrite a block. It then copies only the stamp. */
+  onlyIfEqual?: boolean;
   /** Amount of data in the holder's copy without its holes, for the progress; by default, its size. */
   dataBytes?: number;
   /** Called by a catch-up after each batch. It pauses until the result resolves. */
@@ -362,5 +369,19 @@ export interface BlockRange {
 export class PeerError extends RuntimeError {
   constructor(readonly peerId: string, cause: unknown) {
     super("unavailable", `Cannot use copy "${peerId}": ${reasonOf(cause)}`, { cause });
+  }
+}
+
+/** See {@linkcode PassOptions.onlyIfEqual}. */
+export class CopiesDifferError extends PeerError {
+  constructor(peerId: string) {
+    super(peerId, "it differs from this node's, and either may be damaged");
+  }
+}
+
+/** The file system of a copy cannot be mounted although its data path works, so the copy may be damaged. */
+export class FileSystemError extends RuntimeError {
+  constructor(cause: unknown) {
+    super(cause instanceof RuntimeError ? cause.code : "failed", reasonOf(cause), { cause });
   }
 }

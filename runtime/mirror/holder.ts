@@ -11,6 +11,7 @@ import type { CopyContext } from "./context.ts";
 import {
   type DataPath,
   type FileCopy,
+  FileSystemError,
   type FileSystemState,
   type Holder,
   type HolderState,
@@ -39,6 +40,7 @@ import { withRecentWrites, WriteTracking } from "./recent/tracking.ts";
 import { Snapshots } from "./snapshot/snapshots.ts";
 import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";
+import { readSuperblock } from "./superblock.ts";
 import { switchBackEnd } from "./switch.ts";
 
 /** Default of {@linkcode CopyContext.checkpointMs}. */
@@ -115,6 +117,10 @@ export class HolderStack implements Holder {
     return this.#fileSystem.level();
   }
 
+  async hasErrors(): Promise<boolean> {
+    return (await readSuperblock(this.#image.path)).errorCount > 0;
+  }
+
   fileSystem(): Promise<FileSystemState | undefined> {
     return this.#fileSystem.state();
   }
@@ -142,7 +148,10 @@ export class HolderStack implements Holder {
         await untilAborted(
           this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode }),
           scope.signal,
-        );
+        ).catch(async (error) => {
+          const hasDataPath = !scope.signal.aborted && await this.#front.daemon.process() !== undefined;
+          throw hasDataPath ? new FileSystemError(error) : error;
+        });
         if (identity !== undefined) await this.#startHelpers();
       } catch (error) {
         await this.#remove();

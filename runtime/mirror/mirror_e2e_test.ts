@@ -7,7 +7,7 @@ import { untilAborted } from "../lib/async.ts";
 import { writeAll } from "../lib/streams.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { run } from "./context.ts";
-import { BLOCK_BYTES, type HolderState, type Peer } from "./contract.ts";
+import { BLOCK_BYTES, FileSystemError, type HolderState, type Peer } from "./contract.ts";
 import { missingForCopies } from "./requirements.ts";
 import { type CopyNode, copyNodes, raiseError } from "./testing/qemu_nodes.ts";
 import { storeContract } from "./testing/store_contract.ts";
@@ -280,6 +280,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await raiseError(a.site.dir);
     await reaches(a, ({ kind }) => kind === "read-only");
     await holder.abort();
+    assert.ok(await holder.hasErrors());
     await holder.catchUp(b, FULL_SPEED);
     await a.mount([b]);
     await random(`${a.data}/checked`, 1);
@@ -385,6 +386,9 @@ Deno.test("a mount completes a growth, and keeps a damaged file system read-only
   assert.equal(await Deno.readTextFile(`${a.data}/kept`), "kept");
   await assert.rejects(Deno.writeTextFile(`${a.data}/new`, ""), /Read-only/);
   assert.ok(await a.copy.holder.unmount());
+
+  await edit("clri <2>");
+  await assert.rejects(a.mount([]), FileSystemError);
 });
 
 /** A workload that appends records and syncs each, until its first error. */

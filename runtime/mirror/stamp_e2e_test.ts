@@ -72,7 +72,10 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
 
   await step("a mirror that cannot tell its stamp is compared", async () => {
     assert.ok(
-      await rejoin({ ...b, inspect: () => Promise.resolve({ isUninterrupted: false, sizeBytes: 0 }) }),
+      await rejoin({
+        ...b,
+        inspect: () => Promise.resolve({ isUninterrupted: false, hashedBlocks: 0, sizeBytes: 0 }),
+      }),
     );
   });
 

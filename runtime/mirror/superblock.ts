@@ -2,6 +2,8 @@
 export interface Superblock {
   /** Whether the kernel has recorded an error, or `resize2fs` was interrupted, since the last check. */
   hasErrors: boolean;
+  /** Number of the errors that the kernel has recorded since then. */
+  errorCount: number;
   /** Size of the largest device that the file system fills, bytes. It leaves out a last block group that is too small for its metadata. */
   filledBytes: number;
 }
@@ -24,6 +26,7 @@ export async function readSuperblock(device: string): Promise<Superblock> {
   const groupBytes = inodeTableBytes + descriptorBytes + (reservedBlocks + 1 + SPARE_BLOCKS) * blockBytes;
   return {
     hasErrors: (state & STATE_ERRORS) !== 0 || errorCount > 0,
+    errorCount,
     filledBytes: blocks * blockBytes + (Number.isInteger(groups) ? groupBytes : 0),
   };
 }

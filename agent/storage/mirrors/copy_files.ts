@@ -105,13 +105,13 @@ export class CopyFiles {
     return Math.max(0, (await this.room()).roomBytes);
   }
 
-  /** Returns the disk's reserve, and the space that a copy can take besides that, with what it has. That is negative if others use the reserve. */
-  async room(id = ""): Promise<{ roomBytes: number; reserveBytes: number }> {
+  /** Returns the disk's reserve, and the space that a copy can take besides that, with the `takenBytes` that it has. That is negative if others use the reserve. */
+  async room(id = ""): Promise<{ roomBytes: number; reserveBytes: number; takenBytes: number }> {
     const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
     const takenBytes = await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
     const { free, total } = await diskLevelOf(store.dir), reserveBytes = diskReserve * total.bytes;
-    return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes };
+    return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes, takenBytes };
   }
 
   /** Creates a copy. Throws `already-exists`. */

@@ -7,12 +7,13 @@ import { MAX_CHECKSUM_BLOCKS, type Mirror } from "../../../runtime/mirror/contra
 import { encodeStamp } from "../../../runtime/mirror/stamp.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
-import { hasImage, stagedOf } from "../volumes/core/mirroring.ts";
+import { hasImage, mirrorsInSync, stagedOf } from "../volumes/core/mirroring.ts";
 import { compareValues, type Register } from "../volumes/core/register.ts";
 import { mirrorRequestOf } from "../volumes/mirrored_volumes.ts";
 import { isRegister, plain } from "../volumes/volume_records.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { missingFile } from "./copy_files.ts";
+import { isDisputed } from "./core/disputes.ts";
 import { hasDiverged } from "./core/lineage.ts";
 import { admits, isSameEpoch } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
@@ -110,7 +111,7 @@ export function copyService(
     },
     open: ({ copy, ...request }, call) =>
       withMirror(copy, call, async (mirror, value) => {
-        if (!request.isContinued) await refuseDiverged(mirror, value);
+        if (!request.isContinued) await refuseDiverged(mirror, { id: copy!.id, value });
         return await mirror.open(request, { host: host(), holderHost: callerOf(call).host });
       }),
     listData: async ({ copy, ...range }, call) => ({
@@ -165,8 +166,9 @@ export function copyService(
 }
 
 /** Throws `precondition` for a copy that must not be overwritten. `file_upkeep.ts` sets it aside, and the holder then asks for a new one. */
-async function refuseDiverged(mirror: Mirror, value: Register): Promise<void> {
-  if (!hasDiverged((await mirror.inspect()).stamp, value)) return;
+async function refuseDiverged(mirror: Mirror, { id, value }: { id: string; value: Register }): Promise<void> {
+  const isKept = isDisputed(value, id) && !mirrorsInSync(value).some((copy) => copy.id === id);
+  if (!isKept && !hasDiverged((await mirror.inspect()).stamp, value)) return;
   throw refusal(value.name, {
     action: "mirror",
     reason: "this copy has diverged from the primary, and is being saved as a separate volume",

@@ -2,13 +2,13 @@ import { formatSize } from "../../../runtime/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";
-import { divergedName, nameWithTime } from "../../../runtime/volumes/names.ts";
-import { copiesOf, divergence, KEPT_FILE } from "../volumes/core/mirroring.ts";
+import { copiesOf } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { hasDiverged } from "./core/lineage.ts";
 import { actionForFile } from "./core/steps.ts";
 import type { RestoredImages } from "./restored_images.ts";
+import { setAside } from "./set_aside.ts";
 
 const UPKEEP_MS = 2_000;
 /** Free space of the disk, beyond its reserve, below which a node with copies warns. */
@@ -47,7 +47,7 @@ async function settle(
   context: MirrorContext,
   { file, value }: { file: VolumeCopy; value: Register },
 ): Promise<void> {
-  const { files, nodes, store, directories, note } = context;
+  const { files, nodes, directories } = context;
   // The holder's own file may be that of a conversion in progress.
   if (value.copyId === file.id) return;
   // A restore is about to keep the image that it has replaced.
@@ -56,23 +56,7 @@ async function settle(
   const action = await actionFor(context, { file, value });
   if (action === "keep") return;
   if (action !== "delete" && await files.has(file.id)) {
-    const createdAtMs = Date.now();
-    const name = (action === "diverged" ? divergedName : nameWithTime)(value.name, createdAtMs);
-    const volume = { name, createdAtMs, workload: "", target: "" };
-    const fill = async (dir: string) => {
-      await Deno.mkdir(`${dir}/data`);
-      await files.link(file, `${dir}/data/${KEPT_FILE}`);
-    };
-    await directories.lock.run(
-      volume.name,
-      () => directories.register(volume, (copy) => store.create({ ...volume, copy }, fill)),
-    );
-    const alarm = divergence(name);
-    note(
-      alarm
-        ? `volume "${name}": ${alarm.text}; ${alarm.remedy}`
-        : `volume "${value.name}" no longer uses this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
-    );
+    await setAside(context, { file, value, hasDiverged: action === "diverged" });
   }
   await files.remove(file.id);
 }
@@ -81,11 +65,12 @@ async function settle(
 async function actionFor(
   { files, registers }: MirrorContext,
   { file, value }: { file: VolumeCopy; value: Register },
-): Promise<ReturnType<typeof actionForFile> | "diverged"> {
+): Promise<ReturnType<typeof actionForFile>> {
   const action = actionForFile(file, value);
   const isInSync = (value: Register) =>
     copiesOf(value).some(({ id, isInSync }) => id === file.id && isInSync);
-  if (action === "set-aside" || value.holder === "" || isInSync(value) || !await files.has(file.id)) {
+  if (action === "set-aside" || action === "diverged") return action;
+  if (value.holder === "" || isInSync(value) || !await files.has(file.id)) {
     return action;
   }
   const { stamp } = await files.get(file.id).mirror.inspect();

@@ -9,6 +9,7 @@ import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
+import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
 import { isNearlyFull } from "./core/growth.ts";
 import { amend, isPrimary } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
@@ -91,7 +92,7 @@ export class HeldVolume {
     const { filling, fetching } = mount;
     const waiting = filling
       ? `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`
-      : fetching && `it waits for the latest data from its copy on node "${fetching.mirror.nodeName}"`;
+      : fetching?.status;
     const warnings = [repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
     return {
       problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
@@ -257,7 +258,9 @@ export class HeldVolume {
         await this.#restart("its mount has failed");
       }
       if (state?.kind === "read-only") {
-        await this.#restart("its file system has turned read-only after an error, and is checked");
+        await this.#restart("its file system has turned read-only after an error", async () => {
+          if (!hasRepeatedError(mount.value) && this.#canLeave()) await this.#leave();
+        });
       }
       if (state?.kind === "disk-hangs") throw new Error("the disk of its node hangs");
       if (state?.kind === "disk-failed") {
@@ -415,6 +418,8 @@ export class HeldVolume {
   async #compareIfDue(): Promise<void> {
     const { value } = this.mount;
     if (!this.#mayRepair || mirrorsInSync(value).length === 0) return;
-    if (Math.abs(Date.now() - value.mirroring!.comparedAtMs) > COMPARE_MS) await this.repairs.compare();
+    const { comparedAtMs, differingBlocks } = value.mirroring!;
+    const isInDoubt = differingBlocks === 0 && mirrorsInSync(value).some(({ id }) => isDisputed(value, id));
+    if (isInDoubt || Math.abs(Date.now() - comparedAtMs) > COMPARE_MS) await this.repairs.compare();
   }
 }

@@ -14,7 +14,8 @@ import {
   type PlacementView,
   verdictOf,
 } from "./core/copy_plan.ts";
-import { addCopy, amend, beginMirroring } from "./core/steps.ts";
+import { isDisputed } from "./core/disputes.ts";
+import { addCopy, amend, beginMirroring, recordComparison } from "./core/steps.ts";
 import type { MirroredGroup } from "./fit_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
@@ -199,6 +200,7 @@ export class Repairs {
     if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
     using scope = mount.whileOpen(signal);
     const { allocatedBytes: totalBytes } = await mount.copy.usage();
+    const isRoutine = !copiesOf(mount.value).some(({ id }) => isDisputed(mount.value, id));
     const differences = new Map<string, number[]>();
     for (const mirror of mirrors) {
       using operation = this.#context.operations.begin(name, {
@@ -212,7 +214,9 @@ export class Repairs {
         onProgress: operation.report,
         signal: scope.signal,
       };
-      differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
+      const blocks = await mount.copy.holder.compare(mount.peer(mirror), pass);
+      differences.set(mirror.id, blocks);
+      await mount.change(recordComparison(primary, { id: mirror.id, isEqual: blocks.length === 0 }));
     }
     const { outvoted, undecided } = verdictOf(differences);
     let differingBlocks = undecided;
@@ -222,14 +226,20 @@ export class Repairs {
       if (isKept && outvoted.includes(id)) differingBlocks += differences.get(id)!.length;
       const outcome = outvoted.includes(id)
         ? `the others agree, ${
-          isKept ? "but min_copies needs it; lower that, and compare again" : "so it is replaced"
+          isKept
+            ? "but min_copies needs it; lower that, and compare again"
+            : "so it is set aside and replaced"
         }`
         : "it is unknown which one is right";
       this.#context.note(
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
       );
     }
-    await mount.change(amend(primary, { comparedAtMs: Date.now(), differingBlocks }));
+    const { hasError, isDamaged } = mount.value.mirroring!;
+    const isSound = isRoutine && differingBlocks === 0 && !hasError && !isDamaged;
+    await mount.change(
+      amend(primary, { comparedAtMs: Date.now(), differingBlocks, ...isSound && { errorCount: 0 } }),
+    );
     return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
   }
 
@@ -363,10 +373,11 @@ export class Repairs {
     const behind = copiesOf(value).filter(({ isInSync }) => !isInSync).map(({ id }) => id);
     for (const id of this.#behindMs.keys()) if (!behind.includes(id)) this.#behindMs.delete(id);
     for (const id of behind) if (!this.#behindMs.has(id)) this.#behindMs.set(id, nowMs);
+    const isGone = ({ id, nodeId, isInSync }: MirrorCopy) =>
+      this.#missing.has(id) || nodes.isRevoked(nodeId) ||
+      (!isInSync && isDisputed(value, id) && nodes.canStore(nodeId));
     return {
-      gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
-        { id },
-      ) => id),
+      gone: copiesOf(value).filter(isGone).map(({ id }) => id),
       leaving: copiesOf(value).filter(({ nodeId }) => nodes.isLeaving(nodeId)).map(({ id }) => id),
       overdue: behind.filter((id) => !this.progress.has(id) && nowMs - this.#behindMs.get(id)! > REPLACE_MS),
       movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),

@@ -4,6 +4,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   type BlockCopy,
   type DataPath,
+  FileSystemError,
   type HolderState,
   type Peer,
   PeerError,
@@ -23,6 +24,7 @@ import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
+import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
 import {
   type Effect,
   join,
@@ -33,8 +35,9 @@ import {
   shrinkInSync,
   unmount,
 } from "./core/protocol.ts";
-import { amend, isPrimary, type Primary, removeCopy } from "./core/steps.ts";
+import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
 import { Suspicion, witnessesOf } from "./core/verdict.ts";
+import { Fetch, makeBlank } from "./fetch.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";
@@ -60,8 +63,8 @@ export class VolumeMount {
   readonly directory: VolumeDirectory;
   /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
   filling: { mirror: MirrorCopy; ratio: number; canceled: AbortController } | undefined;
-  /** The mirror whose data this copy gets before the mount. `sinceMs` is monotonic. */
-  fetching: { mirror: MirrorCopy; sinceMs: number; canceled: AbortController } | undefined;
+  /** Set while this copy gets a mirror's data before the mount. */
+  fetching: Fetch | undefined;
   /** Set while the volume is mounted. Its reason names the node of the mirror that it is about. */
   dataPath: DataPath | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
@@ -113,7 +116,7 @@ export class VolumeMount {
   get shouldFailOver(): boolean {
     const { fetching, value } = this;
     return fetching !== undefined && performance.now() - fetching.sinceMs > FULL_PASS_MS &&
-      mirrorsInSync(value).length >= minCopiesOf(value);
+      mirrorsInSync(value).length >= minCopiesOf(value) && !hasRepeatedError(value);
   }
 
   /** Returns a scope that aborts when the present mount ends, or the agent stops. Throws `unavailable` without a mount. */
@@ -321,6 +324,7 @@ export class VolumeMount {
   async #checkMirrors(): Promise<{ state?: HolderState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
     const state = await this.copy.holder.check(STALL_MS);
+    if (state.kind === "read-only") await this.#recordError();
     if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
     if (state.kind === "serving" && state.isGuess && performance.now() >= this.#reopenAtMs) {
       // A mirror whose disk hangs cannot replace its export, so only that one is dropped.
@@ -342,6 +346,11 @@ export class VolumeMount {
     }
     this.#suspicion = undefined;
     return { state };
+  }
+
+  /** Keeps the other copies from being made equal to this one. A sole copy needs neither that nor a majority. */
+  async #recordError(): Promise<void> {
+    if (copiesOf(this.value).length > 1) await this.change(recordError(this.primary));
   }
 
   /** Whether a mirror could take over, so that this node must not drop them all by itself. */
@@ -386,6 +395,8 @@ export class VolumeMount {
     // Each attempt changes the register, and may compare whole copies.
     const refused = this.#refused, minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
+    // The machine may have gone down before its agent saw the error.
+    if (!this.value.mirroring!.errorCount && await this.copy.holder.hasErrors()) await this.#recordError();
     // A mirror that is needed cannot be dropped later, so one behind a bad link is the last resort.
     const lossy = minCopies > 1 && refused === undefined ? await this.#lossyNodes() : [];
     await this.#run(
@@ -393,7 +404,8 @@ export class VolumeMount {
         isUsable: ({ nodeId }) => nodes.canStore(nodeId) && !lossy.includes(nodeId),
         newId: randomId,
       }),
-    ).catch((error) => {
+    ).catch(async (error) => {
+      if (error instanceof FileSystemError) await this.#recordError();
       if (error instanceof CopiesMissingError && minCopies > 1) {
         this.#refused = { error, minCopies, untilMs: performance.now() + REMOUNT_MS };
       }
@@ -414,25 +426,18 @@ export class VolumeMount {
   }
 
   async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {
-    const { note, signal } = this.#context;
+    const { note } = this.#context;
     if (!this.#hasAnnouncedFetch) {
-      const why = isOutdated ? "was rolled back to older data" : "may lack the latest writes";
+      const age = isOutdated ? "was rolled back to older data" : "may lack the latest writes";
+      const why = this.value.mirroring!.hasError ? "may be damaged" : age;
       note(
         `this node's copy of volume "${this.name}" ${why}, and is resynchronized from node "${mirror.nodeName}"`,
       );
     }
     this.#hasAnnouncedFetch = true;
-    this.fetching = { mirror, sinceMs: performance.now(), canceled: new AbortController() };
-    using scope = new AbortScope([signal, this.fetching.canceled.signal]);
+    this.fetching = new Fetch(this.#context, { mount: this, mirror });
     try {
-      using operation = this.#context.operations.begin(this.name, { kind: "catch-up" });
-      const { allocatedBytes: dataBytes } = await this.copy.usage();
-      await this.copy.holder.fetch(this.peer(mirror), {
-        isOutdated,
-        dataBytes,
-        onProgress: operation.report,
-        signal: scope.signal,
-      });
+      await this.fetching.run({ isOutdated });
     } finally {
       this.fetching = undefined;
     }
@@ -445,7 +450,12 @@ export class VolumeMount {
     using scope = new AbortScope([], { timeoutMs: SLOW_MIRROR_MS });
     const { signal } = scope;
     try {
-      await this.copy.holder.catchUp(peer, { bytesPerSecond: Infinity, fullPassMs: FULL_PASS_MS, signal });
+      await this.copy.holder.catchUp(peer, {
+        bytesPerSecond: Infinity,
+        fullPassMs: FULL_PASS_MS,
+        onlyIfEqual: isDisputed(this.value, mirror.id),
+        signal,
+      });
     } catch (error) {
       // A mirror that is left out could no longer take over.
       if (!nodes.canStore(nodeId) || await ballast.isFull()) {
@@ -471,6 +481,7 @@ export class VolumeMount {
       await this.copy.holder.catchUp(this.peer(mirror), {
         bytesPerSecond: Infinity,
         isOutdated: !mirror.isInSync,
+        onlyIfEqual: isDisputed(this.value, mirror.id),
         dataBytes,
         onProgress: ({ doneBytes, totalBytes }) => {
           filling.ratio = doneBytes / Math.max(1, totalBytes);
@@ -492,10 +503,12 @@ export class VolumeMount {
     }
   }
 
-  /** Completes a restore whose agent has ended between the change of the register and the move of the image. */
+  /** Completes a restore or a {@linkcode Fetch} whose agent has ended while it replaced the image. */
   async #adoptImage(): Promise<void> {
     const { store, files } = this.#context, copy = (await store.get(this.name))?.copy;
     if (copy?.id === this.primary.copyId) await files.adopt(copy, store.path(this.name));
+    const wasSetAside = mirrorsInSync(this.value).some(({ id }) => isDisputed(this.value, id));
+    if (wasSetAside && !await files.has(this.primary.copyId)) await makeBlank(this.#context, this);
   }
 
   async #find(): Promise<HolderState["kind"]> {

@@ -5,7 +5,7 @@
  */
 import { blocksOf, rangesOf, subtract } from "./block_ranges.ts";
 import { compareBlocks, compareParts } from "./comparison.ts";
-import { BLOCK_BYTES, type PassOptions, type Peer, PeerError } from "../contract.ts";
+import { BLOCK_BYTES, CopiesDifferError, type PassOptions, type Peer, PeerError } from "../contract.ts";
 import type { FrontEnd } from "../front_end.ts";
 import type { BlockImage } from "../image.ts";
 import { callPeer, openLink, type PeerLink } from "../peer_link.ts";
@@ -54,7 +54,9 @@ async function copyDifferences(
   { stamp, ...options }: CopyOptions & { direction: "send" | "receive"; stamp: Stamp | undefined },
 ): Promise<void> {
   const isReceiving = options.direction === "receive";
-  const { extents, comparedBytes } = await findDifferences(link.peer, { ...options, isReceiving });
+  const { extents, comparedBytes } = options.onlyIfEqual
+    ? await requireEqual(link.peer, options)
+    : await findDifferences(link.peer, { ...options, isReceiving });
   // Fails if the peer has restarted meanwhile, perhaps from a snapshot, which its checksums would not show.
   await using channel = await options.openChannel(link, options);
   if (options.isOutdated && stamp !== undefined && extents.data.length + extents.holes.length > 0) {
@@ -62,6 +64,21 @@ async function copyDifferences(
   }
   await transfer(channel, extents, { ...options, comparedBytes });
   await (stamp === undefined ? channel.flush() : channel.setStamp(stamp));
+}
+
+/** Like {@linkcode findDifferences}, but throws {@linkcode CopiesDifferError} at the first one. A hole equals written zeros. */
+async function requireEqual(peer: Peer, options: Options): ReturnType<typeof findDifferences> {
+  let doneBytes = 0;
+  for await (const { differing, readCount } of compareParts(peer, options)) {
+    if (differing.length > 0) throw new CopiesDifferError(peer.id);
+    doneBytes += readCount * BLOCK_BYTES;
+    await options.onProgress?.({
+      doneBytes,
+      totalBytes: Math.max(doneBytes, options.dataBytes ?? 0),
+      leftBytes: 0,
+    });
+  }
+  return { extents: { data: [], holes: [] }, comparedBytes: doneBytes };
 }
 
 /** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */

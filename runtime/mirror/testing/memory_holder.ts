@@ -43,6 +43,7 @@ interface Mount {
   learners: Map<string, MemoryChannel>;
   filledBytes: number;
   limitBytes?: number;
+  isReadOnly?: boolean;
   /** The directory of `bind`. */
   dir?: string;
   ended: AbortController;
@@ -116,6 +117,16 @@ export class MemoryHolder implements Holder {
     }
   }
 
+  /** Lets the mount report an error of its file system. */
+  raiseError(): void {
+    this.#requireMount().isReadOnly = true;
+  }
+
+  /** Always false, because an error ends with its mount. */
+  hasErrors(): Promise<boolean> {
+    return Promise.resolve(false);
+  }
+
   fileSystem(): Promise<FileSystemState | undefined> {
     return Promise.resolve(
       this.#mount && { filledBytes: this.#mount.filledBytes, isDamaged: false, growsMounted: true },
@@ -167,6 +178,7 @@ export class MemoryHolder implements Holder {
     if (this.#mount === undefined) return Promise.resolve({ kind: "unmounted" });
     const { links, isChanging } = this.#mount, peers = links.map(({ peer }) => peer.id);
     if (isChanging) return Promise.resolve({ kind: "changing" });
+    if (this.#mount.isReadOnly) return Promise.resolve({ kind: "read-only" });
     const stalled = this.#stalled(links);
     const isGuess = stalled.length === 0 && links.some(({ key }) => this.#connect(key)!.isFrozen);
     return Promise.resolve({

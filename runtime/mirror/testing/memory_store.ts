@@ -118,6 +118,8 @@ export class MemoryCopy implements BlockCopy {
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
     }
+    // A file that was set aside may still have the former image.
+    if (this.#images.has(this.#key)) this.#images.set(`${this.#key}-${this.#images.size}`, this.image);
     this.image = new MemoryImage(sizeBytes);
     await writeAtomically(this.path, this.#key);
   }

@@ -99,12 +99,14 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     const failing = { ...b, checksums: () => Promise.reject(new Error("it is cut off")) };
     await assert.rejects(holder.fetch(failing, { isOutdated: true, signal }), { peerId: b.id });
     assert.ok(!(await stampOf(a))!.isIncomplete, "it is usable until a block is overwritten");
+    await assert.rejects(holder.fetch(b, { isOutdated: false, onlyIfEqual: true, signal }), /it differs/);
     const onProgress = async () => {
       if ((await stampOf(a))!.isIncomplete) throw new Error("it is cut off");
     };
     await assert.rejects(holder.fetch(b, { isOutdated: true, onProgress, signal }), /cut off/);
     assert.ok((await stampOf(a))!.isIncomplete);
     await holder.fetch(b, { isOutdated: true, signal });
+    await holder.fetch(b, { isOutdated: false, onlyIfEqual: true, signal });
     await a.assertEqualTo(b);
   });
 

@@ -83,6 +83,13 @@ class Scene {
     return untilInSync(this.cluster, { name, count, via: this.via });
   }
 
+  /** Waits until a copy is set aside, and removes it. */
+  async removeDiverged(): Promise<void> {
+    const find = async () => (await this.via.ok("volume", "list")).match(/^\S+-diverged-[\d-]+/m)?.[0];
+    await this.cluster.until("a copy is set aside", async () => await find() !== undefined);
+    await this.via.ok("volume", "remove", (await find())!);
+  }
+
   untilNoFiles(): Promise<void> {
     return this.cluster.until("no copy is left", () => this.cluster.agents.flatMap(filesOf).length === 0);
   }
@@ -146,6 +153,7 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
     assert.match((await n1.cli(["volume", "compare", "notes"])).out, RegExp(`${mirror.name} differs in 1 `));
     await scene.inSync(3);
     await n1.ok("volume", "compare", "notes");
+    await scene.removeDiverged();
   });
   await scene.step(t, "it restarts after the death of its daemons", async () => {
     const [holder] = await scene.inSync(3), [pid] = holder.workloadPids(id);
@@ -199,7 +207,7 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
     await cluster.isWhole();
     await scene.set("--size", "256m");
   });
-  await scene.step(t, "a file system that has turned read-only is mounted again", async () => {
+  await scene.step(t, "a file system that has turned read-only continues on a mirror", async () => {
     assert(Number(await scene.sh("stat -f -c %b /data")) * 4_096 > 200 << 20);
     const [holder] = await scene.inSync(2);
     await raiseError(holder.stateDir);
@@ -208,6 +216,8 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
       async () => (await n1.cli(["exec", "notes", "touch", "/data/new"])).code === 0,
     );
     assert.match(await Deno.readTextFile(holder.logFile), /has turned read-only/);
+    assert.notEqual((await scene.inSync(2))[0].name, holder.name);
+    await scene.removeDiverged();
   });
   await scene.step(t, "a move keeps the unsynced files from before and during the stop", async () => {
     const [holder, mirror] = await scene.inSync(2);

@@ -6,7 +6,6 @@ import {
   type BlockCopy,
   type BlockStore,
   HEARTBEAT_MS,
-  type Holder,
   type HolderState,
   type PassOptions,
   type Peer,
@@ -85,7 +84,7 @@ export class DataPath extends MemoryBlockStore {
   }
 
   /** The first copy that is mounted. */
-  get mounted(): Holder | undefined {
+  get mounted(): MemoryCopy["holder"] | undefined {
     return this.#copies.values().map(({ copy }) => copy.holder).find(({ isActive }) => isActive);
   }
 

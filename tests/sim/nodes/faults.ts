@@ -5,6 +5,7 @@ import { STALLED_MS } from "../../../agent/storage/mirrors/stall_watch.ts";
 import { mirrorsInSync } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
+import { OF_DAMAGE, removeKeptCopies } from "./damage_faults.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import { OF_FITNESS } from "./fitness_faults.ts";
@@ -377,10 +378,11 @@ const OF_DISKS = {
       await mirror.images.get(id)!.write([1], new Uint8Array(BLOCK_BYTES).fill(1));
       assert(!await world.operate(holder, `volume compare ${VOLUME}`), "the damage goes unnoticed");
       // Its node can close the export at any moment now.
-      const state = await holder.dataPath.mounted!.check(0);
+      const state = await holder.dataPath.mounted!.check();
       assert(state.kind === "serving" && !state.peers.includes(id), "writes still need the outvoted copy");
       await world.pass(BRIEF_MS);
       assert(await world.operate(holder, `volume compare ${VOLUME}`), "the damage stays");
+      await removeKeptCopies(world, [mirror]);
     },
   },
   "the holder's disk hangs": {
@@ -500,6 +502,7 @@ export const FAULTS = {
   ...OF_AGENTS,
   ...OF_LINKS,
   ...OF_DISKS,
+  ...OF_DAMAGE,
   ...OF_AILING_MACHINES,
   ...OF_FITNESS,
   ...OF_HOMES,

@@ -50,6 +50,8 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
     "clocks jump during an outage",
     "the holder has a read-only disk",
     "the holder has a link for small frames",
+    "the holder's copy differs, and it reboots at once",
+    "the holder's file system finds a damaged block, and its successor's an error",
   ]);
 });
 
@@ -60,5 +62,6 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "the holder's firewall blocks the mirrors' ports",
     "the target of a move dies",
     "the agent of a move's target crashes",
+    "the holder's file system finds a damaged block, and no disk has room",
   ]);
 });

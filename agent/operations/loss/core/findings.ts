@@ -1,3 +1,5 @@
+import { divergedFrom, divergedName } from "../../../../runtime/volumes/names.ts";
+import type { Register } from "../../../storage/volumes/core/register.ts";
 import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { isRefused } from "../../../cluster/state/core/tags.ts";
@@ -445,6 +447,17 @@ function suspendedRecords({ suspended = 0 }: Snapshot): Finding[] {
   }];
 }
 
+/** Returns the operator's choice if no new copy of a volume has replaced one that was set aside, and still takes its room. */
+function roomDecision({ volumes }: Snapshot, register: Register): string | undefined {
+  if (copiesOf(register).length >= register.mirroring!.wanted) return undefined;
+  // A long name is shortened.
+  const origin = divergedFrom(divergedName(register.name, 0));
+  const kept = volumes.find((each) => divergedFrom(each.register.name) === origin)?.register;
+  return kept &&
+    `a new copy needs room, so decide: free space on ${kept.holderName}, add a node, ` +
+      `or check the data and give up the diverged copy with "hypercore volume remove ${kept.name}"`;
+}
+
 function volumeProblems(snapshot: Snapshot): Finding[] {
   const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes)), reach = reachIn(snapshot);
   return snapshot.volumes.flatMap((volume): Finding[] => {
@@ -469,14 +482,23 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
       .filter((copy) => mirrorState(copy, { register: volume.register, reach }) !== "in sync").map((
         { nodeId },
       ) => nodeId);
-    if (tooFew !== undefined) found.push({ status: "critical", topic: "copies", subject, ...tooFew, blamed });
-    else if (text !== undefined) {
+    const decision = text === undefined ? undefined : roomDecision(snapshot, volume.register);
+    if (tooFew !== undefined) {
+      found.push({
+        status: "critical",
+        topic: "copies",
+        subject,
+        ...tooFew,
+        remedy: decision ?? tooFew.remedy,
+        blamed,
+      });
+    } else if (text !== undefined) {
       found.push({
         status: "warning",
         topic: "copies",
         subject,
         text,
-        remedy: `if that persists, see "hypercore volume list"`,
+        remedy: decision ?? `if that persists, see "hypercore volume list"`,
         blamed,
       });
     }

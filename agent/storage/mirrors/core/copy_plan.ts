@@ -31,7 +31,7 @@ export interface Candidate {
 export interface PlacementView {
   /** In an order that is the same for all volumes of a group. */
   candidates: readonly Candidate[];
-  /** Ids of the copies that cannot return: their node was revoked, or has lost the file. */
+  /** Ids of the copies that cannot return: their node was revoked or has lost the file, or they are disputed and behind. */
   gone: readonly string[];
   /** Ids of the copies that have failed to catch up for a long time. */
   overdue: readonly string[];

@@ -19,6 +19,7 @@ import {
 } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../../volumes/core/register.ts";
 import { MAX_LISTED_COPIES } from "./copy_plan.ts";
+import { hasRepeatedError, isDisputed } from "./disputes.ts";
 import {
   hasAllWrites,
   hasDiverged,
@@ -47,9 +48,12 @@ export type Effect =
   | { kind: "inspect-own" }
   /** With `shouldRetry`, failed calls are retried for longer, because the primary's own copy may have been rolled back by a snapshot. */
   | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; shouldRetry: boolean }
-  /** Makes the unmounted copy equal to a mirror. */
+  /** Makes the unmounted copy equal to a mirror. If that is disputed, the former data is kept. */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
-  /** Makes a mirror equal to the unmounted copy. One that is not in sync is marked as incomplete meanwhile. Unless it `isNeeded`, a slow one fails. */
+  /**
+   * Makes a mirror equal to the unmounted copy. One that is not in sync is marked as incomplete meanwhile. Unless it `isNeeded`, a slow
+   * one fails. A disputed one fails if it differs.
+   */
   | { kind: "equalize"; mirror: MirrorCopy; isNeeded: boolean }
   /** Makes the `nextChange` of the copies if that is possible, with these as overdue. */
   | { kind: "replace"; ids: string[] }
@@ -163,7 +167,9 @@ function* reconcile(
     typeof age === "string" ? [] : { ...age, mirror: mirrors[index] }
   );
   const stamped = answers.filter(({ stamp }) => stamp !== undefined && !hasDiverged(stamp, value));
-  const newest = newestCopy<CopyAge & { mirror?: MirrorCopy }>([own, ...stamped], value);
+  const { hasError = false } = value.mirroring!;
+  const preferred = hasError ? [...stamped, own] : [own, ...stamped];
+  const newest = newestCopy<CopyAge & { mirror?: MirrorCopy }>(preferred, value);
   if (newest === undefined || isOutdated(newest.stamp, value)) {
     const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
     if (awaited !== undefined) {
@@ -187,7 +193,8 @@ function* reconcile(
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
     // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
-    const isNeeded = equal.length + 1 < minCopiesOf(value);
+    // Otherwise each repetition of an error would set a large mirror aside, although it is equal.
+    const isNeeded = hasRepeatedError(value) || equal.length + 1 < minCopiesOf(value);
     if (isEqual || (yield { kind: "equalize", mirror, isNeeded }).failedId === undefined) {
       equal.push(mirror.id);
     }
@@ -218,18 +225,19 @@ function* replenish(
   return ids;
 }
 
-/** Overwrites an outdated or blank mirror with the unmounted copy. Returns whether they are equal now. */
+/** Overwrites an outdated or blank mirror with the unmounted copy, or removes a disputed one. Returns whether they are equal now. */
 function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
   const [age] = (yield { kind: "inspect-mirrors", mirrors: [mirror], shouldRetry: false }).ages!;
   if (age === "silent") return false;
-  if (age !== "gone") {
+  const isReplaced = age === "gone" || isDisputed(value, mirror.id);
+  if (!isReplaced) {
     const { stamp } = yield* ownAge();
     // A newer copy is set aside after the mount. One with all writes stays promotable, and is left to the next `reconcile`.
     if (isFarBehind(stamp, age.stamp)) return false;
     if (mirror.isInSync && !isOutdated(age.stamp, value) && !isFarBehind(age.stamp, stamp)) return false;
   }
   if (mirror.isInSync) yield* change(keepInSync(value, idsWithout(copiesOf(value), mirror.id)));
-  if (age === "gone") {
+  if (isReplaced) {
     yield* change(removeCopy(value, mirror.id));
     return false;
   }

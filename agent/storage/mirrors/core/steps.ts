@@ -19,6 +19,7 @@ import {
   wantsImage,
 } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
+import { afterComparison, afterError, afterSwitch, isDisputed } from "./disputes.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
 import { ASSUMED_BYTES, type MirrorSettings } from "./mirror_settings.ts";
 
@@ -90,6 +91,8 @@ export function beginMirroring(primary: Primary, nowMs: number, imageBytes = 0):
         differingBlocks: 0,
         isNearlyFull: false,
         isDamaged: false,
+        hasError: false,
+        errorCount: 0,
         lineage: undefined,
       })({
         ...next,
@@ -154,7 +157,10 @@ export function beginMount(
     );
     const restoredAtMs = isOutdated(from, current) ? from?.atMs ?? current.createdAtMs : current.restoredAtMs;
     return next &&
-      amend(primary, { lineage: continueLineage(next, { from, mountId }) })({ ...next, restoredAtMs });
+      amend(primary, { lineage: continueLineage(next, { from, mountId }), hasError: false })({
+        ...next,
+        restoredAtMs,
+      });
   };
 }
 
@@ -162,6 +168,21 @@ export function beginMount(
 export function endMount(primary: Primary, from: Stamp | undefined): Update {
   return (current) =>
     amend(primary, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
+}
+
+/** Records an error in the primary's file system. Repeating it before the next mount changes nothing. */
+export function recordError(primary: Primary): Update {
+  return (current) => amend(primary, afterError(current))(current);
+}
+
+/** Records whether a comparison of all data has found a mirror equal. */
+export function recordComparison(primary: Primary, mirror: { id: string; isEqual: boolean }): Update {
+  return (current) => amend(primary, afterComparison(current, mirror))(current);
+}
+
+/** Records that the primary's copy has no other data than the disputed mirror `id`: it is equal, or blank. */
+export function continueFrom(primary: Primary, id: string): Update {
+  return (current) => amend(primary, afterSwitch(current, [primary.copyId, id]))(current);
 }
 
 /** Marks a mirror as in sync. It must have caught up, and already confirm each write. */
@@ -180,7 +201,7 @@ export function promote({ from, to }: { from: string; to: string }): Update {
   return (current) => {
     const next = mirrorsInSync(current).find(({ nodeId }) => nodeId === to);
     if (current.holder !== from || next === undefined) return undefined;
-    const mirroring = current.mirroring!;
+    const mirroring = { ...current.mirroring!, ...afterSwitch(current, [next.id]) };
     const copies = mirroring.copies.map((copy) =>
       copy.id === current.copyId ? { ...copy, isInSync: mirroring.isClean } : copy
     );
@@ -208,7 +229,10 @@ export function promoteOutdated(
     })(current)!;
     const copies = [{ ...copy, isInSync: true }],
       lineage = continueLineage(next, { from: stamp, mountId: "" });
-    return { ...next, mirroring: { ...next.mirroring!, copies, lineage, isClean: false } };
+    return {
+      ...next,
+      mirroring: { ...next.mirroring!, ...afterSwitch(current, [copy.id]), copies, lineage, isClean: false },
+    };
   };
 }
 
@@ -230,14 +254,15 @@ export function admits(value: Register, { caller, copyId }: { caller: string; co
 
 /**
  * Decides what to do with a copy's file. One that the register no longer lists is deleted, or set aside if it may have writes that the
- * volume lacks.
+ * volume lacks. A disputed one has `diverged`, unless the volume was removed.
  */
 export function actionForFile(
   file: Epoch & { id: string },
   value: Register,
-): "keep" | "delete" | "set-aside" {
+): "keep" | "delete" | "set-aside" | "diverged" {
   const isPending = (value.generation - file.generation || value.epoch - file.epoch) < 0;
   if (isPending || lists(value, file.id)) return "keep";
+  if (value.holder !== "" && isDisputed(value, file.id)) return "diverged";
   const isContinued = file.generation === value.generation &&
     file.epoch >= (value.mirroring?.sinceEpoch ?? Infinity);
   return isContinued ? "delete" : "set-aside";
@@ -251,6 +276,7 @@ function withCopies(primary: Primary, change: (copies: MirrorCopy[]) => MirrorCo
   return (current) => {
     if (!isPrimary(primary, current)) return undefined;
     const mirroring = { ...PLAIN, ...current.mirroring, copies: change(copiesOf(current)), isClean: false };
+    if (!mirroring.copies.some(({ id }) => isDisputed(current, id))) mirroring.differingBlocks = 0;
     return { ...current, epoch: current.epoch + 1, mirroring };
   };
 }

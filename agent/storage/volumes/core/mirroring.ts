@@ -206,7 +206,7 @@ export function divergence(name: string): { text: string; remedy: string } | und
   const origin = divergedFrom(name);
   return origin === undefined ? undefined : {
     text:
-      `it is a diverged copy of volume "${origin}": a machine was rolled back to a snapshot, and some writes may exist only here`,
+      `it is a diverged copy of volume "${origin}": one of the two was damaged or rolled back to a snapshot, and some data may exist only here`,
     remedy:
       `take what you need from its ${KEPT_FILE} (docs/guides/mirrors.md shows how), then delete it with "hypercore volume remove ${name}"`,
   };

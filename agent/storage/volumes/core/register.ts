@@ -103,6 +103,12 @@ export interface Mirroring {
   isNearlyFull: boolean;
   /** Whether the holder has mounted the file system read-only, because it cannot be repaired unattended. */
   isDamaged: boolean;
+  /** Ids of the copies, also of removed ones, that may differ from the holder's by damage; see agent/storage/mirrors/core/disputes.ts. */
+  disputed?: string[];
+  /** Whether the holder's file system has had an error, so that its next mount prefers the data of a mirror. */
+  hasError?: boolean;
+  /** Number of such errors since a routine comparison has found the copies equal. */
+  errorCount?: number;
   /** Absent before the first mount. */
   lineage?: Lineage;
   /** Set on the first volume of a group from when it is passed on until its workloads run. */

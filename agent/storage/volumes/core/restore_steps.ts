@@ -66,6 +66,8 @@ export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskIm
     differingBlocks: 0,
     isNearlyFull: false,
     isDamaged: false,
+    hasError: false,
+    errorCount: 0,
   };
   // The record must outlast the volume, so that a mirror that is away learns of the removal.
   return { ...value, epoch, mirroring, hasOldCopies: true };
