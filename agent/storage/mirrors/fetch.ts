@@ -1,17 +1,29 @@
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
-import { BLOCK_BYTES, CopiesDifferError } from "../../../runtime/mirror/contract.ts";
+import {
+  BLOCK_BYTES,
+  type BlockCopy,
+  CopiesDifferError,
+  type Peer,
+} from "../../../runtime/mirror/contract.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
-import type { MirrorCopy } from "../volumes/core/register.ts";
+import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { isDisputed } from "./core/disputes.ts";
-import { continueFrom } from "./core/steps.ts";
+import { continueFrom, type Primary } from "./core/steps.ts";
 import { setAside } from "./set_aside.ts";
-import type { VolumeMount } from "./volume_mount.ts";
 
 /** Interval at which a fetch looks for the room that it lacks, milliseconds. */
 const ROOM_POLL_MS = 1_000;
 
-type Mount = Pick<VolumeMount, "name" | "primary" | "value" | "copy" | "peer" | "change">;
+/** What a fetch needs of its `VolumeMount`. */
+interface Mount {
+  readonly name: string;
+  readonly primary: Primary;
+  readonly value: Register;
+  readonly copy: BlockCopy;
+  peer(mirror: MirrorCopy): Peer;
+  change(update: Update): Promise<Register>;
+}
 
 /** Gives the primary's unmounted copy the data of a mirror. If that is disputed and differs, the primary's file is set aside first. */
 export class Fetch {

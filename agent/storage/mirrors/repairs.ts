@@ -218,18 +218,17 @@ export class Repairs {
       differences.set(mirror.id, blocks);
       await mount.change(recordComparison(primary, { id: mirror.id, isEqual: blocks.length === 0 }));
     }
-    const { outvoted, undecided } = verdictOf(differences);
+    // A copy that was made during a dispute only repeats the primary's data, so a majority proves nothing then.
+    const { outvoted, undecided } = isRoutine
+      ? verdictOf(differences)
+      : { outvoted: [] as string[], undecided: new Set([...differences.values()].flat()).size };
     let differingBlocks = undecided;
     for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
       if (outvoted.includes(id)) await mount.remove(id);
       const isKept = copiesOf(mount.value).some((copy) => copy.id === id);
       if (isKept && outvoted.includes(id)) differingBlocks += differences.get(id)!.length;
       const outcome = outvoted.includes(id)
-        ? `the others agree, ${
-          isKept
-            ? "but min_copies needs it; lower that, and compare again"
-            : "so it is set aside and replaced"
-        }`
+        ? `the others agree, ${isKept ? "but min_copies needs it" : "so it is set aside and replaced"}`
         : "it is unknown which one is right";
       this.#context.note(
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,

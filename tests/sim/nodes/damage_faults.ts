@@ -90,10 +90,13 @@ function withDifference(failing: keyof Roles, offMs: number): Fault {
         "a differing block is overwritten",
       );
       await removeKeptCopies(world, [machine]);
-      // This outvotes a third copy that still differs.
-      await world.operate(machine, `volume compare ${VOLUME}`);
+      if (await world.operate(machine, `volume compare ${VOLUME}`)) return;
+      await world.pass(REACTION_MS);
+      assert(images.includes(imageOn(roles.third)), "a copy of the damage outvotes the last good one");
+      roles.third.powerOff();
+      await world.pass(REACTION_MS);
       await world.heal();
-      await removeKeptCopies(world, []);
+      await removeKeptCopies(world, [roles.third]);
     },
   };
 }

@@ -455,7 +455,7 @@ function roomDecision({ volumes }: Snapshot, register: Register): string | undef
   const kept = volumes.find((each) => divergedFrom(each.register.name) === origin)?.register;
   return kept &&
     `a new copy needs room, so decide: free space on ${kept.holderName}, add a node, ` +
-      `or check the data and give up the diverged copy with "hypercore volume remove ${kept.name}"`;
+      `or check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;
 }
 
 function volumeProblems(snapshot: Snapshot): Finding[] {
