@@ -19,6 +19,7 @@ import type { Proxy } from "../../proxy/types.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { type Ballot, FITNESS, holderAmong, isHandingOver, type Standing } from "./core/election.ts";
 import { HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
+import { hasQuorum } from "./core/quorum.ts";
 import { NodeReach } from "./core/node_reach.ts";
 import { publicAddresses } from "./core/public_addresses.ts";
 import {
@@ -66,6 +67,7 @@ export class Entry implements Feature {
   readonly #elections = new Map<string, Election>();
   readonly #reach = new NodeReach();
   #hasSmallFrames = false;
+  #hadMajority = false;
   #published: PublishedEntry = { standings: {}, addresses: [] };
   #others: readonly EntryNode[] = [];
   #ownAddresses = { list: [] as string[], atMs: -Infinity };
@@ -151,6 +153,7 @@ export class Entry implements Feature {
       const [self, ...others] = this.#options.cluster.core.nodes();
       this.#others = entryNodes(others);
       this.#hasSmallFrames = conditionsOf(self).includes("network");
+      this.#hadMajority ||= this.#options.cluster.core.hasMajority;
       this.#probePaths(others);
       await Promise.all(this.#elections.entries().map(([subject, each]) => each.tick(this.#ballot(subject))));
       const before = this.#published, now = this.#published = this.#own();
@@ -191,9 +194,12 @@ export class Entry implements Feature {
   get #hasQuorum(): boolean {
     const { core, membership, members: { enrolled } } = this.#options.cluster;
     if (membership.self.status !== "alive") return false;
-    // A node that has just started has no majority even if all others had left, because they may be back.
-    return core.hasMajority || core.headcount.known === 2 ||
-      (core.headcount.known === 1 && enrolled.everyone.filter(({ id }) => enrolled.isMember(id)).length <= 2);
+    return hasQuorum({
+      hasMajority: core.hasMajority,
+      hadMajority: this.#hadMajority,
+      known: core.headcount.known,
+      countEnrolled: () => enrolled.everyone.filter(({ id }) => enrolled.isMember(id)).length,
+    });
   }
 
   get #fitness(): number {
