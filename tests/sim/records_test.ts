@@ -134,6 +134,23 @@ Deno.test("evictions on all sides of partitions drop what was removed, and nothi
   }
 });
 
+Deno.test("an eviction on one side of a partition does not displace one on the other", async () => {
+  const cluster = await RecordCluster.start(2, seededRandom(1));
+  const [a, b] = cluster.members;
+  await a.store.put("app/removed", bytes("1"));
+  await evictAll(a);
+  await cluster.settle();
+  b.side = 1;
+  await a.store.remove("app/removed");
+  await evictAll(a);
+  while (b.store.table.counter <= a.store.table.counter) await b.store.put("secret/busy", bytes("1"));
+  await evictAll(b);
+  await cluster.settle();
+  await cluster.restart(a);
+  await cluster.settle();
+  assert.deepEqual(cluster.members.map(appsOf), [[], []]);
+});
+
 Deno.test("a cut-off member with a damaged file evicts no live record of the others", async () => {
   const cluster = await RecordCluster.start(3, seededRandom(1));
   const [a, , stale] = cluster.members;

@@ -207,7 +207,7 @@ export class RecordStore implements Records, AsyncDisposable {
     const eviction = Eviction.of(tombstones, { others, former: this.table.evictionsOf(kind) });
     const prefix = `${EVICTION_PREFIX}${kind}/`;
     const included = this.table.withPrefix(prefix);
-    await this.put(prefix + author.nodeId, eviction.encode());
+    await this.put(`${prefix}${author.nodeId}-${this.table.counter}`, eviction.encode());
     for (const { key, version: basis } of included) await this.#write(key, { basis });
   }
 

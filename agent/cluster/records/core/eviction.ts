@@ -4,7 +4,10 @@ import { MAX_ANCESTORS } from "./limits.ts";
 import { kindOf } from "./quotas.ts";
 import { ancestorsOf, isMemberKey, shortened, type SignedRecord } from "./record.ts";
 
-/** Key prefix of the records "eviction/KIND/WRITER". Each writer has its own, so that both sides of a partition can evict. */
+/**
+ * Key prefix of the records "eviction/KIND/WRITER-COUNTER". No key is used twice, so that a node which removes an eviction that its own
+ * includes cannot remove a later one from the other side of a partition.
+ */
 export const EVICTION_PREFIX = "eviction/";
 
 /** Size of the Bloom filter of removed keys, bytes. */
@@ -117,7 +120,7 @@ export function tombstonesToEvict(records: readonly SignedRecord[], limit: numbe
   return most.sort((a, b) => a.version.counter - b.version.counter).slice(0, Math.ceil(most.length / 2));
 }
 
-/** The tombstones of the other kinds are limited by the number of nodes. */
+/** The tombstones of the other kinds are few: some for each node, and one for each eviction. */
 function isEvictable(key: string): boolean {
   return !isMemberKey(key) && !key.startsWith(EVICTION_PREFIX);
 }
