@@ -185,9 +185,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
 /** Reports whether two services have a domain or a port that only one can have. */
 function shareAddress(application: string, services: [Service, Service]): boolean {
   const [own, theirs] = services.map((service) =>
-    applicationAddresses(application, [service]).filter(({ kind }) =>
-      !["name", "volume", "HTTP port"].includes(kind)
-    )
+    applicationAddresses(application, [service]).filter(({ kind }) => !["name", "volume"].includes(kind))
   );
   return own.some((address) =>
     theirs.some(({ kind, value }) =>
