@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { readdirSync } from "node:fs";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
@@ -84,6 +85,13 @@ Deno.test("the volumes of a group follow the home of their application", async (
     await cli("volume remove fresh");
   });
 
+  const liveFiles = () => readdirSync(`${nodes.find(holds)!.dataDir}/volumes/${VOLUME}/data`);
+  Deno.mkdirSync(`${dir}/data`);
+  for (const name of ["first", "second"]) {
+    Deno.writeTextFileSync(`${dir}/data/${name}`, "");
+    await cli(up);
+  }
+
   await step("they wait for a restore, and a stopped service stays stopped", async () => {
     await cli("stop blog");
     const home = other();
@@ -106,13 +114,13 @@ Deno.test("the volumes of a group follow the home of their application", async (
     await cli("start blog");
   });
 
-  await step("another checkout sends nothing to a folder in place", async () => {
-    Deno.mkdirSync(`${dir}/data`);
+  await step("neither another checkout nor a rollback changes a folder in place", async () => {
     Deno.writeTextFileSync(`${dir}/data/stale`, "");
     for (const _deploy of [1, 2]) {
       assert.match(await cli(up), /data is not sent, because its live files are at \/srv\/blog\/data on n\d/);
     }
-    assert.deepEqual([...Deno.readDirSync(`${nodes.find(holds)!.dataDir}/volumes/${VOLUME}/data`)], []);
+    assert.match(await cli("rollback blog 2"), /left as it is, because it is in place/);
+    assert.deepEqual(liveFiles().sort(), ["first", "second"]);
   });
 
   await step("neither the home nor its volume can be removed, also after down", async () => {

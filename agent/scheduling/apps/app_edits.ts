@@ -38,7 +38,7 @@ export interface AppEditsOptions {
   view: Pick<AppsView, "isCurrent" | "hasQuorum" | "rank">;
   locks: Pick<AppLocks, "take">;
   updates: FolderUpdates;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   network: Pick<PeerNetwork, "client">;
   events: Pick<ClusterEvents, "emit">;
   signal: AbortSignal;
@@ -145,6 +145,10 @@ export class AppEdits {
     const { nodeId, nodeName, store, updates, volumeRecords, network, events } = this.#options;
     const [holder] = volumeRecords.holders(folder.volume), request = { ...folder, onlyFrom };
     if (holder === undefined) return [];
+    const live = volumeRecords.homes.of(application)?.folders.find((each) => isSamePart(each, folder));
+    if (live !== undefined) {
+      return [`${live.path} of "${application}": left as it is, because it is in place`];
+    }
     using deadline = new AbortScope([this.#options.signal], { timeoutMs: RESTORE_MS });
     const call = { signal: deadline.signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
     const result = holder.nodeId === nodeId
