@@ -51,7 +51,8 @@ export class IncidentAudit {
     const excessMs = machines.some(({ agentLeftMs }) => agentLeftMs >= this.#checkedMs)
       ? UNATTENDED_MS
       : TOLERANCE_MS;
-    const roundMs = scheduler.clockMs - this.#skippedMs - this.#checkedMs;
+    const leapMs = scheduler.skippedMs - this.#skippedMs;
+    const roundMs = scheduler.nowMs - this.#checkedMs + leapMs;
     this.#skippedMs = scheduler.skippedMs;
     [this.#interruptedMs, this.#checkedMs] = [database.interruptedMs, scheduler.nowMs];
     const rolledBackMs = machines.reduce((sum, each) => sum + each.rolledBackMs, 0);
@@ -59,7 +60,8 @@ export class IncidentAudit {
     this.#rolledBackMs = rolledBackMs;
     const earlier = this.#audited = [...this.#audited, ...this.#known.values()].flat();
     for (const machine of machines) {
-      const added = await this.#readAdded(machine, { earlier, roundMs });
+      // A machine dates what it has missed by its own clock, which can be behind by the whole leap at its return.
+      const added = await this.#readAdded(machine, { earlier, roundMs: roundMs + leapMs });
       for (const { failure, outageMs } of added) {
         record(machine.name, `incident: ${seconds(outageMs)}: ${failure}`);
       }
