@@ -14,7 +14,12 @@ import { Process } from "./os/scheduler.ts";
 
 /** Shortest and longest start of a container, milliseconds. */
 const START_MS = [100, 1_000] as const;
-const [EXIT_FAILED, EXIT_KILLED] = [1, 137];
+const EXIT_FAILED = 1;
+const EXIT_KILLED = 137;
+const EXIT_TERMINATED = 143;
+
+/** What a container runs. `terminated` stands for SIGTERM: its listeners are the last thing that the process does. */
+type Program = (terminated: AbortSignal) => Promise<void>;
 
 /** Stands in for containerd on a machine. Each running container is a simulated process, which outlives the agent. */
 export class Containers extends MemoryEngine {
@@ -25,13 +30,13 @@ export class Containers extends MemoryEngine {
   /** Number of starts that have succeeded. */
   starts = 0;
   readonly #host: Host;
-  readonly #program: () => Promise<void>;
-  readonly #tasks = new Map<string, Process>();
+  readonly #program: Program;
+  readonly #tasks = new Map<string, { process: Process; terminated: AbortController }>();
   /** The name of each container's image, without its tag. */
   readonly #imageNames = new Map<string, string>();
 
   /** Containers of the image `web` do nothing. All others run `program`, and fail when it returns. */
-  constructor(host: Host, program: () => Promise<void>) {
+  constructor(host: Host, program: Program) {
     super();
     this.#host = host;
     this.#program = program;
@@ -55,7 +60,9 @@ export class Containers extends MemoryEngine {
   }
 
   override exit(id: string, exitCode: number): void {
-    this.#tasks.get(id)?.kill();
+    const task = this.#tasks.get(id);
+    if (exitCode === EXIT_TERMINATED) task?.process.run(() => task.terminated.abort());
+    task?.process.kill();
     this.#tasks.delete(id);
     super.exit(id, exitCode);
   }
@@ -94,10 +101,14 @@ export class Containers extends MemoryEngine {
   #launch(info: ContainerInfo): ContainerInfo {
     this.starts++;
     const task = this.#host.spawn();
-    this.#tasks.set(info.id, task);
+    const terminated = new AbortController();
+    this.#tasks.set(info.id, { process: task, terminated });
     this.#imageNames.set(info.id, info.image.split(":")[0]);
     if (info.image.startsWith("web:")) return info;
-    task.after(0, () => task.receive(this.#program()).then(() => this.exit(info.id, EXIT_FAILED)));
+    task.after(
+      0,
+      () => task.receive(this.#program(terminated.signal)).then(() => this.exit(info.id, EXIT_FAILED)),
+    );
     return info;
   }
 }

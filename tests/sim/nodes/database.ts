@@ -10,6 +10,9 @@ import { record, seconds } from "./timeline.ts";
 
 export const VOLUME = "shop_pg";
 const DIR = `${DATA_DIR}/volumes/${VOLUME}/data`, TABLE = `${DIR}/table`;
+/** A file that the database writes after each commit and when it is stopped, and never syncs. */
+export const STATUS_FILE = "status";
+const STATUS = `${DIR}/${STATUS_FILE}`;
 /** Shortest and longest pause between the client's writes, milliseconds. */
 const PAUSE_MS = [200, 800] as const;
 /** A wait of the client that is no interruption, milliseconds. */
@@ -24,6 +27,8 @@ export const RESTORE_KEY = 0;
 export interface Observations {
   longestWaitMs: number;
   starts: number;
+  /** Whether a start has missed what the database had written without syncing when it was stopped. */
+  hasLostUnsynced?: boolean;
   /** The machines that lacked a write when it was confirmed, or did not count as in sync then. */
   skipped: Set<Machine>;
 }
@@ -35,6 +40,8 @@ export class Database {
   copies: Machine[] = [];
   /** Sum of the client's interruptions that have ended, milliseconds. */
   interruptedMs = 0;
+  /** The last content of {@linkcode STATUS_FILE} from the latest run that was stopped, and not killed. */
+  lastStop: { run: number; status: string } | undefined;
   readonly #machines: readonly Machine[];
   readonly #minCopies: number;
   #confirmed: Table = {};
@@ -73,7 +80,7 @@ export class Database {
   }
 
   /** The program of the database's container. Returns after an I/O error. */
-  async serve(machine: Machine): Promise<void> {
+  async serve(machine: Machine, terminated: AbortSignal): Promise<void> {
     const mount = machine.disk.find(DIR), mountedMs = machine.dataPath.mountedMs.get(DIR);
     if (mount && mountedMs && mountedMs < this.#latest.mountedMs) return await this.#serveReplaced(machine);
     const process = Process.current, run = this.#begin(process);
@@ -82,10 +89,16 @@ export class Database {
     const table: Table = existsSync(TABLE) ? JSON.parse(readFileSync(TABLE, "utf8")) : {};
     // From now on, the replaced data counts as a loss.
     if (table[RESTORE_KEY] > this.restoredAtMs) this.#confirmed = { ...table };
+    else if (this.lastStop?.run === run - 1) this.#checkStatus(this.lastStop.status);
     for (const [earlier, rows] of Object.entries(this.#confirmed)) {
       const lost = rows - (table[Number(earlier)] ?? 0);
       assert(lost <= 0, `${lost} confirmed writes are missing on ${machine.name}`);
     }
+    const isWritable = () => machine.disk.find(DIR) === mount && machine.disk.failure === undefined;
+    terminated.addEventListener("abort", () => {
+      this.lastStop = { run, status: `run ${run} has stopped` };
+      if (isWritable()) writeFileSync(STATUS, this.lastStop.status);
+    });
     for (table[run] = 1; machine.disk.find(DIR) === mount; table[run]++) {
       writeFileSync(TABLE, JSON.stringify(table));
       const copies = await process.receive(machine.kernel!.run(() => this.#sync(machine)));
@@ -96,8 +109,15 @@ export class Database {
       );
       this.#confirmed[run] = table[run];
       this.#confirm(machine, copies);
+      if (isWritable()) writeFileSync(STATUS, `run ${run} has ${table[run]} rows`);
       await sleep(between(...PAUSE_MS));
     }
+  }
+
+  #checkStatus(written: string): void {
+    if (existsSync(STATUS) && readFileSync(STATUS, "utf8") === written) return;
+    record("database", "misses what it had not synced at its stop");
+    this.#seen.hasLostUnsynced = true;
   }
 
   /** An agent can stall between the check of its lease and the start. The rules for a replaced database apply if another has begun meanwhile. */

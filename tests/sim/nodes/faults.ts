@@ -33,6 +33,8 @@ export interface Fault {
   withoutSpareCopy?: Pick<Fault, "maxWaitMs" | "maxStarts">;
   /** The machines whose copies must get every write, if they have one. */
   keeps?: (keyof Roles)[];
+  /** Whether each stop of the database is planned, so that it must also keep what it has not synced. */
+  keepsUnsynced?: boolean;
   /** Whether the bounds hold for a volume with these settings; by default for all. */
   appliesTo?(options: WorldOptions): boolean;
   /** Whether no running agent can tell the fault from an outage, so that an incident is only an upper bound. */
@@ -54,7 +56,7 @@ const MIRROR_DROPPED = {
 /** If the node of a needed mirror is alive, writes wait for the time of a lease before another node gets a copy. */
 const LIVE_MIRROR_DROPPED = { ...MIRROR_DROPPED, withoutSpareCopy: { maxWaitMs: 45_000, maxStarts: 1 } };
 const FAILOVER = { maxWaitMs: BRIEF_MS, maxStarts: 1 } satisfies Partial<Fault>;
-const PLANNED = { maxWaitMs: PLANNED_MS, maxStarts: 1 } satisfies Partial<Fault>;
+const PLANNED = { maxWaitMs: PLANNED_MS, maxStarts: 1, keepsUnsynced: true } satisfies Partial<Fault>;
 
 const OF_MACHINES = {
   "the holder dies": { ...FAILOVER, story: (_, { holder }) => holder.powerOff() },

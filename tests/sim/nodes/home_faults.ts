@@ -21,6 +21,7 @@ export const OF_HOMES = {
   "the home fails twice": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 4,
+    keepsUnsynced: true,
     async story(world, { holder }) {
       await makeHome(world, holder);
       for (const waitMs of [failbackMs, 2 * failbackMs]) {
@@ -32,6 +33,7 @@ export const OF_HOMES = {
   "the home returns after its copy was replaced": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 2,
+    keepsUnsynced: true,
     async story(world, { holder, third }) {
       await makeHome(world, holder);
       holder.powerOff();
@@ -47,6 +49,7 @@ export const OF_HOMES = {
   "the home is cordoned, and later left by a move": {
     maxWaitMs: MOVE_MS,
     maxStarts: 4,
+    keepsUnsynced: true,
     async story(world, { holder, mirror, third }) {
       await makeHome(world, holder);
       assert(await world.operate(third, `drain ${holder.name}`), "the drain fails");
@@ -63,6 +66,7 @@ export const OF_HOMES = {
   "another machine becomes the home while the first is down": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 2,
+    keepsUnsynced: true,
     async story(world, { holder, third }) {
       await makeHome(world, holder);
       holder.powerOff();

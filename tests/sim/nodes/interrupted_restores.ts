@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { copiesOf, stagedOf } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { RESTORE_KEY, VOLUME } from "./database.ts";
+import { RESTORE_KEY, STATUS_FILE, VOLUME } from "./database.ts";
 import { DATA_DIR, type Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import { scheduler } from "./os/scheduler.ts";
@@ -49,6 +49,15 @@ export async function interruptRestores(world: World): Promise<void> {
     }
     const kept = third.registers.filter(({ name, holder }) => holder !== "" && name.includes("-"));
     assert.equal(kept.length, isRestored ? 2 : 0, "exactly the replaced images are kept");
+    if (count === 0) {
+      const { name } = kept.find(({ name }) => name.startsWith(VOLUME))!;
+      const status = holder.disk.find(`${DATA_DIR}/volumes/${name}/data/${STATUS_FILE}`);
+      assert.equal(
+        new TextDecoder().decode(status?.data),
+        world.database.lastStop!.status,
+        "the kept image lacks what the database had not synced",
+      );
+    }
     for (const { name } of kept) await operate(`volume remove ${name}`);
   }
   for (const line of ["acknowledge shop", "stop files", `volume remove ${OTHER}`]) await operate(line);

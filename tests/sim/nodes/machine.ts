@@ -39,7 +39,7 @@ export interface MachineOptions {
   hosts: Host[];
   dataPaths: Set<MemoryBlockStore>;
   /** What the machine's containers run. */
-  program: (machine: Machine) => Promise<void>;
+  program: (machine: Machine, terminated: AbortSignal) => Promise<void>;
   log: Log;
 }
 
@@ -71,7 +71,7 @@ export class Machine extends Host {
   constructor(name: string, options: MachineOptions) {
     super(name, options.hosts);
     this.#options = options;
-    this.containers = new Containers(this, () => options.program(this));
+    this.containers = new Containers(this, (terminated) => options.program(this, terminated));
     this.containerd = new Containerd(this, this.containers);
   }
 

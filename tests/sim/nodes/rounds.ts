@@ -61,8 +61,9 @@ async function runRound(
   while (maxWaitMs < Infinity && database.waitMs > NO_WAIT_MS && database.waitMs <= maxWaitMs) {
     await world.pass(1_000);
   }
-  const { longestWaitMs, starts, skipped } = database.observe();
+  const { longestWaitMs, starts, skipped, hasLostUnsynced } = database.observe();
   record("client", `longest wait ${seconds(longestWaitMs)}, ${starts} starts`);
+  assert(!(fault.keepsUnsynced && hasLostUnsynced), "a planned stop loses what the database had not synced");
   assert(
     starts <= maxStarts,
     `the database is restarted without need: ${starts} starts, of ${maxStarts} allowed`,

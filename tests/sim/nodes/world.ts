@@ -44,7 +44,7 @@ export class World {
 
   constructor(readonly options: WorldOptions) {
     const hosts: Host[] = [], dataPaths = new Set<MemoryBlockStore>();
-    const program = (machine: Machine) => this.database.serve(machine);
+    const program = (machine: Machine, terminated: AbortSignal) => this.database.serve(machine, terminated);
     this.machines = ["n1", "n2", "n3"].map((name) =>
       new Machine(name, { hosts, dataPaths, program, log: timelineLog(name, options) })
     );
