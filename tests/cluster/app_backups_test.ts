@@ -8,6 +8,7 @@ import { until } from "../support/until.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { decodeLabels, type WorkloadRecord } from "../../agent/workloads/labels.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
+import { UnsyncedWriter } from "./unsynced_writer.ts";
 
 /** The volume that the image of the service db declares. */
 const DB = slotVolumeName(slotId({ application: "shop", service: "db", slot: 1 }), "/data");
@@ -152,9 +153,11 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   });
 
   await t.step("a restore keeps the replaced data, and is announced until it is acknowledged", async () => {
+    using writer = await UnsyncedWriter.start(n1.engine, { image: "db:1", path: `${dirs()[0]}/log` });
     const { atMs, volumes: [db, files], unchanged, problems } = await apps.restore({ application });
     assert.deepEqual([atMs, unchanged, problems], [first, [], []]);
     assert.deepEqual([await read(), await read(db.keptAs, files.keptAs)], ["one,one", "two,two"]);
+    writer.assertKeptAt(`${dirs(db.keptAs)[0]}/log`);
     const now = await containersOn(nodes);
     for (const name of ["db", "web", "worker"]) {
       assert(

@@ -11,6 +11,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import { clientOf, NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
+import { UnsyncedWriter } from "./unsynced_writer.ts";
 
 Deno.test("copies without enough nodes or their package are refused, and change nothing", async () => {
   await using cluster = await startNodes(["n1"]);
@@ -123,11 +124,19 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     assert.deepEqual((await mirrors.compare({ name: VOLUME })).differingBlocks, { [holder.name]: 0 });
   });
 
+  /** Asserts that `work` brings all that the database writes on a node to the first holder. */
+  const keepsUnsynced = async (work: () => Promise<unknown>, { from = holder, image = "db:1" } = {}) => {
+    const log = `volumes/${VOLUME}/data/log`;
+    using writer = await UnsyncedWriter.start(from.engine, { image, path: `${from.dataDir}/${log}` });
+    await work();
+    writer.assertKeptAt(`${holder.dataDir}/${log}`);
+    Deno.removeSync(`${holder.dataDir}/${log}`);
+  };
+
   await step("a move back switches to its copy", async () => {
     const [{ workload: { id } }] = mirror.running.cluster.core.list();
-    await Array.fromAsync(
-      clientOf(mirror, ClusterAdminService).move({ id, to: holder.name, minUptimeMs: 0 }),
-    );
+    const move = () => clientOf(mirror, ClusterAdminService).move({ id, to: holder.name, minUptimeMs: 0 });
+    await keepsUnsynced(() => Array.fromAsync(move()), { from: mirror });
     assert.deepEqual(shop.rows(holder), rows);
   });
 
@@ -139,7 +148,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
 
   await step("a deploy warns of copies that volume set has overridden, and its advice works", async () => {
     await untilRecordsAgree(shop.nodes);
-    await mirrors.set({ name: VOLUME, copies: 1 });
+    await keepsUnsynced(() => mirrors.set({ name: VOLUME, copies: 1 }));
     await untilRecordsAgree(shop.nodes);
     for (const image of ["db:1", "db:2"]) {
       assert.match(
@@ -148,7 +157,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
       );
       assert.deepEqual([shop.inSync(holder), shop.rows(holder)], [[], rows]);
     }
-    await mirrors.set({ name: VOLUME, copies: 2, sizeBytes });
+    await keepsUnsynced(() => mirrors.set({ name: VOLUME, copies: 2, sizeBytes }), { image: "db:2" });
     await shop.untilProtected();
     assert.deepEqual([await shop.deploy("db:2"), shop.rows(holder)], [[], rows]);
   });

@@ -13,6 +13,7 @@ import { MirroredShop } from "./mirrored_shop.ts";
 import { pathInPart } from "../../agent/spec/volume_parts.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { clientOf, isolate, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { UnsyncedWriter } from "./unsynced_writer.ts";
 
 function write(path: string, text: string): void {
   Deno.mkdirSync(dirname(path), { recursive: true });
@@ -144,6 +145,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
   await step(
     "a running application is converted through another node, except for a part",
     async () => {
+      using writer = await UnsyncedWriter.start(n2.engine, { image: "web:1", path: `${srv}/uploads/log` });
       const { out, err } = await up(n1, [
         "--copies",
         "2",
@@ -160,6 +162,7 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       assert.deepEqual(mountsOf("thumbs"), ["/in volume images"]);
       assert.deepEqual(volumes().map(({ name }) => name), ["site.web--files"]);
       const uploads = dataOf("uploads");
+      writer.assertKeptAt(`${uploads}/log`);
       assert.equal(Deno.readTextFileSync(`${uploads}/images/a`), "later");
       assert.equal(Deno.readTextFileSync(`${dataOf("state.db")}/state.db`), "state");
       assert.deepEqual([existsSync(`${uploads}/films`), existsSync(`${uploads}/films/large`)], [true, false]);

@@ -4,6 +4,7 @@ import { shell } from "../../runtime/places/testing.ts";
 import { startMountingNodes } from "./habits/mounting_nodes.ts";
 import { write } from "./habits/site.ts";
 import { untilRecordsAgree } from "./nodes.ts";
+import { UnsyncedWriter } from "./unsynced_writer.ts";
 
 Deno.test("down --to-docker writes plain folders and files, also without Docker", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2"]);
@@ -31,19 +32,22 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
       return result.err;
     };
     await cli("up --yes");
-    return { cli, sh: (script: string) => shell(`cd "$2"; ${script}`, live, cwd) };
+    return { cli, cwd, live, sh: (script: string) => shell(`cd "$2"; ${script}`, live, cwd) };
   }
 
   for (const node of ["n1", "n2"]) {
     await step(`from ${node}, it keeps what it replaces, and leaves no setuid file or device`, async () => {
-      const { cli, sh } = await deploy(`on-${node}`, {
+      const { cli, cwd, live, sh } = await deploy(`on-${node}`, {
         volumes: ["./data:/data", "./Caddyfile:/Caddyfile"],
         node,
       });
       await sh(
         `cd "$1"; echo new | tee rows >../Caddyfile/Caddyfile; chmod 6755 rows; mknod null c 1 3; ln -s /etc link`,
       );
+      const { engine } = cluster.nodes.find(({ name }) => name === node)!;
+      using writer = await UnsyncedWriter.start(engine, { image: `on-${node}:1`, path: `${live}/.log` });
       const [, kept] = /data is kept at (.*)/.exec(await cli("down --to-docker --yes"))!;
+      writer.assertKeptAt(`${cwd}/data/.log`);
       assert.equal(
         await sh(`cat data/rows Caddyfile ${kept}/rows; stat -c '%n %A' data/*`),
         "new\nnew\nold\ndata/link lrwxrwxrwx\ndata/rows -rwxr-xr-x",
