@@ -12,10 +12,8 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type AskedFolder, PlaceConsent } from "../../runtime/places/consent.ts";
 import { leadsTo, mountsOfPlace } from "../../runtime/places/covers.ts";
 import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
-import { PlaceMounts } from "../../runtime/places/mod.ts";
-import { type Place, type PlacedFolder, PlaceStore } from "../../runtime/places/place_store.ts";
+import { type Place, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
-import { lateChanges } from "../../runtime/volumes/late_changes.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
@@ -25,7 +23,7 @@ import { removeAll } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 
 export { allowCommand, entryFor, PlainCopy, subjectOf };
-export type { Destination, Place, PlacedFolder, SourceFacts };
+export type { Destination, Place, SourceFacts };
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";
 
@@ -109,13 +107,6 @@ export class RootAccess {
     options?: { isAsked?: boolean },
   ): Promise<() => Promise<void>> {
     return new PlaceConsent(this.#places, this.application).give(folders, options);
-  }
-
-  /** Returns some of the files in a volume's part that have changed after a time since the epoch. Throws if this node lacks them. */
-  async changedFiles(folder: PlacedFolder, sinceMs: number): Promise<string[]> {
-    const mounts = new PlaceMounts(this.dataDir);
-    using files = await mounts.openFiles(folder);
-    return await lateChanges(files, { sinceMs });
   }
 
   /**

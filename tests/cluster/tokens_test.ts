@@ -76,7 +76,7 @@ const OPERATE = words(`
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
-  VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
+  VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove VolumeService/SetAside
   WorkloadService/ExecSync WorkloadService/Extend WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);

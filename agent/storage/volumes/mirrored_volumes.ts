@@ -56,7 +56,7 @@ export interface ImageRestores {
   unmount(name: string): Promise<void>;
   /** Makes the image in a directory, if there is one, the file of a copy that the register now lists. */
   adopt(dir: string, copy: VolumeCopy): Promise<void>;
-  /** Reverses {@linkcode adopt} for a copy that the register no longer lists. Returns false if its data is missing. */
+  /** Reverses {@linkcode adopt} for a copy that is replaced or set aside. Returns false if its data is missing. */
   retire(volume: StoredVolume): Promise<boolean>;
 }
 

@@ -121,6 +121,7 @@ export function serveVolumes(
           list: { ...READ, scope: "any", filter: ownVolumes },
           listOperations: { ...READ, scope: "any", filter: ownOperations },
           remove: changes("operate", "name", "node"),
+          setAside: changes("operate", "name", "node"),
           acknowledge: changes("operate", "name"),
           export: transfer,
           import: { ...transfer, scope: "request" },
@@ -158,6 +159,7 @@ export function serveVolumes(
         methods: local,
         recorded: {
           remove: { fields: ["name"] },
+          setAside: { fields: ["name"] },
           acknowledge: { fields: ["name"] },
           export: { fields: ["name"], isSession: true },
           import: { fields: ["name"], isSession: true },

@@ -346,30 +346,68 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * voters answers.
    */
   async remove(name: string): Promise<void> {
-    const { store, nodeId } = this.#options;
+    const { copies } = this;
     if (isAnonymous(name)) return await this.#delete(name);
+    await this.#freeName(name, async (volume) => {
+      if (volume.isMirrored) await copies.mirrors?.close(name);
+      if (copies.stateOf(volume) === "current") await this.#delete(name);
+    });
+  }
+
+  /**
+   * Like {@linkcode remove}, but keeps the data as a new volume without mirrors, and returns the name of that. Throws `precondition` while
+   * the volume is in use, and `unavailable` unless this node's copy is known to have all writes.
+   */
+  async setAside(name: string): Promise<string> {
+    const { copies, copies: { mirrors, reserved } } = this;
+    await copies.require(name);
+    // Only a mount shows that no mirror has newer data.
+    await mirrors?.open(name);
+    if (reserved.has(name)) throw refusal(name, reserved.get(name)!);
+    if (this.#options.users().some(({ volumes }) => volumes.includes(name))) {
+      throw refusal(name, "a workload has it");
+    }
+    reserved.set(name, "it is being set aside");
+    const keptAs = await this.#freeName(name, async (volume) => {
+      if (volume.isMirrored) {
+        await mirrors!.images.unmount(name);
+        if (!await mirrors!.images.retire(volume)) throw refusal(name, "its disk image is missing");
+      }
+      return await copies.setAside(volume, "was set aside");
+    }).finally(() => reserved.delete(name));
+    if (keptAs === undefined) throw refusal(name, "it was removed meanwhile");
+    await mirrors?.open(keptAs).catch((error) =>
+      this.#options.log.warn("cannot mount a kept image yet", { name: keptAs, reason: reasonOf(error) })
+    );
+    return keptAs;
+  }
+
+  /** Removes a volume from the cluster after `vacate` has disposed of its directory. Returns the result of that; undefined without a directory. */
+  async #freeName<T>(name: string, vacate: (volume: StoredVolume) => Promise<T>): Promise<T | undefined> {
+    const { store, nodeId } = this.#options;
     const copies = this.copies;
-    const { registers } = copies.cluster, [path] = await copies.places?.pathsOf(name) ?? [];
+    const { registers } = copies.cluster;
+    const [path] = await copies.places?.pathsOf(name) ?? [];
     if (path !== undefined) {
       const reason = `it is in place at ${path}; end that first with "hypercore up --no-in-place"`;
       throw new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
     }
-    await copies.lock.run(name, async () => {
+    return await copies.lock.run(name, async () => {
       const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
-      if (own === undefined) return;
+      if (own === undefined) return undefined;
       const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
       if (!isCurrent) throw noMajority(value);
       if (value.holder !== nodeId) throw refusal(name, "it no longer belongs to this node");
-      // The data is deleted first. Otherwise, an undecided removal could take effect after the volume was used again.
+      // The data goes first. Otherwise, an undecided removal could take effect after the volume was used again.
       const volume = await store.get(name);
-      if (volume?.isMirrored) await copies.mirrors?.close(name);
-      if (volume !== undefined && copies.stateOf(volume) === "current") await this.#delete(name);
+      const result = volume && await vacate(volume);
       // Repairs of a mirrored volume also increase its epoch, which must not make the removal fail.
       await registers.change(
         value,
         (current) =>
           remove(volume?.isMirrored && current.holder === nodeId ? current : value, nodeId)(current),
       );
+      return result;
     });
   }
 

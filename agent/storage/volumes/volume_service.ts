@@ -62,7 +62,15 @@ export interface LocalVolumesOptions {
   manager: UsedVolumes & VolumeExportsOptions["manager"];
   volumes: Pick<
     NodeVolumes,
-    "create" | "checkRoom" | "requireRoom" | "giveUp" | "restores" | "copies" | "operations" | "store"
+    | "create"
+    | "checkRoom"
+    | "requireRoom"
+    | "giveUp"
+    | "setAside"
+    | "restores"
+    | "copies"
+    | "operations"
+    | "store"
   >;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers" | "homes">;
 }
@@ -70,6 +78,18 @@ export interface LocalVolumesOptions {
 /** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
 export function localVolumes(options: LocalVolumesOptions): Volumes {
   const { nodeId, nodeName, manager, volumeRecords } = options;
+  const requireNotInPlace = async (action: string, name: string) => {
+    const volume = (await manager.volumes()).find((each) => each.name === name);
+    if (volume === undefined) throw notFound(name);
+    const home = volumeRecords.homes.ofVolumes([name]);
+    if (home === undefined) return volume;
+    const { path } = home.folders.find((each) => each.volume === name)!;
+    throw refusal(
+      action,
+      name,
+      `it is in place at ${path} on ${home.node}; first, ${adviseEndOfHome(home.node)}`,
+    );
+  };
   const running = () =>
     Promise.all(
       options.volumes.operations.list().map(async (operation) => {
@@ -105,17 +125,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       return create(ListVolumesResponseSchema, { volumes, closedMirrors, operations });
     },
     async remove({ name, lost }) {
-      const volume = (await manager.volumes()).find((each) => each.name === name);
-      if (volume === undefined) throw notFound(name);
-      const home = volumeRecords.homes.ofVolumes([name]);
-      if (home !== undefined) {
-        const { path } = home.folders.find((each) => each.volume === name)!;
-        throw refusal(
-          "remove",
-          name,
-          `it is in place at ${path} on ${home.node}; first, ${adviseEndOfHome(home.node)}`,
-        );
-      }
+      const volume = await requireNotInPlace("remove", name);
       const isMissing = volume.path === undefined && !volume.isMirrored;
       if (isMissing && !lost) {
         throw refusal(
@@ -128,6 +138,11 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
         await options.volumes.giveUp(volume);
       } else await manager.removeVolume(name);
       return {};
+    },
+    async setAside({ name }) {
+      const { usedBy } = await requireNotInPlace("set aside", name);
+      if (usedBy !== undefined) throw refusal("set aside", name, `workload ${usedBy} uses it`);
+      return { keptAs: await options.volumes.setAside(name) };
     },
     async checkRoom({ volumes }) {
       await options.volumes.checkRoom(
@@ -284,6 +299,12 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       }
       const reason = `node "${node}" is unreachable; if it does not return, ${adviseNodeLost(node)}`;
       throw refusal("remove", request.name, reason);
+    },
+    async setAside(request, context) {
+      const { node, live } = await find("set aside", request, context);
+      if (live === undefined) throw refusal("set aside", request.name, `node "${node}" is unreachable`);
+      if (live.isSelf) return await local.setAside(request, context);
+      return await network.client(VolumeService, live.id).setAside(request, forwarded(context));
     },
   };
 }

@@ -66,3 +66,11 @@ export class DockerProject {
       : (await this.docker.ok("inspect", "--format", format, ...ids)).trim().split("\n").sort();
   }
 }
+
+/** Removes the volumes that the output of an undone move names as kept, and returns their names. */
+export async function removeKeptVolumes(agent: LiveAgent, output: string): Promise<string[]> {
+  const lists = output.match(/(?<=during the move, which is kept in )[^;]+/g) ?? [];
+  const names = lists.flatMap((list) => list.split(/,\s+/));
+  for (const name of names) await agent.ok("volume", "remove", name);
+  return names;
+}

@@ -4,7 +4,7 @@ import { TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { startRegistry } from "../../support/registry.ts";
 import { until } from "../../support/until.ts";
-import { DockerProject } from "../../e2e/support/docker_project.ts";
+import { DockerProject, removeKeptVolumes } from "../../e2e/support/docker_project.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
@@ -111,6 +111,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
       /Cannot deploy "shop".*migrate[^]*Docker runs shop-db-1, shop-paused-1, shop-proxy-1, shop-web-1 again/,
     );
     assert.equal(code, 1);
+    assert.equal((await removeKeptVolumes(agent, err)).length, 2, err);
     await assertUndone();
   });
 
@@ -126,6 +127,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
         [{ after, type: "\x03" }],
       );
       assert.match(out, /Docker runs .* again[^]*: interrupted\r\ncode 130/);
+      assert.equal((await removeKeptVolumes(agent, out)).length, phase === "Docker stops" ? 0 : 2, out);
       await assertUndone();
     });
   }
@@ -139,7 +141,9 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     );
     const { status } = await agent.request({ port: 8090 });
     child.kill("SIGTERM");
-    assert.equal((await output).code, 130);
+    const { code, stderr } = await output;
+    assert.equal(code, 130);
+    await removeKeptVolumes(agent, new TextDecoder().decode(stderr));
     assert.equal(status, 0);
     await assertUndone();
   });
@@ -248,10 +252,14 @@ volumes: { data: }`;
   const move = (env = {}) =>
     shop.hypercore([...MOVE, "--copies", "2", "--backup", "every=1h"], { env, deadlineMs: 300_000 });
 
-  await t.step("a failure leaves no volume", async () => {
+  await t.step("a failure leaves only the volumes that it sets aside", async () => {
     const { code, err } = await move();
     assert.match(err, /Docker runs shop-db-1, shop-queue-1 again/);
     assert.equal(code, 1);
+    const [kept] = /shop_data-\d{8}-\d{6}/.exec(err) ?? assert.fail(err);
+    assert.match(await agent.ok("volume", "export", kept), /old\n/);
+    assert.doesNotMatch(err, /Cannot set aside/);
+    await removeKeptVolumes(agent, err);
     assert.deepEqual((await volumesOn(agent)).filter(({ node }) => node !== ""), [], err);
   });
 

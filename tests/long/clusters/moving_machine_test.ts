@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 import { TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
-import { DockerProject } from "../../e2e/support/docker_project.ts";
+import { DockerProject, removeKeptVolumes } from "../../e2e/support/docker_project.ts";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 
@@ -109,6 +109,8 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   const assertInDocker = async (output: string) => {
     assert.deepEqual(await containers(), before, output);
     assert.deepEqual(JSON.parse(await agent.ok("apps", "--json")), [], output);
+    assert.doesNotMatch(output, /Cannot set aside/);
+    await removeKeptVolumes(agent, output);
     assert.deepEqual(await volumesOn(agent), [], output);
     await serves("hello");
   };
@@ -174,10 +176,9 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     await agent.host.run("sh", "-c", `printf precious >${blog.dir}/uploads/photo`);
     await signal("SIGKILL");
     const output = await outcomeIn(log);
-    assert.match(output, /only the volume my-blog\.uploads has .*"photo"/);
-    assert.match(await agent.ok("volume", "export", "my-blog.uploads"), /precious/);
-    assert.match((await blog.hypercore(["up", "--yes"])).err, /its volumes here are outdated/);
-    await agent.ok("volume", "remove", "my-blog.uploads");
+    const [kept] = /my-blog\.uploads-\d{8}-\d{6}/.exec(output) ?? assert.fail(output);
+    assert.match(await agent.ok("volume", "export", kept), /precious/);
+    await removeKeptVolumes(agent, output);
     assert.deepEqual(await containers(), before, output);
     assert.match(early.err, /can't connect/);
   });
@@ -335,8 +336,7 @@ volumes: { rows: }`;
       await hub.compose("up", "--detach");
       const args = [...ALONE, "--no-in-place"],
         { err } = await hub.hypercore(args, { env: { JOB: "/missing" } });
-      assert.match(err, /Docker runs .* again[^]*only the volume hub_rows has anything that clients wrote/);
-      for (const name of ["hub.data", "hub_rows"]) await agent.ok("volume", "remove", name);
+      assert.match(err, /Docker runs .* again[^]*which is kept in .*hub_rows-\d{8}-\d{6}/);
       const { signal, log } = await runUntil(hub, /^job\.1: running/m, { args, JOB: "sleep 3" });
       await signal("SIGKILL");
       assert.match(await outcomeIn(log), /the deployment has succeeded\n$/);

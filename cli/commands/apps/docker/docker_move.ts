@@ -74,7 +74,6 @@ export class DockerMove {
     await this.#deployment.journal.add("takeOvers", {
       application: application.name,
       volumes: { names: added, slots },
-      filledAtMs: Date.now(),
       isExposed: exposedServices(this.#plan).length > 0,
     });
   }

@@ -4,10 +4,10 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
-import { pathsText } from "../folders/send_edits.ts";
 import type { BegunTakeOver, Changes, Journal } from "../journal/changes.ts";
 import { raiseBarriers } from "./barrier.ts";
 import { restoreProject } from "./containers.ts";
@@ -18,7 +18,7 @@ import { selectedVolumes } from "./present.ts";
 export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
- * Removes the applications of a move, starts Docker's containers again on their original folders, and then deletes the copies. Returns false if
+ * Removes the applications of a move, starts Docker's containers again on their original folders, and then sets the volumes aside. Returns false if
  * clients can have reached them. Throws {@linkcode CommandError} if the agent cannot tell that, or Docker does not answer.
  */
 export async function returnToDocker(
@@ -36,14 +36,10 @@ export async function returnToDocker(
     return false;
   }
   for (const { application, paths } of changes.places.filter(({ paths }) => paths.length > 0)) {
-    const root = new RootAccess(undoing.options.dataDir, application);
-    const takeOver = changes.takeOvers.find((each) => each.application === application);
-    if (takeOver !== undefined) takeOver.covered ??= (await root.places()).filter(({ isPlaced }) => isPlaced);
-    await journal.save().catch(() => {}); // a full disk must not keep Docker stopped
-    await root.putOriginalsBack(paths);
+    await new RootAccess(undoing.options.dataDir, application).putOriginalsBack(paths);
   }
   await startProjects(changes, undoing);
-  await deleteCopies(changes, undoing);
+  await cleanUp(changes, undoing);
   return true;
 }
 
@@ -90,17 +86,16 @@ async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Pro
   }
 }
 
-/** Reports what it cannot delete. The copies for an application that was never stored are incomplete, and the agent deletes those. */
-async function deleteCopies({ places, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
+/** Prepares the next attempt, and reports what fails. The copies for an application that was never stored are incomplete, and the agent deletes those. */
+async function cleanUp({ places, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
   const { api, io } = undoing, warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
   for (const { application } of places.filter(({ paths }) => paths.length > 0)) {
     await api.client(PlaceService).settle({ application }).catch(
       api.failure(`Cannot release the folders of "${application}"`),
     ).catch(warn);
   }
-  const isExposed = takeOvers.some((each) => each.isExposed && each.isDiscarded);
   for (const each of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
-    await deleteVolumes({ ...each, isExposed }, undoing).catch(warn);
+    await keepVolumes(each, undoing).catch(warn);
   }
   for (const imageRef of new Set(images)) {
     await api.client(ImageService).removeImage({ imageRef })
@@ -108,33 +103,34 @@ async function deleteCopies({ places, takeOvers, images }: Changes, undoing: Und
   }
 }
 
-/** Keeps those volumes, as outdated ones, to which a client or a program of the machine may have written. */
-async function deleteVolumes(takeOver: BegunTakeOver, { options, api, io }: Undoing): Promise<void> {
-  const { application, isExposed, covered = [], filledAtMs } = takeOver;
-  const fail = api.failure(`Cannot remove the volumes of "${application}"`);
-  const names = (await selectedVolumes(takeOver.volumes, api).catch(fail)).map(({ name }) => name);
-  const root = new RootAccess(options.dataDir, application);
-  const kept = new Map(isExposed ? names.map((name) => [name, "anything that clients wrote"]) : []);
-  for (const folder of covered.filter(({ volume }) => names.includes(volume))) {
-    const files = await root.changedFiles(folder, filledAtMs).catch(() => undefined);
-    if (files?.length === 0) continue;
-    const text = `what was written to ${folder.path}${files ? ` (such as ${pathsText(files)})` : ""}`;
-    kept.set(folder.volume, [kept.get(folder.volume) ?? [], text].flat().join(" and "));
+/**
+ * Keeps all volumes of an application under other names. Closed ports prove nothing about its data: a service can fetch its own work, and
+ * confirm it.
+ */
+async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }: Undoing): Promise<void> {
+  const fail = api.failure(`Cannot set aside the volumes of "${application}"`);
+  const names = (await selectedVolumes(volumes, api).catch(fail)).map(({ name }) => name);
+  if (names.length === 0) return;
+  const warn = (text: string) => io.err(formatLines([`warning: ${text}`]));
+  const kept: string[] = [];
+  const stuck: string[] = [];
+  for (const name of names) {
+    try {
+      const { keptAs } = await api.client(VolumeService).setAside({ name }, { timeoutMs: 0 })
+        .catch(api.failure(`Cannot set aside volume "${name}"`));
+      kept.push(keptAs);
+    } catch (error) {
+      stuck.push(name);
+      await warn(`${reasonOf(error)}; export and remove ${name} before the next attempt`);
+    }
   }
-  await io.err(
-    formatLines(
-      Array.from(
-        kept,
-        ([name, text]) =>
-          `warning: only the volume ${name} has ${text} during the move; "hypercore volume export ${name}" fetches it, ` +
-          `and "hypercore volume remove ${name}" deletes it, which the next attempt needs`,
-      ),
-    ),
+  await warn(
+    `Docker lacks whatever "${application}" has written during the move, which is kept in ${
+      [...kept, ...stuck].join(", ")
+    }; ` +
+      '"hypercore volume export NAME" fetches a volume, and "hypercore volume remove NAME" deletes it',
   );
-  for (const name of names.filter((each) => !kept.has(each))) {
-    await api.client(VolumeService).remove({ name }, { timeoutMs: 0 }).catch(fail);
-  }
-  if (kept.size > 0) {
-    await api.client(AppService).markOutdated({ application, volumes: [...kept.keys()] }).catch(fail);
+  if (stuck.length > 0) {
+    await api.client(AppService).markOutdated({ application, volumes: stuck }).catch(fail);
   }
 }

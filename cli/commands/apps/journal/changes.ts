@@ -1,5 +1,4 @@
 import type { JsonValue } from "@bufbuild/protobuf";
-import type { PlacedFolder } from "../../../../agent/node/root_access.ts";
 
 /** Where a deployment notes what must be undone even if its command dies. */
 export interface Journal {
@@ -28,14 +27,10 @@ export interface Changes {
 export interface BegunTakeOver {
   application: string;
   volumes: VolumeSelection;
-  /** When its volumes were complete, milliseconds since the epoch. */
-  filledAtMs: number;
   /** Whether a service has the node's network, where nothing keeps clients from it. */
   isExposed: boolean;
   /** Set once it can no longer serve. */
   isDiscarded?: boolean;
-  /** Its folders that were in place when the undoing began. */
-  covered?: PlacedFolder[];
 }
 
 /** What is blocked of a project in Docker: its containers that write to folders in place, and its networks by their names. */

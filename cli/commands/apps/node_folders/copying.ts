@@ -72,7 +72,7 @@ export class Copying implements DeployTask {
       // The agent deletes the incomplete ones.
       for (const volume of this.#filled) {
         if (used.includes(volume) || isIncomplete(volume, { known })) continue;
-        await this.#discard(volume, { mayBeWritten: state !== undefined });
+        await this.#reportUnused(volume);
       }
     } catch (error) {
       await io.err(formatLines([`warning: ${reasonOf(error)}`]));
@@ -88,13 +88,14 @@ export class Copying implements DeployTask {
     });
   }
 
-  /** Removes a volume that no deployment will use, unless a replica may have confirmed writes to it before it failed. */
-  async #discard(name: string, { mayBeWritten }: { mayBeWritten: boolean }): Promise<void> {
-    const { api, io } = this.#deployment, client = api.client(VolumeService);
-    const fail = api.failure(`Cannot remove the unused volume "${name}"`);
-    const { volumes } = await client.list({ name }).catch(fail);
-    if (volumes.length === 0) return;
-    if (!mayBeWritten) return void await client.remove({ name }, { timeoutMs: 0 }).catch(fail);
+  /** Names a volume that no deployment will use. It stays, because a replica may have confirmed writes to it before it failed. */
+  async #reportUnused(name: string): Promise<void> {
+    const { api, io } = this.#deployment;
+    const { volumes } = await api.client(VolumeService).list({ name }).catch(
+      api.failure("Cannot list the volumes"),
+    );
+    // A deleted volume whose backups remain is listed without a node.
+    if (volumes.every(({ node }) => node === "")) return;
     await io.err(formatLines([
       `warning: no later deployment uses the node's folders in the volume ${name}, which has anything that the failed replicas wrote; ` +
       `to delete it: hypercore volume remove ${name}`,

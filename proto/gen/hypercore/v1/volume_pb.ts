@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEipAQKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEQoJc25hcHNob3RzGBogASgIEhAKCHdhcm5pbmdzGBcgAygJEhIKCm1pbl9jb3BpZXMYHiABKA0SEQoJZGF0YV9wYXRoGCggASgJEhgKEGRhdGFfcGF0aF9yZWFzb24YKSABKAkSKgoFcGF0aHMYMiADKAsyGy5oeXBlcmNvcmUudjEuQ29udmVydGVkUGF0aEINCgtfc2l6ZV9ieXRlcyJSCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESDwoHbm9kZV9pZBgLIAEoCUoECAoQCyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgi+AEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRIxCgpvcGVyYXRpb25zGAQgAygLMh0uaHlwZXJjb3JlLnYxLlZvbHVtZU9wZXJhdGlvbhouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKSAQoPVm9sdW1lT3BlcmF0aW9uEg4KBnZvbHVtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIMCgRraW5kGAMgASgJEgwKBG5vZGUYBCABKAkSEgoKZG9uZV9ieXRlcxgFIAEoARITCgt0b3RhbF9ieXRlcxgGIAEoARIYChBieXRlc19wZXJfc2Vjb25kGAcgASgBIhcKFUxpc3RPcGVyYXRpb25zUmVxdWVzdCJLChZMaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEjEKCm9wZXJhdGlvbnMYASADKAsyHS5oeXBlcmNvcmUudjEuVm9sdW1lT3BlcmF0aW9uIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSJZChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIVCg1mcm9tX3NuYXBzaG90GAMgASgIEg8KB3N1YnBhdGgYBCABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiTgoQQ2hlY2tSb29tUmVxdWVzdBIMCgRub2RlGAEgASgJEiwKB3ZvbHVtZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuUGxhbm5lZFZvbHVtZSJGCg1QbGFubmVkVm9sdW1lEhIKCnNpemVfYnl0ZXMYASABKAQSDgoGY29waWVzGAIgASgNEhEKCWlzX2RpcmVjdBgDIAEoCCITChFDaGVja1Jvb21SZXNwb25zZSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTLeBAoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlElsKDkxpc3RPcGVyYXRpb25zEiMuaHlwZXJjb3JlLnYxLkxpc3RPcGVyYXRpb25zUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJMCglDaGVja1Jvb20SHi5oeXBlcmNvcmUudjEuQ2hlY2tSb29tUmVxdWVzdBofLmh5cGVyY29yZS52MS5DaGVja1Jvb21SZXNwb25zZRJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_origin]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEipAQKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEQoJc25hcHNob3RzGBogASgIEhAKCHdhcm5pbmdzGBcgAygJEhIKCm1pbl9jb3BpZXMYHiABKA0SEQoJZGF0YV9wYXRoGCggASgJEhgKEGRhdGFfcGF0aF9yZWFzb24YKSABKAkSKgoFcGF0aHMYMiADKAsyGy5oeXBlcmNvcmUudjEuQ29udmVydGVkUGF0aEINCgtfc2l6ZV9ieXRlcyJSCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESDwoHbm9kZV9pZBgLIAEoCUoECAoQCyIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgi+AEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRIxCgpvcGVyYXRpb25zGAQgAygLMh0uaHlwZXJjb3JlLnYxLlZvbHVtZU9wZXJhdGlvbhouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKSAQoPVm9sdW1lT3BlcmF0aW9uEg4KBnZvbHVtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIMCgRraW5kGAMgASgJEgwKBG5vZGUYBCABKAkSEgoKZG9uZV9ieXRlcxgFIAEoARITCgt0b3RhbF9ieXRlcxgGIAEoARIYChBieXRlc19wZXJfc2Vjb25kGAcgASgBIhcKFUxpc3RPcGVyYXRpb25zUmVxdWVzdCJLChZMaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEjEKCm9wZXJhdGlvbnMYASADKAsyHS5oeXBlcmNvcmUudjEuVm9sdW1lT3BlcmF0aW9uIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiMwoVU2V0QXNpZGVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIpChZTZXRBc2lkZVZvbHVtZVJlc3BvbnNlEg8KB2tlcHRfYXMYASABKAkiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSJZChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIVCg1mcm9tX3NuYXBzaG90GAMgASgIEg8KB3N1YnBhdGgYBCABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiTgoQQ2hlY2tSb29tUmVxdWVzdBIMCgRub2RlGAEgASgJEiwKB3ZvbHVtZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuUGxhbm5lZFZvbHVtZSJGCg1QbGFubmVkVm9sdW1lEhIKCnNpemVfYnl0ZXMYASABKAQSDgoGY29waWVzGAIgASgNEhEKCWlzX2RpcmVjdBgDIAEoCCITChFDaGVja1Jvb21SZXNwb25zZSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTK1BQoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlElsKDkxpc3RPcGVyYXRpb25zEiMuaHlwZXJjb3JlLnYxLkxpc3RPcGVyYXRpb25zUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0T3BlcmF0aW9uc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElUKCFNldEFzaWRlEiMuaHlwZXJjb3JlLnYxLlNldEFzaWRlVm9sdW1lUmVxdWVzdBokLmh5cGVyY29yZS52MS5TZXRBc2lkZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJMCglDaGVja1Jvb20SHi5oeXBlcmNvcmUudjEuQ2hlY2tSb29tUmVxdWVzdBofLmh5cGVyY29yZS52MS5DaGVja1Jvb21SZXNwb25zZRJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_origin]);
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -444,6 +444,49 @@ export const RemoveVolumeResponseSchema: GenMessage<RemoveVolumeResponse> = /*@_
   messageDesc(file_hypercore_v1_volume, 9);
 
 /**
+ * @generated from message hypercore.v1.SetAsideVolumeRequest
+ */
+export type SetAsideVolumeRequest = Message<"hypercore.v1.SetAsideVolumeRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * As in RemoveVolumeRequest.
+   *
+   * @generated from field: string node = 2;
+   */
+  node: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SetAsideVolumeRequest.
+ * Use `create(SetAsideVolumeRequestSchema)` to create a new message.
+ */
+export const SetAsideVolumeRequestSchema: GenMessage<SetAsideVolumeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 10);
+
+/**
+ * @generated from message hypercore.v1.SetAsideVolumeResponse
+ */
+export type SetAsideVolumeResponse = Message<"hypercore.v1.SetAsideVolumeResponse"> & {
+  /**
+   * Name of the volume that has the data now: NAME-YYYYMMDD-HHMMSS.
+   *
+   * @generated from field: string kept_as = 1;
+   */
+  keptAs: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SetAsideVolumeResponse.
+ * Use `create(SetAsideVolumeResponseSchema)` to create a new message.
+ */
+export const SetAsideVolumeResponseSchema: GenMessage<SetAsideVolumeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 11);
+
+/**
  * @generated from message hypercore.v1.AcknowledgeVolumeRequest
  */
 export type AcknowledgeVolumeRequest = Message<"hypercore.v1.AcknowledgeVolumeRequest"> & {
@@ -458,7 +501,7 @@ export type AcknowledgeVolumeRequest = Message<"hypercore.v1.AcknowledgeVolumeRe
  * Use `create(AcknowledgeVolumeRequestSchema)` to create a new message.
  */
 export const AcknowledgeVolumeRequestSchema: GenMessage<AcknowledgeVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 10);
+  messageDesc(file_hypercore_v1_volume, 12);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeResponse
@@ -471,7 +514,7 @@ export type AcknowledgeVolumeResponse = Message<"hypercore.v1.AcknowledgeVolumeR
  * Use `create(AcknowledgeVolumeResponseSchema)` to create a new message.
  */
 export const AcknowledgeVolumeResponseSchema: GenMessage<AcknowledgeVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 11);
+  messageDesc(file_hypercore_v1_volume, 13);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeRequest
@@ -509,7 +552,7 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
  * Use `create(ExportVolumeRequestSchema)` to create a new message.
  */
 export const ExportVolumeRequestSchema: GenMessage<ExportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 12);
+  messageDesc(file_hypercore_v1_volume, 14);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeResponse
@@ -526,7 +569,7 @@ export type ExportVolumeResponse = Message<"hypercore.v1.ExportVolumeResponse"> 
  * Use `create(ExportVolumeResponseSchema)` to create a new message.
  */
 export const ExportVolumeResponseSchema: GenMessage<ExportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 13);
+  messageDesc(file_hypercore_v1_volume, 15);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeRequest
@@ -563,7 +606,7 @@ export type ImportVolumeRequest = Message<"hypercore.v1.ImportVolumeRequest"> & 
  * Use `create(ImportVolumeRequestSchema)` to create a new message.
  */
 export const ImportVolumeRequestSchema: GenMessage<ImportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 14);
+  messageDesc(file_hypercore_v1_volume, 16);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeStart
@@ -587,7 +630,7 @@ export type ImportVolumeStart = Message<"hypercore.v1.ImportVolumeStart"> & {
  * Use `create(ImportVolumeStartSchema)` to create a new message.
  */
 export const ImportVolumeStartSchema: GenMessage<ImportVolumeStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 15);
+  messageDesc(file_hypercore_v1_volume, 17);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeResponse
@@ -606,7 +649,7 @@ export type ImportVolumeResponse = Message<"hypercore.v1.ImportVolumeResponse"> 
  * Use `create(ImportVolumeResponseSchema)` to create a new message.
  */
 export const ImportVolumeResponseSchema: GenMessage<ImportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 16);
+  messageDesc(file_hypercore_v1_volume, 18);
 
 /**
  * @generated from message hypercore.v1.CheckRoomRequest
@@ -630,7 +673,7 @@ export type CheckRoomRequest = Message<"hypercore.v1.CheckRoomRequest"> & {
  * Use `create(CheckRoomRequestSchema)` to create a new message.
  */
 export const CheckRoomRequestSchema: GenMessage<CheckRoomRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 17);
+  messageDesc(file_hypercore_v1_volume, 19);
 
 /**
  * @generated from message hypercore.v1.PlannedVolume
@@ -661,7 +704,7 @@ export type PlannedVolume = Message<"hypercore.v1.PlannedVolume"> & {
  * Use `create(PlannedVolumeSchema)` to create a new message.
  */
 export const PlannedVolumeSchema: GenMessage<PlannedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 18);
+  messageDesc(file_hypercore_v1_volume, 20);
 
 /**
  * @generated from message hypercore.v1.CheckRoomResponse
@@ -674,7 +717,7 @@ export type CheckRoomResponse = Message<"hypercore.v1.CheckRoomResponse"> & {
  * Use `create(CheckRoomResponseSchema)` to create a new message.
  */
 export const CheckRoomResponseSchema: GenMessage<CheckRoomResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 19);
+  messageDesc(file_hypercore_v1_volume, 21);
 
 /**
  * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
@@ -719,7 +762,7 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
  * Use `create(FolderRecordSchema)` to create a new message.
  */
 export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 20);
+  messageDesc(file_hypercore_v1_volume, 22);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/storage/volumes/volume_service.ts.
@@ -754,6 +797,16 @@ export const VolumeService: GenService<{
     methodKind: "unary";
     input: typeof RemoveVolumeRequestSchema;
     output: typeof RemoveVolumeResponseSchema;
+  },
+  /**
+   * Frees the name of a volume, and keeps its data as a new volume without mirrors. Refused like Remove.
+   *
+   * @generated from rpc hypercore.v1.VolumeService.SetAside
+   */
+  setAside: {
+    methodKind: "unary";
+    input: typeof SetAsideVolumeRequestSchema;
+    output: typeof SetAsideVolumeResponseSchema;
   },
   /**
    * Returns the files of a volume as a tar archive. A volume in use is read from a snapshot, and refused if it is a plain folder.

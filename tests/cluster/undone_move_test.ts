@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import { MOUNT_KINDS } from "./habits/mount_kinds.ts";
+import { startMountingNodes } from "./habits/mounting_nodes.ts";
+import { Site, write } from "./habits/site.ts";
+import { clientOf } from "./nodes.ts";
+import { UnsyncedWriter } from "./unsynced_writer.ts";
+
+Deno.test("an undone move from Docker keeps its volumes, and the next one works", async ({ step }) => {
+  await using cluster = await startMountingNodes(["n1", "n2", "n3"]);
+  const [n1, n2] = cluster.nodes;
+
+  for (const [kind, flags] of Object.entries({ plain: [], mirrored: ["--copies", "2"] })) {
+    await step(`with ${kind} volumes`, async () => {
+      await using site = new Site(cluster, MOUNT_KINDS["a volume from Docker"]);
+      using writers = new DisposableStack();
+      const move = ["up", "--from-docker", "--yes", "--no-in-place", ...flags];
+      const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
+      const db = { image: "db:1", healthcheck, volumes: ["data:/data", "./files:/files"] };
+      const web = { image: "web:1", healthcheck, depends_on: ["db"] };
+      write(`${site.cwd}/compose.yaml`, JSON.stringify({ services: { db, web }, volumes: { data: {} } }));
+      write(`${site.cwd}/files/photo`, "photo");
+      const dataOf = (volume: string) => `${n1.dataDir}/volumes/${volume}/data`;
+      let writer: UnsyncedWriter | undefined;
+      cluster.onCreate.set(db.image, ({ id, source }) => {
+        writer ??= writers.use(new UnsyncedWriter(n1.engine, { id, path: `${source}/orders` }));
+      });
+
+      for (const { engine } of cluster.nodes) engine.images = new Set([db.image]);
+      const { code, err } = await site.run(...move);
+      assert.equal(code, 1, err);
+      const kept = /during the move, which is kept in (.*?);/.exec(err)?.[1].split(", ").sort();
+      assert(kept?.length === 2, err);
+
+      for (const { engine } of cluster.nodes) engine.images = undefined;
+      write(`${site.dir}/docker/orders`, "taken by Docker");
+      const second = await site.run(...move);
+      assert.equal(second.code, 0, second.err);
+      const name = `${site.name}_data`;
+      await assert.rejects(clientOf(n2, VolumeService).setAside({ name }), /workload \S+ uses it/);
+      assert.equal(Deno.readTextFileSync(`${dataOf(name)}/orders`), "taken by Docker");
+      const [files, data] = kept;
+      writer!.assertKeptAt(`${dataOf(data)}/orders`);
+      assert.match((await site.ok("volume", "export", files)).out, /photo/);
+      for (const each of kept) await site.ok("volume", "remove", each);
+    });
+  }
+});
