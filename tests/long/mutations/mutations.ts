@@ -77,6 +77,18 @@ const OF_SAFETY: Record<string, Mutation> = {
     round: [0, "a mirror loses power just before the holder"],
     message: /mounts copies that differ/,
   },
+  "a move takes a volume that is still mounted": {
+    file: "agent/storage/mirrors/takeovers.ts",
+    edits: [["await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });", ""]],
+    round: [1, "the database moves"],
+    message: /loses what the database had not synced/,
+  },
+  "a restore unmounts the replaced image by force": {
+    file: "agent/storage/mirrors/restored_images.ts",
+    edits: [["await this.flush(name);", ""], ["mount.close()", "mount.abort()"]],
+    round: [3, "restores are interrupted"],
+    message: /the kept image lacks/,
+  },
   "a drop ignores min_copies": {
     file: MIRRORING,
     edits: [[">= minCopiesOf(register)", ">= 1"]],

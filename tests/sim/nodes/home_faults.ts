@@ -18,6 +18,16 @@ HomeRecords.prototype.published = () => [];
 
 /** Faults of the machine on which the database's folder is in place. */
 export const OF_HOMES = {
+  "the home fails, and gets the database back": {
+    maxWaitMs: FAILOVER_MS,
+    maxStarts: 2,
+    keepsUnsynced: true,
+    async story(world, { holder }) {
+      await makeHome(world, holder);
+      await failOver(world, holder);
+      await returnsAfter(world, { home: holder, waitMs: failbackMs });
+    },
+  },
   "the home fails twice": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 4,

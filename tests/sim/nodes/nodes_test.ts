@@ -31,7 +31,7 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "the holder's agent starves",
     "the holder's proxy outlives its agent, and then the machine dies",
     "the holder's agent and proxy crash",
-    "all agents stop for ten minutes",
+    "the home fails, and gets the database back",
     "only the mirror's agent runs",
     "a mirror loses packets",
     "the holder and a mirror die",
@@ -61,7 +61,7 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "the volume grows while a mirror's agent is away",
     "the holder's firewall blocks the mirrors' ports",
     "the target of a move dies",
-    "the agent of a move's target crashes",
     "the holder's file system finds a damaged block, and no disk has room",
+    "restores are interrupted",
   ]);
 });
