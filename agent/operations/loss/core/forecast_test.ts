@@ -100,6 +100,24 @@ Deno.test("check predicts for each kind of workload what the death of its node d
         s.set(["n3"], { probe: { imageDigests: ["d"] } }),
       ],
     ],
+    [
+      /^returns: .* no other node has its image web:1 yet/,
+      (
+        s,
+      ) => [
+        web(s, { imageDigest: "d" }, { isProtected: true }),
+        s.set(["n1"], { probe: { imageDigests: ["d"] } }),
+      ],
+    ],
+    [
+      /^returns: (?!.*image)/,
+      (
+        s,
+      ) => [
+        web(s, { imageDigest: "d" }, { isProtected: true }),
+        s.set(["n3"], { probe: { imageDigests: ["d"] } }),
+      ],
+    ],
     [/^waits: .* cordoned/, (s) => [web(s), s.set(OTHERS, { isCordoned: true })]],
     [/^waits: .* constraint "disk=ssd"/, (s) => web(s, { constraints: ["disk=ssd"] })],
     [/^waits: .* not in Europe/, (s) => web(s, {}, { judge: () => () => "not in Europe" })],
