@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRecord, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isPartial, numberOf } from "./revision_key.ts";
+import { numberOf } from "./revision_key.ts";
 
 /** A replica of an application's service, with the service's settings from the replica's spawn request. */
 export interface PlannedReplica extends ServiceReplica {
@@ -170,8 +170,6 @@ interface Selection {
   services: ReadonlySet<string>;
   /** Number of the revision to which the replicas belong; 0 if there is none. */
   revision: number;
-  /** Whether that revision is a partial one, beside which new services of the same number can run. */
-  isPartial: boolean;
 }
 
 /** Chooses the replicas that receive the requests of each service, according to the application's rollout. */
@@ -194,7 +192,6 @@ export class Serving {
       halted: halted.filter(({ id }) => phase === "rolling" || !servingIds.includes(id)),
       services: new Set(servingServices),
       revision: numberOf(serving),
-      isPartial: isPartial(serving),
     };
     this.#selections.set(application, after);
     return before === undefined || before.revision !== after.revision ||
@@ -257,7 +254,6 @@ export class Serving {
     { service, revision }: Pick<ServiceReplica, "service" | "revision">,
   ): boolean {
     const selection = this.#selections.get(application);
-    return selection?.services.has(service) === false && !selection.isPartial &&
-      numberOf(revision) <= selection.revision;
+    return selection?.services.has(service) === false && numberOf(revision) <= selection.revision;
   }
 }

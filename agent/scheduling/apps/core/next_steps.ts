@@ -26,7 +26,13 @@ import {
   UNKNOWN_MS,
   UNREACHABLE_MS,
 } from "./limits.ts";
-import { isUndecided, keptReplicas, partialRevision, spreadingFailure } from "./partial_revision.ts";
+import {
+  awaitsSuccessor,
+  isUndecided,
+  keptReplicas,
+  partialRevision,
+  spreadingFailure,
+} from "./partial_revision.ts";
 import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import {
@@ -156,7 +162,7 @@ function rollBack(situation: Situation): AppStep[] {
   return keep(situation, desired, tolerated);
 }
 
-/** Returns the ids of the new replicas that continue to run although their rollout has failed. */
+/** Returns the ids of the new replicas that continue to run although the first rollout has failed. */
 function survivors(situation: Situation): Set<string> {
   const { target, rollout, instances } = situation;
   const services = survivorsOf(target, rollout, instances.values());
@@ -187,7 +193,7 @@ function keep(
   ]);
   const unwanted = [...instances.values()].filter(({ workload: { id } }) =>
     !isDesired.has(id) && !tolerated.has(id)
-  );
+  ).filter((instance) => !awaitsSuccessor(situation, instance));
   for (const instance of unwanted) starts.stop(instance, delayOf(situation, instance));
   // A rollout that this node does not know yet may have halted a replica again. Its start would stop its successor.
   const mayBeOutdated = unwanted.some((instance) =>

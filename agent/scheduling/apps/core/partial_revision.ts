@@ -12,7 +12,8 @@ import type {
   Service,
   ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isRunning } from "../../../cluster/state/core/instances.ts";
+import { isRunning, isServing } from "../../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { isPartial, numberOf, partialKey } from "../../../cluster/state/core/revision_key.ts";
 import { hasData } from "../../../spec/folders.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
@@ -20,12 +21,12 @@ import { joinedService } from "../../../spec/namespaces.ts";
 import { conflicts } from "../../placement/uniqueness.ts";
 import { applicationAddresses } from "../check_application.ts";
 import { mountedParts } from "./folder_versions.ts";
-import { failureOf, isReady } from "./readiness.ts";
-import { allDependencies, survivorsOf } from "./releases.ts";
+import { failureOf, isReady, neverHealthy } from "./readiness.ts";
+import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareData } from "./start_plan.ts";
 
-/** Returns the new replicas that run with the data of the serving revision, or did when their node was last heard of. */
+/** Returns the new replicas that run with data, or did when their node was last heard of. */
 export function keptReplicas(situation: Situation): DesiredReplica[] {
   return dataWriters(situation).filter(({ id }) => {
     const workload = situation.instances.get(id)?.workload;
@@ -94,6 +95,7 @@ export function partialRevision(
       servingServices: services.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) =>
         service!.name
       ),
+      neverHealthy: neverHealthy({ ...situation, target: partial }),
       addedIds: rollout.addedIds.filter(isOfOthers),
     },
   };
@@ -122,23 +124,32 @@ export function spreadingFailure(situation: Situation): DesiredReplica | undefin
   });
 }
 
+/** Reports whether an old replica without data still gets the requests, because its kept successors with data do not serve. */
+export function awaitsSuccessor({ serving, instances }: Situation, { workload }: ListedInstance): boolean {
+  const request = workload.sourceRequest;
+  if (request?.replica === undefined || hasData(request) || !isServing(workload)) return false;
+  const { service: name, revision } = request.replica;
+  const release = serving?.services.find(({ service }) => service!.name === name);
+  const successors = (release?.replicaIds ?? []).flatMap((id) => instances.get(id)?.workload ?? []);
+  return !successors.some(isServing) &&
+    successors.some(({ status, sourceRequest }) =>
+      status !== "stopped" &&
+      hasData(sourceRequest!) && numberOf(sourceRequest!.replica!.revision) > numberOf(revision)
+    );
+}
+
 /** Returns the key of the last revision that has served as a whole, given the serving one. */
 export function lastComplete(key: string, serving: AppRevision | undefined): string {
   return isPartial(key) && serving !== undefined ? serving.previous : key;
 }
 
-/** Returns the new replicas that can write to data, without the survivors that take nothing from the serving revision. */
+/** Returns the new replicas that can write to data; none if no revision has served yet. */
 function dataWriters(situation: Situation): DesiredReplica[] {
   const { application, target, serving, rollout, instances, declaredBy } = situation;
   if (serving === undefined) return [];
-  const apart = survivorsOf(target, rollout, instances.values())
-    .filter(({ service }) =>
-      !serving.services.some((old) => shareData(old.service!.template!, service!.template!))
-    )
-    .flatMap(({ replicaIds }) => replicaIds);
   return desiredReplicas(target).filter((replica) => {
     const { id, release } = replica;
-    if (rollout.servingIds.includes(id) || apart.includes(id)) return false;
+    if (rollout.servingIds.includes(id)) return false;
     const mounts = [
       ...release.service!.template!.mounts,
       ...instances.get(id)?.workload.sourceRequest?.mounts ?? [],

@@ -18,6 +18,14 @@ function update(bench: AppBench, services: Services): void {
   bench.advance(SETTLED_MS);
 }
 
+/** Rolls out the services of the serving revision again, as a repair or a change of nodes does. */
+function repair(bench: AppBench): void {
+  const { services } = bench.revisions.get(bench.latest!.value.serving)!;
+  bench.log.length = 0;
+  bench.revisions.get(bench.deploy({}))!.services = services;
+  bench.advance(SETTLED_MS);
+}
+
 function shop(db: string, web = "v1"): Services {
   return { db: { image: `db:${db}`, volume: "data" }, web: { image: `web:${web}` } };
 }
@@ -107,9 +115,23 @@ Deno.test("a renamed service keeps the data, and the new services that it depend
   assert.deepEqual([bench.phase, bench.running], ["failed", ["cache.1 v1", "store.1 v2", "web.1 v1"]]);
 });
 
-Deno.test("a replica with the first data of its service stays beside the old one", () => {
+Deno.test("an old replica without data stays until its kept successor is healthy", () => {
   const bench = after({ db: { image: "db:v1" } }, { db: { image: "db:sick", volume: "data" } });
-  assert.deepEqual([bench.running, bench.serving], [["db.1 sick", "db.1 v1"], ["db.1 v1"]]);
+  assert.deepEqual([bench.running, bench.serving], [["db.1 sick", "db.1 v1"], ["db.1 sick"]]);
+  repair(bench);
+  assert.deepEqual(bench.running, ["db.1 sick", "db.1 v1"]);
+  for (const { workload } of bench.replicas()) workload.health = "healthy";
+  bench.changed();
+  bench.advance(SETTLED_MS);
+  assert.deepEqual(bench.running, ["db.1 sick"]);
+});
+
+Deno.test("a new service with data outlasts a repair after its update has failed", () => {
+  const bench = after({ web: { image: "web:v1" } }, shop("v1", "crash"));
+  bench.advance(READY_MS);
+  assert.equal(bench.phase, "failed");
+  repair(bench);
+  assert.deepEqual([bench.phase, bench.running, bench.log], ["done", ["db.1 v1", "web.1 v1"], []]);
 });
 
 Deno.test("an update of a replica that only reads its volume is undone", () => {

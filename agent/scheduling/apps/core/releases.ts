@@ -81,21 +81,19 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
 }
 
 /**
- * Returns the services of a failed revision whose replicas continue to run until the next one, which can reuse them: services
- * with their first data, also in volumes that only their image declares. Databases that are stopped while they create their data often
- * never start again.
+ * Returns the services of a failed first deploy whose replicas continue to run until the next one, which can reuse them: those with
+ * data, also in volumes that only their image declares. Databases that are stopped while they create their data often never start
+ * again. Empty once a revision serves, because a failed update leaves a partial revision instead.
  */
 export function survivorsOf(
   { services }: { services: readonly ServiceRelease[] },
-  { servingServices, servingIds }: Pick<AppRollout, "servingServices" | "servingIds">,
+  { serving }: Pick<AppRollout, "serving">,
   instances: Iterable<Pick<ListedInstance, "workload">>,
 ): ServiceRelease[] {
+  if (serving !== "") return [];
   // Unlike the template, the spawn request of a running replica includes the volumes that its image declares.
   const requests = new Map(Array.from(instances, ({ workload }) => [workload.id, workload.sourceRequest]));
-  const stateless = servingIds.flatMap((id) => requests.get(id) ?? []).filter((request) => !hasData(request))
-    .map(({ replica }) => replica?.service);
   return services.filter(({ service, replicaIds }) =>
-    (!servingServices.includes(service!.name) || stateless.includes(service!.name)) &&
     [service!.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>
       request !== undefined && hasData(request)
     )
