@@ -54,7 +54,7 @@ interface Needed {
  * Keeps spare copies of loaded images, which no registry has, and of the images of applications with copies, whose registry may refuse
  * them by then. So workloads and schedules can start after the node with their image has failed.
  * The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
- * any other one asks for this image.
+ * any other one asks for this image. Signatures come only from the registry, so all nodes keep a pulled image that needs one.
  *
  * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a failover needs no registry.
  */
@@ -125,11 +125,14 @@ export class SpareImages {
 
   /** Returns this node's share of the spare copies, by `versionName`. */
   #own(): Map<string, Needed> {
-    const { nodeId: selfId, core } = this.#options;
+    const { nodeId: selfId, core, signatureRules } = this.#options;
     const needed = this.#needed();
     if (needed.size === 0) return needed;
     const keepers = keepersOf(core.nodes());
-    return new Map([...needed].filter(([, image]) => keepers(image, selfId).includes(selfId)));
+    return new Map([...needed].filter(([, image]) => {
+      const needsSignature = image.startsHere && signatureRules(image.imageRef).length > 0;
+      return keepers(image, { fallbackId: selfId, isEverywhere: needsSignature }).includes(selfId);
+    }));
   }
 
   /** Returns the images that get spare copies, of workloads and schedules that can start without their node, by `versionName`. */
@@ -172,20 +175,24 @@ export class SpareImages {
 
 /**
  * Returns a function that gives the ids of the live nodes that keep spare copies of an image. Only those with the architecture of the node that
- * runs it can store it. If that node is unknown, the architecture of the node `fallbackId` is assumed.
+ * runs it can store it. If that node is unknown, the architecture of the node `fallbackId` is assumed. With `isEverywhere`, it
+ * gives all that can store it.
  */
 export function keepersOf(
   all: readonly NodeSummary[],
-): (image: Pick<Needed, "digest" | "nodeId">, fallbackId?: string) => string[] {
+): (
+  image: Pick<Needed, "digest" | "nodeId">,
+  options?: { fallbackId?: string; isEverywhere?: boolean },
+) => string[] {
   const nodes = all.filter(({ kind }) => kind === "hypercore");
   const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
   const live = Map.groupBy(nodes.filter(({ life }) => life === "live"), architectureOf);
   const rankings = new Map(
     Array.from(live, ([architecture, able]) => [architecture, new Rendezvous(able.map(({ id }) => id))]),
   );
-  return ({ digest, nodeId }, fallbackId = nodeId) =>
+  return ({ digest, nodeId }, { fallbackId = nodeId, isEverywhere } = {}) =>
     rankings.get(architectures.get(nodeId) ?? architectures.get(fallbackId))
-      ?.first(`image/${digest}`, IMAGE_HOLDERS) ?? [];
+      ?.first(`image/${digest}`, isEverywhere ? nodes.length : IMAGE_HOLDERS) ?? [];
 }
 
 /** Reports whether a workload can start elsewhere after its node has failed: by itself, or when `node lost` restores its volumes. */

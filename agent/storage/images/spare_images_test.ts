@@ -50,7 +50,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
       apps: { hasCopies: (name: string) => name === "protected" },
       imageRecords,
       volumeRecords: { registers: () => [] },
-      signatureRules: () => [],
+      signatureRules: (ref: string) => ref === "signed" ? [{ keys: {} }] : [],
       steadyMs: () => state.nowMs,
       signal: new AbortController().signal,
       log: silentLog,
@@ -113,6 +113,13 @@ Deno.test("a few nodes keep the pulled image of a stateless service if its app h
   }));
   const { after } = await scene(8, replicas);
   assert.equal((await after(0)).length, IMAGE_HOLDERS);
+});
+
+Deno.test("all nodes that could run it keep a spare image that needs a signature", async () => {
+  const replica = { application: "protected" };
+  const { nodes, after } = await scene(8, [{ imageRef: "signed", imageDigest: "pulled", replica }]);
+  nodes[7].member.tags[TAG.arch] = "arm64";
+  assert.deepEqual(await after(0), nodes.slice(0, 7).map(({ id }) => `${id} pulled`));
 });
 
 Deno.test("a failed download of a spare image is retried with exponential backoff", async () => {
