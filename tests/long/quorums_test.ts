@@ -138,6 +138,8 @@ Deno.test("etcd keeps its quorum and its writes through updates and a drain", as
   await step(t, "an update that fails at the last member, and its rollback", () =>
     keepsQuorum(async () => {
       const isWhole = async () => (await members()).filter(({ health }) => health === "healthy").length === 3;
+      const versions = () =>
+        Promise.all(NUMBERS.map((n) => n1.ok("exec", `kv/etcd${n}`, "cat", "/www/index.html")));
       const broken = etcdFile("test/etcd:1").replace("--name etcd3", "--no-such-flag")
         .replace("  etcd3:\n", "  etcd3:\n    depends_on: [etcd1, etcd2]\n");
       await assert.rejects(
@@ -145,8 +147,10 @@ Deno.test("etcd keeps its quorum and its writes through updates and a drain", as
         /replica 1 of "etcd3".*"etcd1", "etcd2" is left running/,
       );
       await cluster.until("the last member is back", isWhole);
+      assert.deepEqual(await versions(), ["1", "1", "2"]);
       await run(n1, ["rollback", "kv"]);
       await cluster.until("the old members are back", isWhole);
+      assert.deepEqual(await versions(), ["2", "2", "2"]);
     }));
 
   await step(t, "the drain of two nodes at once", async () => {
