@@ -1,4 +1,6 @@
-import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { formatSize } from "../../../runtime/disk_level.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   BLOCK_BYTES,
   type BlockCopy,
@@ -12,8 +14,8 @@ import { isDisputed } from "./core/disputes.ts";
 import { continueFrom, type Primary } from "./core/steps.ts";
 import { setAside } from "./set_aside.ts";
 
-/** Interval at which a fetch looks for the room that it lacks, milliseconds. */
-const ROOM_POLL_MS = 1_000;
+/** The primary's disk has no room for the data of a mirror. */
+export class NoRoomError extends RuntimeError {}
 
 /** What a fetch needs of its `VolumeMount`. */
 interface Mount {
@@ -33,7 +35,6 @@ export class Fetch {
   readonly #context: MirrorContext;
   readonly #mount: Mount;
   readonly #mirror: MirrorCopy;
-  #lacksRoom = false;
 
   constructor(context: MirrorContext, { mount, mirror }: { mount: Mount; mirror: MirrorCopy }) {
     this.#context = context;
@@ -43,13 +44,10 @@ export class Fetch {
 
   /** Why the volume is not mounted yet. */
   get status(): string {
-    const data = `the latest data from its copy on node "${this.#mirror.nodeName}"`;
-    return this.#lacksRoom
-      ? `its node has no room for ${data}; free space there, or remove the diverged copy that "hypercore check" names`
-      : `it waits for ${data}`;
+    return `it waits for the latest data from its copy on node "${this.#mirror.nodeName}"`;
   }
 
-  /** See `Holder.fetch`. */
+  /** See `Holder.fetch`. Also throws {@linkcode NoRoomError}. */
   async run({ isOutdated }: { isOutdated: boolean }): Promise<void> {
     const mount = this.#mount;
     const { id } = this.#mirror;
@@ -61,7 +59,7 @@ export class Fetch {
       if (isEqual) return;
     }
     const isBlank = await this.#isBlank();
-    const dataBytes = isBlank ? await this.#awaitRoom(signal) : undefined;
+    const dataBytes = isBlank ? await this.#requireRoom(signal) : undefined;
     await this.#pass({ isOutdated: isOutdated || isBlank, dataBytes, signal });
   }
 
@@ -73,6 +71,7 @@ export class Fetch {
     } catch (error) {
       if (!(error instanceof CopiesDifferError)) throw error;
     }
+    await this.#requireRoom(signal);
     const { value, primary } = this.#mount;
     const file = this.#context.files.list().find(({ id }) => id === primary.copyId)!;
     await setAside(this.#context, { file, value, hasDiverged: true });
@@ -80,15 +79,19 @@ export class Fetch {
     return false;
   }
 
-  /** Resolves with the size of the mirror's data once this node's disk has room for it. Throws if the mirror fails meanwhile. */
-  async #awaitRoom(signal: AbortSignal): Promise<number> {
+  /** Returns the size of the mirror's data, bytes. Throws unless this node's disk has room for it. */
+  async #requireRoom(signal: AbortSignal): Promise<number> {
     const { files, nodes } = this.#context;
-    const { id: copyId, nodeId } = this.#mirror;
-    for (;; await sleep(ROOM_POLL_MS, signal)) {
-      const { takenBytes } = await nodes.client(nodeId).probe({ copyId }, { signal });
-      this.#lacksRoom = takenBytes > await files.freeBytes();
-      if (!this.#lacksRoom) return takenBytes;
-    }
+    const { id: copyId, nodeId, nodeName } = this.#mirror;
+    const { name, holderName } = this.#mount.value;
+    const { takenBytes } = await nodes.client(nodeId).probe({ copyId }, { signal });
+    const missingBytes = takenBytes - (await files.room()).roomBytes;
+    if (missingBytes <= 0) return takenBytes;
+    throw new NoRoomError(
+      "unavailable",
+      `Cannot use volume "${name}": its copies differ, and node "${holderName}" has no room for both; ` +
+        `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`,
+    );
   }
 
   async #pass(

@@ -12,6 +12,7 @@ import { Conversions } from "./conversions.ts";
 import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
 import { isNearlyFull } from "./core/growth.ts";
 import { amend, isPrimary } from "./core/steps.ts";
+import { NoRoomError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
 import { StallWatch } from "./stall_watch.ts";
@@ -299,7 +300,8 @@ export class HeldVolume {
       await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
     } catch (error) {
       this.#failedMount = { error, retryAtMs: performance.now() + BAD_DISK_REMOUNT_MS };
-      const isUnusable = !await files.has(mount.primary.copyId) || await files.refusal(0) !== undefined;
+      const isUnusable = error instanceof NoRoomError || !await files.has(mount.primary.copyId) ||
+        await files.refusal(0) !== undefined;
       if (isUnusable && this.#canLeave()) await this.#leave();
       await this.#leaveIfShort(error);
       throw error;

@@ -67,6 +67,8 @@ export class Repairs {
   readonly #behindMs = new Map<string, number>();
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
+  /** Ids of the mirrors that the latest comparison has outvoted. They stay disputed, but cast no doubt on this copy. */
+  #outvoted: string[] = [];
   #movePeer: MovePeer | undefined;
   #reviewMs = 0;
   /** The least that each copy has lacked when a catch-up failed, by its id; bytes. */
@@ -200,7 +202,9 @@ export class Repairs {
     if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
     using scope = mount.whileOpen(signal);
     const { allocatedBytes: totalBytes } = await mount.copy.usage();
-    const isRoutine = !copiesOf(mount.value).some(({ id }) => isDisputed(mount.value, id));
+    const isRoutine = !copiesOf(mount.value).some(({ id }) =>
+      isDisputed(mount.value, id) && !this.#outvoted.includes(id)
+    );
     const differences = new Map<string, number[]>();
     for (const mirror of mirrors) {
       using operation = this.#context.operations.begin(name, {
@@ -222,14 +226,18 @@ export class Repairs {
     const { outvoted, undecided } = isRoutine
       ? verdictOf(differences)
       : { outvoted: [] as string[], undecided: new Set([...differences.values()].flat()).size };
+    this.#outvoted = outvoted;
     let differingBlocks = undecided;
     for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
       if (outvoted.includes(id)) await mount.remove(id);
       const isKept = copiesOf(mount.value).some((copy) => copy.id === id);
       if (isKept && outvoted.includes(id)) differingBlocks += differences.get(id)!.length;
+      const consequence = isKept
+        ? `but min_copies needs it; lower that, and run "hypercore volume compare ${name}"`
+        : "so it is set aside and replaced";
       const outcome = outvoted.includes(id)
-        ? `the others agree, ${isKept ? "but min_copies needs it" : "so it is set aside and replaced"}`
-        : "it is unknown which one is right";
+        ? `the others agree, ${consequence}`
+        : "it is unknown which one is right; docs/guides/mirrors.md has the repair";
       this.#context.note(
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
       );

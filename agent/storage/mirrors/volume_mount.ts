@@ -24,7 +24,7 @@ import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
+import { hasRepeatedError, isDisputed, isErrorOnRecord } from "./core/disputes.ts";
 import {
   type Effect,
   join,
@@ -37,7 +37,7 @@ import {
 } from "./core/protocol.ts";
 import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
 import { Suspicion, witnessesOf } from "./core/verdict.ts";
-import { Fetch, makeBlank } from "./fetch.ts";
+import { Fetch, makeBlank, NoRoomError } from "./fetch.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";
@@ -50,6 +50,8 @@ const FULL_PASS_MS = 1_000;
 const SLOW_MIRROR_MS = 5_000;
 /** Delay after a mount for which there were too few copies, milliseconds. */
 const REMOUNT_MS = 3_000;
+/** Delay after a mount for which there was no room, milliseconds. */
+const NO_ROOM_MS = 30_000;
 /** Time after a search for the faulty one among several mirrors in which a further stall counts against all, milliseconds. */
 const REOPEN_MS = 15_000;
 
@@ -78,7 +80,7 @@ export class VolumeMount {
   /** Whether this process has seen the copy receive current data, so that it cannot have been rolled back by a snapshot. */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
-  /** The latest mount, if there were too few copies for it. */
+  /** The latest mount, if there were too few copies or no room for it. */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /** Set while mirrors in sync do not answer. */
   #suspicion: Suspicion | undefined;
@@ -353,6 +355,13 @@ export class VolumeMount {
     if (copiesOf(this.value).length > 1) await this.change(recordError(this.primary));
   }
 
+  /** Reports whether the file system has had an error that no agent saw, as when the machine went down at once. */
+  async #hasUnrecordedError(): Promise<boolean> {
+    if (isErrorOnRecord(this.value) || !await this.copy.holder.hasErrors()) return false;
+    // An interrupted fetch leaves the superblock of a mirror.
+    return !(await this.copy.mirror.inspect()).stamp?.isIncomplete;
+  }
+
   /** Whether a mirror could take over, so that this node must not drop them all by itself. */
   get #needsVerdict(): boolean {
     return witnessesOf(this.value).length > 0 &&
@@ -395,8 +404,7 @@ export class VolumeMount {
     // Each attempt changes the register, and may compare whole copies.
     const refused = this.#refused, minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
-    // The machine may have gone down before its agent saw the error.
-    if (!this.value.mirroring!.errorCount && await this.copy.holder.hasErrors()) await this.#recordError();
+    if (await this.#hasUnrecordedError()) await this.#recordError();
     // A mirror that is needed cannot be dropped later, so one behind a bad link is the last resort.
     const lossy = minCopies > 1 && refused === undefined ? await this.#lossyNodes() : [];
     await this.#run(
@@ -408,6 +416,8 @@ export class VolumeMount {
       if (error instanceof FileSystemError) await this.#recordError();
       if (error instanceof CopiesMissingError && minCopies > 1) {
         this.#refused = { error, minCopies, untilMs: performance.now() + REMOUNT_MS };
+      } else if (error instanceof NoRoomError) {
+        this.#refused = { error, minCopies, untilMs: performance.now() + NO_ROOM_MS };
       }
       throw error;
     });

@@ -108,6 +108,7 @@ export class MemoryHolder implements Holder {
       }
       await this.#requireReachable(mount.links, signal);
       mount.isChanging = false;
+      this.#markErrors(false);
       // Two steps, like `Stamper.begin`.
       await this.#advanceStamp(identity);
       await this.#advanceStamp();
@@ -120,11 +121,16 @@ export class MemoryHolder implements Holder {
   /** Lets the mount report an error of its file system. */
   raiseError(): void {
     this.#requireMount().isReadOnly = true;
+    this.#markErrors(true);
   }
 
-  /** Always false, because an error ends with its mount. */
   hasErrors(): Promise<boolean> {
-    return Promise.resolve(false);
+    return Promise.try(() => this.#copy.image.hasErrors);
+  }
+
+  #markErrors(hasErrors: boolean): void {
+    const mirrors = this.#requireMount().links.flatMap(({ key }) => this.#connect(key) ?? []);
+    for (const image of [this.#copy.image, ...mirrors]) image.hasErrors = hasErrors;
   }
 
   fileSystem(): Promise<FileSystemState | undefined> {

@@ -9,6 +9,8 @@ const HOLE = new Uint8Array(BLOCK_BYTES);
 export class MemoryImage implements BlockImage {
   /** Whether mirrored writes wait, as on a disk that hangs. Reads succeed. */
   isFrozen = false;
+  /** Stands for the mark of an error in the superblock, which the next mount clears. */
+  hasErrors = false;
   #sizeBytes: number;
   /** Contents by block number. A block is replaced, never modified. */
   #blocks = new Map<number, Uint8Array>();

@@ -216,8 +216,14 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
       async () => (await n1.cli(["exec", "notes", "touch", "/data/new"])).code === 0,
     );
     assert.match(await Deno.readTextFile(holder.logFile), /has turned read-only/);
-    assert.notEqual((await scene.inSync(2))[0].name, holder.name);
+    const [successor, mirror] = await scene.inSync(2);
+    assert.notEqual(successor.name, holder.name);
     await scene.removeDiverged();
+    // The hand-over is a move, which excludes others during its minimum uptime.
+    await cluster.until(
+      "it can move again",
+      async () => (await n1.cli(["move", "notes", "--to", mirror.name, "--min-uptime", "1s"])).code === 0,
+    );
   });
   await scene.step(t, "a move keeps the unsynced files from before and during the stop", async () => {
     const [holder, mirror] = await scene.inSync(2);
@@ -501,6 +507,35 @@ Deno.test("a volume without a size follows the room on its disks, and fills none
     await scene.set("--size", "100m");
     await assert.rejects(scene.sh("dd if=/dev/zero of=/data/more bs=1M count=60"), /No space/);
     await scene.sh("rm /data/more");
+  });
+  const third = cluster.agents.find((agent) => agent !== n1 && agent !== mirror)!;
+  const dispute = async () => {
+    const offset = `$(($(stat -c %s "$1") - ${TRAILER_BYTES + 1}))`;
+    await onDisk(mirror, `set -- "$0"/.mirrors/*; printf x | dd of="$1" bs=1 seek=${offset} conv=notrunc`);
+    assert.match((await n1.cli(["volume", "compare", "notes"])).out, /differs in 1 /);
+  };
+  await scene.step(t, "the removal of a diverged copy makes room for a new one", async () => {
+    await dispute();
+    for (const agent of [mirror, third]) await leave(agent, 280);
+    await mirror.end("SIGTERM");
+    await mirror.host.endStorageDaemons();
+    await write("small", 1);
+    await mirror.run();
+    await cluster.until(
+      "check asks for a decision",
+      async () => /needs room, so decide.*volume remove/.test((await n1.cli(["check", "--json"])).out),
+    );
+    await lists(/too few other nodes can store a copy/);
+    await scene.removeDiverged();
+    await scene.inSync(2);
+  });
+  await scene.step(t, "a disputed copy outlasts --copies 1 and the removal of its node", async () => {
+    await leave(third, 900);
+    await dispute();
+    await scene.set("--copies", "1", "--no-snapshots");
+    await n1.ok("node", "remove", mirror.name, "--yes");
+    const script = `find "$0" -name ext4.img -exec tail -c ${TRAILER_BYTES + 1} {} + | head -c 1`;
+    assert.equal(await onDisk(n1, script) + await onDisk(third, script), "x");
   });
 });
 

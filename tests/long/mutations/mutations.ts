@@ -44,6 +44,12 @@ const UNDONE_FIXES: Record<string, Mutation> = {
 };
 
 const OF_SAFETY: Record<string, Mutation> = {
+  "an earlier error of the file system hides a later one": {
+    file: MOUNT,
+    edits: [["isErrorOnRecord(this.value)", "this.value.mirroring!.errorCount"]],
+    round: [0, "all machines lose power at a second error of the file system"],
+    message: /a differing block is overwritten/,
+  },
   "a holder without a majority goes on alone after a while": {
     file: MOUNT,
     edits: [[

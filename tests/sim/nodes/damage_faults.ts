@@ -3,7 +3,7 @@ import { copiesOf } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
 import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
 import { divergedFrom } from "../../../runtime/volumes/names.ts";
-import { VOLUME } from "./database.ts";
+import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import type { Fault } from "./faults.ts";
 import type { Machine } from "./machine.ts";
 import { scheduler } from "./os/scheduler.ts";
@@ -50,6 +50,69 @@ export const OF_DAMAGE = {
       await removeKeptCopies(world, [holder]);
     },
   },
+  "all machines lose power at a second error of the file system": {
+    maxWaitMs: Infinity,
+    async story(world, { holder }) {
+      assert(await world.operate(holder, `volume compare ${VOLUME}`), "the copies differ");
+      const successor = await raiseError(world);
+      await removeKeptCopies(world, [holder]);
+      await damage(successor);
+      const checkVersions = await watchVersions(world);
+      successor.dataPath.mounted!.raiseError();
+      for (const each of world.machines) each.powerOff();
+      await world.heal();
+      await checkVersions();
+      await removeKeptCopies(world, [successor]);
+    },
+  },
+  "the holder's copy differs, and it reboots while no disk has room": {
+    maxWaitMs: Infinity,
+    appliesTo: ({ copies, minCopies }) => minCopies === copies,
+    async story(world, { holder, mirror, third }) {
+      const checkVersions = await findDifference(world, holder);
+      holder.disk.freeBytes = third.disk.freeBytes = SCARCE_BYTES;
+      holder.powerOff();
+      holder.start();
+      await world.pass(2 * REACTION_MS);
+      const advice = `volume set ${VOLUME} --min-copies 1`;
+      assert.match((await mirror.run("check --json")).out, RegExp(`needs room, so decide.*${advice}`));
+      assert(await world.operate(mirror, advice), "the advice fails");
+      world.database.minCopies = 1;
+      await world.until("the database serves with one copy less", () => world.database.waitMs < NO_WAIT_MS);
+      await world.heal();
+      await setMinCopies(world, world.options.minCopies);
+      await checkVersions();
+      await removeKeptCopies(world, [holder]);
+    },
+  },
+  "two copies outvote a mirror that min_copies needs": {
+    maxWaitMs: REACTION_MS,
+    maxStarts: 0,
+    appliesTo: ({ copies }) => copies === 3,
+    async story(world, { holder, mirror }) {
+      await setMinCopies(world, 3);
+      await findDifference(world, mirror);
+      await setMinCopies(world, world.options.minCopies);
+      await world.operate(holder, `volume compare ${VOLUME}`);
+      await world.heal();
+      await removeKeptCopies(world, [mirror]);
+    },
+  },
+  "the holder's copy differs, it is drained, and the copies are renewed": {
+    maxWaitMs: REACTION_MS,
+    appliesTo: ({ copies, minCopies }) => copies === 2 && minCopies === 1,
+    async story(world, { holder, mirror }) {
+      const checkVersions = await findDifference(world, holder);
+      assert(await world.operate(mirror, `drain ${holder.name}`), "the drain fails");
+      assert(await world.operate(mirror, `uncordon ${holder.name}`), "it stays cordoned");
+      assert(await world.operate(mirror, `volume set ${VOLUME} --copies 1 --snapshots`), "the mirror stays");
+      await world.pass(REACTION_MS);
+      assert(await world.operate(mirror, `volume set ${VOLUME} --copies 2`), "it gets no mirror");
+      await world.heal();
+      await checkVersions();
+      await removeKeptCopies(world, [holder]);
+    },
+  },
   "the holder's copy differs, and a mirror reboots": withDifference("mirror", REACTION_MS),
   "the holder's copy differs, and it dies": withDifference("holder", REACTION_MS),
   "the holder's copy differs, and it reboots at once": withDifference("holder", 0),
@@ -77,18 +140,12 @@ function withDifference(failing: keyof Roles, offMs: number): Fault {
     maxWaitMs: REACTION_MS,
     async story(world, roles) {
       const machine = roles[failing];
-      await damage(roles.holder);
-      assert(!await world.operate(roles.holder, `volume compare ${VOLUME}`), "the damage goes unnoticed");
+      const checkVersions = await findDifference(world, roles.holder);
       const images = world.database.copies.map(imageOn);
-      const read = () => Promise.all(images.map((image) => image.read([BLOCK])));
-      const before = await read();
       machine.powerOff();
       await world.pass(offMs);
       await world.heal();
-      assert(
-        (await read()).every((block, at) => block.equals(before[at])),
-        "a differing block is overwritten",
-      );
+      await checkVersions();
       await removeKeptCopies(world, [machine]);
       if (await world.operate(machine, `volume compare ${VOLUME}`)) return;
       await world.pass(REACTION_MS);
@@ -99,6 +156,31 @@ function withDifference(failing: keyof Roles, offMs: number): Fault {
       await removeKeptCopies(world, [roles.third]);
     },
   };
+}
+
+/** Damages a machine's copy, and lets a comparison find that. Returns the check of {@linkcode watchVersions}. */
+async function findDifference(world: World, machine: Machine): Promise<() => Promise<void>> {
+  await damage(machine);
+  assert(!await world.operate(machine, `volume compare ${VOLUME}`), "the damage goes unnoticed");
+  return await watchVersions(world);
+}
+
+/** Returns a check that the images of the present copies still have their versions of the block. */
+async function watchVersions(world: World): Promise<() => Promise<void>> {
+  const images = world.database.copies.map(imageOn);
+  const read = () => Promise.all(images.map((image) => image.read([BLOCK])));
+  const before = await read();
+  return async () =>
+    assert((await read()).every((block, at) => block.equals(before[at])), "a differing block is overwritten");
+}
+
+async function setMinCopies(world: World, count: number): Promise<void> {
+  const { database } = world;
+  assert(
+    await world.operate(database.primary!, `volume set ${VOLUME} --min-copies ${count}`),
+    "min_copies stays",
+  );
+  database.minCopies = count;
 }
 
 /** Returns the machine that serves after an error of the mounted file system. */

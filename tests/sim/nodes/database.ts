@@ -42,8 +42,9 @@ export class Database {
   interruptedMs = 0;
   /** The last content of {@linkcode STATUS_FILE} from the latest run that was stopped, and not killed. */
   lastStop: { run: number; status: string } | undefined;
+  /** Number of copies that each confirmed write must be on. */
+  minCopies: number;
   readonly #machines: readonly Machine[];
-  readonly #minCopies: number;
   #confirmed: Table = {};
   readonly #runs: Process[] = [];
   /** When the latest run has started, and when its mount was made. */
@@ -54,7 +55,7 @@ export class Database {
 
   constructor(machines: readonly Machine[], { minCopies }: { minCopies: number }) {
     this.#machines = machines;
-    this.#minCopies = minCopies;
+    this.minCopies = minCopies;
   }
 
   /** Time of the latest backup with which it has started; zero for none. */
@@ -161,7 +162,7 @@ export class Database {
     }
     if (names(copies) !== names(this.copies)) record("client", `its writes are stored on ${names(copies)}`);
     if (this.waitMs > NO_WAIT_MS || names(copies) !== names(this.copies)) this.#changedMs = scheduler.nowMs;
-    assert(copies.length >= this.#minCopies, "a write is confirmed on fewer copies than min_copies");
+    assert(copies.length >= this.minCopies, "a write is confirmed on fewer copies than min_copies");
     // Empty while the agent is away.
     const registers = primary.registers.filter(({ name }) => name === VOLUME);
     const inSync = registers.flatMap(mirrorsInSync).map(({ nodeName }) => nodeName);

@@ -36,6 +36,7 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "a mirror loses packets",
     "the holder and a mirror die",
     "moves of a web server are interrupted",
+    "all machines lose power at a second error of the file system",
   ]);
 });
 
@@ -52,6 +53,7 @@ Deno.test("a database that needs both its copies gets a new one, moves and is up
     "the holder has a link for small frames",
     "the holder's copy differs, and it reboots at once",
     "the holder's file system finds a damaged block, and its successor's an error",
+    "the holder's copy differs, and it reboots while no disk has room",
   ]);
 });
 
@@ -63,5 +65,6 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "the target of a move dies",
     "the holder's file system finds a damaged block, and no disk has room",
     "restores are interrupted",
+    "two copies outvote a mirror that min_copies needs",
   ]);
 });

@@ -9,6 +9,7 @@ import {
   copyAlarm,
   divergence,
   isMirrored,
+  minCopiesOf,
   mirrorProblem,
   mirrorState,
   mirrorWarnings,
@@ -448,14 +449,21 @@ function suspendedRecords({ suspended = 0 }: Snapshot): Finding[] {
 }
 
 /** Returns the operator's choice if no new copy of a volume has replaced one that was set aside, and still takes its room. */
-function roomDecision({ volumes }: Snapshot, register: Register): string | undefined {
-  if (copiesOf(register).length >= register.mirroring!.wanted) return undefined;
+function roomDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
+  const copies = copiesOf(register);
+  if (copies.length >= register.mirroring!.wanted) return undefined;
   // A long name is shortened.
   const origin = divergedFrom(divergedName(register.name, 0));
-  const kept = volumes.find((each) => divergedFrom(each.register.name) === origin)?.register;
-  return kept &&
-    `a new copy needs room, so decide: free space on ${kept.holderName}, add a node, ` +
-      `or check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;
+  const kept = volumes.map((each) => each.register).find(({ name, holder }) =>
+    divergedFrom(name) === origin && nodes.get(holder)?.life === "live" &&
+    !copies.some(({ nodeId }) => nodeId === holder)
+  );
+  if (kept === undefined) return undefined;
+  // Nobody can check the data of a volume that is not mounted.
+  const last = copies.length < minCopiesOf(register)
+    ? `go on without it with "hypercore volume set ${register.name} --min-copies ${copies.length}"`
+    : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;
+  return `a new copy needs room, so decide: free space on ${kept.holderName}, add a node, or ${last}`;
 }
 
 function volumeProblems(snapshot: Snapshot): Finding[] {

@@ -23,6 +23,13 @@ export function hasRepeatedError({ mirroring }: Register): boolean {
   return mirroring?.hasError === true && mirroring.errorCount! > 1;
 }
 
+/** Reports whether an error on record still protects all mirrors. Its mark in the superblock reaches them too, and must not count twice. */
+export function isErrorOnRecord(value: Register): boolean {
+  const { hasError = false, errorCount = 0 } = value.mirroring!;
+  const mirrors = copiesOf(value).filter(({ id }) => id !== value.copyId);
+  return hasError || (errorCount > 0 && mirrors.every(({ id }) => isDisputed(value, id)));
+}
+
 /** Returns the fields that record an error in the primary's file system. */
 export function afterError(value: Register): Fields {
   const { hasError, errorCount = 0 } = value.mirroring!;
