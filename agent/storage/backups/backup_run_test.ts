@@ -27,7 +27,7 @@ async function scene() {
         order.case === "backup" ? nodes.get(nodeId)!.takePart(order.value, participant) : assert.fail(),
       signal,
     });
-  const plan = { ...DEFAULT_BACKUPS };
+  const plan = DEFAULT_BACKUPS;
   const scopeOf = (...names: string[]) => ({
     volumes: names.map((name) => ({ name, nodeId: name, plan })),
     isWhole: names.length > 1,

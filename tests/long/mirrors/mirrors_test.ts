@@ -364,6 +364,28 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     await cluster.lan.heal();
     await allInSync(3);
   });
+  await scene.step(
+    t,
+    "the fence ends the group on a node that is cut off while its agent hangs",
+    async () => {
+      const [holder, ...mirrors] = await allInSync(3);
+      const ids = (await listOn(holder)).map(({ id }) => id);
+      const runningOn = (agent: LiveAgent) => ids.filter((id) => agent.workloadPids(id).length > 0);
+      const at = (agent: LiveAgent) => cluster.agents.indexOf(agent);
+      [scene.via] = mirrors;
+      assert.deepEqual(runningOn(holder), ids);
+      await cluster.lan.cut([at(holder)], mirrors.map(at));
+      holder.signal("SIGSTOP");
+      try {
+        await cluster.until("the fence has ended both", () => runningOn(holder).length === 0);
+        await cluster.until("both run elsewhere", () => mirrors.flatMap(runningOn).length === ids.length);
+      } finally {
+        holder.signal("SIGCONT");
+        await cluster.lan.heal();
+      }
+      await allInSync(3);
+    },
+  );
   await scene.step(t, "a revoked node loses its copies", async () => {
     const [holder, revoked] = await allInSync(3);
     scene.via = holder;
