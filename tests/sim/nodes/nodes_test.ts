@@ -64,7 +64,7 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
     "the holder's firewall blocks the mirrors' ports",
     "the target of a move dies",
     "the holder's file system finds a damaged block, and no disk has room",
-    "restores are interrupted",
     "two copies outvote a mirror that min_copies needs",
+    "restores are interrupted",
   ]);
 });
