@@ -151,7 +151,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log.warn("cannot raise the kernel's limits", { reason: reasonOf(error) })
     );
   }
-  const allRoutes = await hostRoutes(), routes = classifyRoutes(allRoutes);
+  const allRoutes = await hostRoutes();
+  const routes = classifyRoutes(allRoutes);
   await checkSubnetSettings(config, allRoutes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
@@ -301,7 +302,8 @@ async function leaveFormerSubnet(
   config: AgentConfig,
   options: AgentOptions & { ownSubnet: OwnSubnet },
 ): Promise<void> {
-  const { ownSubnet, log } = options, { cidr, former } = ownSubnet;
+  const { ownSubnet, log } = options;
+  const { cidr, former } = ownSubnet;
   if (former === undefined) return;
   log.warn("restarting the workloads in a new subnet", {
     subnet: cidr,

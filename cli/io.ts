@@ -100,7 +100,8 @@ export function withStatus(
   { out, err }: Pick<Io, "out" | "err">,
 ): Required<Pick<Io, "out" | "err" | "status">> {
   const [ERASE_BELOW, NO_WRAP, WRAP] = ["\r\x1b[J", "\x1b[?7l", "\x1b[?7h"];
-  let isShown = false, drawn = Promise.resolve();
+  let isShown = false;
+  let drawn = Promise.resolve();
   const status = (text: string) => {
     if (text === "" && !isShown) return drawn;
     isShown = text !== "";

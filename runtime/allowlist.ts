@@ -106,7 +106,8 @@ export class Allowlist {
 /** Returns an entry in its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER`, `docker-mounts` or a privilege. Throws an Error with the reason. */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
-  const { application, what } = splitEntry(text), path = allowedPath(what);
+  const { application, what } = splitEntry(text);
+  const path = allowedPath(what);
   if (path !== undefined) return entryFor(application, pathEntry(path));
   if (allowedPort(text) !== undefined || text === DOCKER_MOUNTS) return text;
   if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;

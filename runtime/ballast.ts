@@ -169,7 +169,8 @@ export class Ballast implements AsyncDisposable {
 
   /** Gives the large file its size, once the disk has room for two of them beyond the reserve. */
   async #restoreLargeFile(): Promise<void> {
-    const path = `${this.#dataDir}/${LARGE_FILE}`, bytes = Math.min(this.#reserveBytes, MAX_LARGE_BYTES);
+    const path = `${this.#dataDir}/${LARGE_FILE}`;
+    const bytes = Math.min(this.#reserveBytes, MAX_LARGE_BYTES);
     const isPresent = (sizeOf(path) ?? 0) === bytes;
     const { bavail, bsize } = await statfs(this.#dataDir);
     if (!isPresent && bavail * bsize <= this.#reserveBytes + 2 * bytes) return;

@@ -84,7 +84,8 @@ function verdictOf({ result, hasBegun, error }: Report): { status: number; code:
       ? { status: 200, code: "", message }
       : { status: ROLLOUT_FAILED, code: "aborted", message };
   }
-  const status = codeToHttpStatus(error.code), code = codeName(error.code);
+  const status = codeToHttpStatus(error.code);
+  const code = codeName(error.code);
   if (!hasBegun) return { status, code, message: error.rawMessage };
   const message = `${error.rawMessage}. The change has begun, and may continue; see AppService/List`;
   // Neither a status that says that nothing has changed, nor one that clients retry: a second rollback would undo the first.

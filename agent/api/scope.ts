@@ -124,7 +124,8 @@ class TokenScope implements Scope {
   }
 
   coversWorkload(name: string): boolean {
-    const { apps } = this.#view, id = /-run-([0-9a-f]{6})$/.exec(name)?.[1];
+    const { apps } = this.#view;
+    const id = /-run-([0-9a-f]{6})$/.exec(name)?.[1];
     const owners = id === undefined
       ? []
       : [...apps.names].filter((application) =>
@@ -140,7 +141,8 @@ class TokenScope implements Scope {
    * and `shop` does not. The project `shop_billing` of Docker brings such names along.
    */
   #isNeighbors(name: string): boolean {
-    const { apps } = this.#view, words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
+    const { apps } = this.#view;
+    const words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
     const users = words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
       apps.names.has(application) && application.startsWith(ownerOf(name)) &&
       apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))

@@ -15,7 +15,8 @@ export function wrongProtocol(
     instead?: string;
   },
 ): { status: 415 | 505; message: string } | undefined {
-  const isStream = method.methodKind !== "unary", needsHttp2 = method.methodKind === "bidi_streaming";
+  const isStream = method.methodKind !== "unary";
+  const needsHttp2 = method.methodKind === "bidi_streaming";
   if (isSupported && (httpVersion > 1 || !needsHttp2)) return undefined;
   if (!isStream) {
     const message =

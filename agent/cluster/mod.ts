@@ -70,7 +70,8 @@ export interface Member {
  */
 export async function openMember(node: NodeContext, options: MemberOptions): Promise<Member> {
   const { config: { dataDir, nodeName, cluster: config }, nodeId, stack, registry, log } = node;
-  const { keys, signatures, proxy, makeRoom, endWorkloads } = options, { secrets, ring } = keys;
+  const { keys, signatures, proxy, makeRoom, endWorkloads } = options;
+  const { secrets, ring } = keys;
   const dir = `${dataDir}/${CLUSTER_DIR}`;
   // The records are read before the members are known.
   let known: Members | undefined = undefined;

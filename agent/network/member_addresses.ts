@@ -77,17 +77,20 @@ export class MemberAddresses implements AsyncDisposable {
 
   async #update(): Promise<void> {
     if (this.#stack.disposed) return;
-    const { nodeId, networks, proxy, subnets, records, enrolled } = this.#options, own = this.#own;
+    const { nodeId, networks, proxy, subnets, records, enrolled } = this.#options;
+    const own = this.#own;
     const others = records.list(PREFIX).flatMap((record) => {
       const id = record.key.slice(PREFIX.length);
       return id !== nodeId && enrolled.isMember(id) ? { id, ...this.#parse(record) } : [];
     });
-    const all = [{ id: nodeId, ...parseAddresses(own) }, ...others], { pool } = subnets;
+    const all = [{ id: nodeId, ...parseAddresses(own) }, ...others];
+    const { pool } = subnets;
     const nodes = all.map(({ id, addresses }) => {
       const known = subnets.allOf(id);
       return { addresses, subnets: known.length > 0 ? known : [pool] };
     });
-    const key = PREFIX + nodeId, text = own.slice(0, MAX_MEMBER_ADDRESSES).join(" ");
+    const key = PREFIX + nodeId;
+    const text = own.slice(0, MAX_MEMBER_ADDRESSES).join(" ");
     const isStale = this.#mayWrite && addressesIn(records.get(key)).join(" ") !== text;
     await Promise.all([
       networks.setClusterNetworks(all.flatMap((each) => each.publicNetworks)),

@@ -189,7 +189,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     discovery,
     domains: () => certificates.domains(),
     routes(own) {
-      const { routes, ...published } = own, served = core.routePlan.published();
+      const { routes, ...published } = own;
+      const served = core.routePlan.published();
       const changes = cluster.routes.changes(routes);
       return {
         ...published,

@@ -63,7 +63,8 @@ export class NodeAddresses implements AsyncDisposable {
   #cluster: AddressedCluster | undefined;
 
   private constructor(config: AgentConfig, options: NodeAddressesOptions & AddressHistory) {
-    const { advertise, bind } = config.cluster, { gateway, log } = options;
+    const { advertise, bind } = config.cluster;
+    const { gateway, log } = options;
     this.#dataDir = config.dataDir;
     this.#hasIpv6 = bind.host === "::";
     this.#stored = options.proven;
@@ -117,7 +118,8 @@ export class NodeAddresses implements AsyncDisposable {
 
   /** Takes and stores the result of {@linkcode learnable}, because a joiner has reached this node there. Never throws. */
   async learn(learned: InterfaceAddress): Promise<void> {
-    const former = this.#own!.address, { address } = learned;
+    const former = this.#own!.address;
+    const { address } = learned;
     this.#own!.prove(learned);
     if (address !== former) {
       this.#log.info("this node takes the address at which its first joiner reached it", { address, former });
@@ -169,7 +171,8 @@ export class NodeAddresses implements AsyncDisposable {
 
   async #store(): Promise<void> {
     await this.#storing.runExclusive(async () => {
-      const proven = this.#own?.proven, stored = this.#stored;
+      const proven = this.#own?.proven;
+      const stored = this.#stored;
       if (proven === undefined || (proven.name === stored?.name && proven.address === stored.address)) return;
       await rememberAddress(this.#dataDir, proven);
       this.#stored = proven;

@@ -21,7 +21,8 @@ export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };
 
 /** Adds entries. Throws `precondition` for a path behind a symbolic link in an allowed folder. */
 export async function allow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
-  const allowlist = new Allowlist({ dataDir }), keysDir = await Deno.realPath(dataDir);
+  const allowlist = new Allowlist({ dataDir });
+  const keysDir = await Deno.realPath(dataDir);
   const added = await Promise.all(entries.map((entry) => resolved(entry, allowlist)));
   if (added.length > 0) await allowlist.add(added);
   const notes = added.flatMap((entry) => allowedPath(splitEntry(entry).what) ?? []).filter(({ path }) =>
@@ -33,7 +34,8 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
 
 /** Removes entries; a path that names no application, for all of them. Throws `not-found`, and removes none, if one was not added by {@linkcode allow}. */
 export async function disallow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
-  const allowlist = new Allowlist({ dataDir }), { stored, flags } = allowlist.list();
+  const allowlist = new Allowlist({ dataDir });
+  const { stored, flags } = allowlist.list();
   const isIn = (list: string[], entry: string) => list.some((each) => withdraws(entry, each));
   const removed = await Promise.all(
     entries.map((entry) => isIn(stored, entry) ? entry : resolved(entry, allowlist)),
@@ -71,7 +73,8 @@ function withdraws(given: string, entry: string): boolean {
 
 /** Replaces the symbolic links in the path of an entry, because the agent follows none there. */
 async function resolved(entry: string, allowlist: Allowlist): Promise<string> {
-  const { application, what } = splitEntry(entry), given = allowedPath(what);
+  const { application, what } = splitEntry(entry);
+  const given = allowedPath(what);
   if (given === undefined) return entry;
   const { path } = await follow(given.path, allowlist.recordedPaths());
   return parseAllowance(entryFor(application, pathEntry({ ...given, path })));

@@ -249,7 +249,8 @@ export class ClusterEffects {
     { id, from }: { id: string; from: string },
     { hasVolumes }: { hasVolumes: boolean },
   ): Promise<Lock | LockConflict> {
-    const { locks } = this.#options, holder = "it is already failing over";
+    const { locks } = this.#options;
+    const holder = "it is already failing over";
     // A mirror can take over before its node counts as failed, and must not wait long for that node as an arbiter.
     if (hasVolumes) return locks.take(`takeover/${id}`, holder);
     // With the id as the key, the arbiter is the first candidate. So that one calls nobody, and its death frees the lock.

@@ -74,7 +74,9 @@ export class FirewallPorts {
   }
 
   #update(): void {
-    const { networks, agentPorts } = this.#options, openPorts = this.#proxyPorts, members = this.#members;
+    const { networks, agentPorts } = this.#options;
+    const openPorts = this.#proxyPorts;
+    const members = this.#members;
     // Proxy ports stay open: they are the same on all nodes, and closing one would block workload URLs.
     const closedPorts = members?.ports.filter((port) => !openPorts?.includes(port)) ?? [];
     networks.setHostAccess({

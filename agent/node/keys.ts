@@ -104,7 +104,8 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
     signal,
   };
   for (let retries = 0;; retries++) {
-    const reasons: string[] = [], refusals: Error[] = [];
+    const reasons: string[] = [];
+    const refusals: Error[] = [];
     const failed = (address: string, error: unknown) => {
       signal.throwIfAborted();
       if (error instanceof NoSubnetError) throw error;
@@ -139,7 +140,8 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
 
 /** Returns the addresses of this node if it joins by a connection from the local IP address `localHost`. */
 function joinerAddresses(cluster: ClusterConfig, localHost: string): JoinerAddresses {
-  const { bind, advertise } = cluster, network = readMachineNetwork();
+  const { bind, advertise } = cluster;
+  const network = readMachineNetwork();
   const host = isAutomatic(cluster)
     ? lastingAddress(localHost, network)?.address ?? new OwnAddress(network).address
     : bind.host;

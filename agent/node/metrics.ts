@@ -21,7 +21,8 @@ export class AgentMetrics implements Disposable {
       proxy: Pick<Proxy, "requests" | "stats">;
     },
   ) {
-    const registers = [this.registry], lag = this.#lag;
+    const registers = [this.registry];
+    const lag = this.#lag;
     const { gauge } = polledMetrics(this.registry);
     this.#proxy = proxy;
     new Gauge({

@@ -160,7 +160,8 @@ export async function startNode(
   const disk = await openLocalStorage(node, { ...machine, later });
   const ports = openHostPorts(node, { proxy, networks, later });
   const workloads = await openWorkloads(node, { ...machine, localTrust, disk, ports, later });
-  const { manager, workloadSecrets } = workloads, { signatures } = localTrust;
+  const { manager, workloadSecrets } = workloads;
+  const { signatures } = localTrust;
   later.opened.manager = manager;
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });

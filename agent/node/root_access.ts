@@ -56,7 +56,8 @@ export class RootAccess {
       throw error;
     });
     if (entry === undefined) return undefined;
-    const path = subjectOf(entry), keysDir = await Deno.realPath(this.dataDir);
+    const path = subjectOf(entry);
+    const keysDir = await Deno.realPath(this.dataDir);
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
   }
 
@@ -72,7 +73,8 @@ export class RootAccess {
    */
   async allow(shown: readonly string[]): Promise<() => Promise<void>> {
     const entries = shown.map((each) => parseAllowance(entryFor(this.application, each)));
-    const subjects = entries.map(subjectOf), allowlist = new Allowlist({ dataDir: this.dataDir });
+    const subjects = entries.map(subjectOf);
+    const allowlist = new Allowlist({ dataDir: this.dataDir });
     const replaced = allowlist.list().stored.filter((entry) => subjects.includes(subjectOf(entry)));
     await allowlist.add(entries);
     return async () => {
@@ -114,7 +116,8 @@ export class RootAccess {
    * around the folder can redirect that. Throws `AlreadyExists`, or `precondition` if a workload may have made a link in its path.
    */
   async createFolder(path: string, write: (draft: string) => Promise<void>): Promise<void> {
-    const outer = await this.realPath(dirname(path)), name = basename(path);
+    const outer = await this.realPath(dirname(path));
+    const name = basename(path);
     if (outer === undefined) {
       throw new RuntimeError("precondition", "a workload can change where that path leads");
     }

@@ -122,7 +122,8 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     stop,
     log,
   }));
-  const { networks, network: { discovery: nameServer }, ports } = options, { membership } = cluster;
+  const { networks, network: { discovery: nameServer }, ports } = options;
+  const { membership } = cluster;
   const { survey, prober } = stack.add(
     openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
   );

@@ -46,7 +46,8 @@ async function createApp(): Promise<App> {
     if (status === 401) c.header("WWW-Authenticate", 'Basic realm="Restricted", charset="UTF-8"');
     if (status === 429 || status === 503) c.header("Retry-After", String(retryAfterSeconds));
     if (location !== undefined) c.header("Location", location);
-    const title = REASON_PHRASES[status], json = "application/json";
+    const title = REASON_PHRASES[status];
+    const json = "application/json";
     if (accepts(c, { header: "Accept", supports: [json, "text/html"], default: json }) === json) {
       // With a line break at the end, for terminals.
       return c.body(`${JSON.stringify({ error: message, status, title })}\n`, {

@@ -49,7 +49,8 @@ export async function openDesiredState(
   { log }: NodeContext,
   { dir, records }: Member,
 ): Promise<DesiredState> {
-  const apps = new AppStore(records, log), schedules = new ScheduleRecords(records);
+  const apps = new AppStore(records, log);
+  const schedules = new ScheduleRecords(records);
   return {
     apps,
     schedules,

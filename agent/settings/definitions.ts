@@ -76,7 +76,8 @@ export function hstsText(seconds: number): string {
 }
 
 function parseAuthority(text: string): string {
-  const url = directoryOf(text), names = Object.keys(AUTHORITIES);
+  const url = directoryOf(text);
+  const names = Object.keys(AUTHORITIES);
   if (URL.parse(url)?.protocol !== "https:") {
     throw new Error(`"${text}" is neither ${names.join(", ")} nor the https:// URL of an ACME directory`);
   }

@@ -98,8 +98,10 @@ function winningFlags({ settings }: Flags): SettingValues {
 }
 
 function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: ClusterSettings) {
-  const own = winningFlags(flags), values = { ...flags.settings, ...inForce, ...own };
-  const [baseDomain = DEFAULT_BASE_URL] = values["cluster-base-url"] ?? [], [hsts] = values.hsts ?? [];
+  const own = winningFlags(flags);
+  const values = { ...flags.settings, ...inForce, ...own };
+  const [baseDomain = DEFAULT_BASE_URL] = values["cluster-base-url"] ?? [];
+  const [hsts] = values.hsts ?? [];
   // The cluster's account binding is for the cluster's authority.
   if (inForce.acme !== undefined && inForce.acme[0] !== values.acme![0]) values["acme-eab"] = own["acme-eab"];
   const mirrors = Map.groupBy((values["registry-mirror"] ?? []).map(mirrorOf), ({ registry }) => registry);

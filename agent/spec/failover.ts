@@ -98,7 +98,8 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
 /** Reports whether a mirrored workload is better off if it waits for its agent than if it fails over now. */
 function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
   const { status = "running", group = [], dependencies, absence = DEAD } = facts;
-  const { agent, writes, isCutOff, isProxyGone } = absence, all = [request, ...group];
+  const { agent, writes, isCutOff, isProxyGone } = absence;
+  const all = [request, ...group];
   if (agent === "stopped") return writes !== "ceased";
   // The agent starts and wakes workloads, and leads their connections to new addresses.
   const needsAgent = status !== "running" || dependencies === "moved" ||

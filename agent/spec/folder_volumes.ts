@@ -52,7 +52,8 @@ function isApart({ path, volume, subpath }: Placed, folders: readonly Placed[]):
 
 function placed(mount: Mount, folder: Placed | undefined): Mount {
   if (!folder?.volume) return mount;
-  const { source, target, readOnly } = mount, subpath = subpathOf(posix.resolve("/", source), folder);
+  const { source, target, readOnly } = mount;
+  const subpath = subpathOf(posix.resolve("/", source), folder);
   return create(MountSchema, {
     type: "volume",
     source: folder.volume,

@@ -73,7 +73,8 @@ export function sourceChanges(
   { guards, choices }: { guards: readonly GuardedMount[]; choices: readonly MountChoice[] },
 ): SourceChange[] {
   return mountsOf(service).flatMap((given) => {
-    const place = { service: service.name, target: given.target }, key = sourceKey(given);
+    const place = { service: service.name, target: given.target };
+    const key = sourceKey(given);
     const guard = guards.find((each) => each.service === service.name && each.mount!.target === given.target);
     if (guard === undefined || sourceKey(guard.mount!) === key) return [];
     const keeps = entryFor(place, choices)?.keeps ?? (guard.aliases.includes(key) || undefined);

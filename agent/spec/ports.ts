@@ -75,7 +75,8 @@ function parseMapping(given: PublishedPort): PublishedMapping {
   if (address !== "" && (!isIP(address) || /%|^::ffff:/i.test(address))) {
     throw invalid("publish", address, "it is not a plain IPv4 or IPv6 address");
   }
-  const hostPorts = hostPortsOf(given), { hostAddress } = hostPorts;
+  const hostPorts = hostPortsOf(given);
+  const { hostAddress } = hostPorts;
   const refuse = (reason: string) => invalid("publish", hostPortsText(hostPorts), reason);
   if (count > 1 && Math.max(hostPort, port) + count > 65_536) throw refuse("the range ends above port 65535");
   if (proxyProtocol && protocol === "udp") throw refuse("the PROXY protocol is for TCP only");

@@ -89,7 +89,8 @@ export function parseRoute(route: HttpRoute): PathRule {
 }
 
 function parsePaths(given: { path: string; match: string }): Paths {
-  const path = parsePath(given.path || "/"), match = given.match || "segments";
+  const path = parsePath(given.path || "/");
+  const match = given.match || "segments";
   if (match !== "segments" && match !== "prefix" && match !== "exact") {
     throw new Error(`the match "${excerpt(match, 64)}" is not segments, prefix or exact`);
   }

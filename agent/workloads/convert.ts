@@ -8,8 +8,8 @@ import type { Workload } from "./workload.ts";
 
 /** Converts a workload to its API message. Redacts arguments and the values of environment variables, which may be secret. */
 export function workloadState(workload: Workload, url: string, restoreNotice = ""): WorkloadState {
-  const { id, record, givenUp } = workload,
-    hasEndedUnseen = workload.phase === "running" && givenUp?.hasEnded;
+  const { id, record, givenUp } = workload;
+  const hasEndedUnseen = workload.phase === "running" && givenUp?.hasEnded;
   const { phase, reason } = hasEndedUnseen ? { phase: "backing-off", reason: givenUp.reason } : workload;
   return create(WorkloadStateSchema, {
     id,

@@ -182,7 +182,8 @@ export class DiskWatch implements AsyncDisposable {
   /** Gives up a long measurement of a workload that has ended without a notable loss of space. Those of frequent jobs would pile up. */
   #cancelIfEnded(id: string): void {
     const { record, version } = this.#context.workloads.get(id)!;
-    const measured = this.#measured.get(id)!, { pending } = measured;
+    const measured = this.#measured.get(id)!;
+    const { pending } = measured;
     if (pending === undefined || record.outcome === undefined) return;
     if (this.#context.options.steadyMs() - pending.beganMs < LONG_MS) return;
     if (this.#watched!.some(({ guard }) => guard.urgency(id) !== undefined)) return;
@@ -234,7 +235,8 @@ export class DiskWatch implements AsyncDisposable {
       if (this.#polling === undefined) this.#schedule(0);
     };
     this.#track(this.#measurements.run(() => {
-      const turn = Promise.withResolvers<void>(), cancelTimer = setTimer(turn.resolve, TURN_MS);
+      const turn = Promise.withResolvers<void>();
+      const cancelTimer = setTimer(turn.resolve, TURN_MS);
       this.#track(measure().finally(turn.resolve));
       return turn.promise.finally(cancelTimer);
     }));

@@ -40,7 +40,8 @@ export class Expiry implements Disposable {
   }
 
   #check(workload: Workload): void {
-    const context = this.#context, { id, record } = workload;
+    const context = this.#context;
+    const { id, record } = workload;
     const isDue = msUntilExpiry(record.request, context.options.nowMs()) <= 0 && !isArriving(workload);
     if (!isDue) return this.follow(workload);
     context.options.log.info("the time to live of a workload has passed", { id });
@@ -53,7 +54,8 @@ export class Expiry implements Disposable {
    * milliseconds since the epoch. Throws `invalid`, and `precondition` if it has no time to live or is being removed.
    */
   async extend(workload: Workload, seconds = workload.record.request.ttlSeconds): Promise<number> {
-    const { nowMs } = this.#context.options, { id, record: { request }, phase } = workload;
+    const { nowMs } = this.#context.options;
+    const { id, record: { request }, phase } = workload;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot extend workload "${id}": ${reason}`);
     if (request.ttlSeconds === 0) throw refuse("it has no time to live, and runs until it is removed");
@@ -66,7 +68,8 @@ export class Expiry implements Disposable {
 
   /** Lets a workload live at least until `untilMs`, and returns when it then expires; both in milliseconds since the epoch. */
   async extendUntil(workload: Workload, untilMs: number): Promise<number> {
-    const { queue, options: { engine } } = this.#context, { id } = workload;
+    const { queue, options: { engine } } = this.#context;
+    const { id } = workload;
     // Not queued, because a boot or a move can take longer than the time that is left.
     workload.extend(untilMs);
     const store = async () => {

@@ -15,7 +15,8 @@ export async function useImagePort(
 ): Promise<void> {
   if (workload.spec.replica === undefined || port >= workload.record.request.imagePortBelow) return;
   const { own } = await policies.choose(workload.record.request);
-  const { id, spec, record } = workload, { routing } = record.request;
+  const { id, spec, record } = workload;
+  const { routing } = record.request;
   const request = {
     ...record.request,
     ports: { ...record.request.ports },

@@ -30,7 +30,8 @@ export async function restartWorkload(
   workload: Workload,
   { graceMs }: { graceMs?: number } = {},
 ): Promise<void> {
-  const { id, spec } = workload, conditions = context.options.conditions?.() ?? [];
+  const { id, spec } = workload;
+  const conditions = context.options.conditions?.() ?? [];
   // Checked outside the queue, which a hung runtime may block.
   if (startsNothing(conditions)) {
     throw refusal(id, `its node could not start it, because ${conditionRefusal(conditions)}`);

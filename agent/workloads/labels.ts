@@ -82,7 +82,8 @@ export function encodeLabels(record: WorkloadRecord): Record<string, string> {
 
 /** Returns the label that says whose log a workload writes; none if it has no name. */
 function logOwnerLabels(request: VmSpawnRequest): Record<string, string> {
-  const name = listedName(request), applicationId = request.replica?.applicationId ?? "";
+  const name = listedName(request);
+  const applicationId = request.replica?.applicationId ?? "";
   return name ? { [LOG_OWNER_LABEL]: formatLogOwner({ name, applicationId }) } : {};
 }
 

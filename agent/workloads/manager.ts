@@ -90,7 +90,8 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Returns the rules for signatures that a request's image must satisfy here; undefined for none. Throws if a policy refuses the request. */
   async requiredSignatures(request: VmSpawnRequest): Promise<Admission["signatures"]> {
-    const { node, policies } = this.#context.options, { own } = await policies.choose(request);
+    const { node, policies } = this.#context.options;
+    const { own } = await policies.choose(request);
     const workload = { ...parseSpawn(request, node), id: request.workloadId || undefined };
     return policies.admit(own, workload, { isDryRun: true }).signatures;
   }

@@ -78,7 +78,8 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
   const { config, settings, stack, registry, log } = node;
   const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
   const { addressSupply, transfers, dependenciesOf, groupOf, isRemoving, routes, onChange } = options.later;
-  const policies = options.localTrust.policies.gate, secrets = new WorkloadSecrets();
+  const policies = options.localTrust.policies.gate;
+  const secrets = new WorkloadSecrets();
   const allowlist = new Allowlist(config);
   await allowlist.recordFlags();
   const manager = new WorkloadManager({

@@ -21,7 +21,8 @@ export async function preview(
   );
   // A check of ports runs a program, so all are tried at once first.
   const arePortsFree = skipsPorts || await portRefusal(context, requests) === "";
-  const without = [...replacedIds, ...stopping], admitted: WorkloadSpec[] = [];
+  const without = [...replacedIds, ...stopping];
+  const admitted: WorkloadSpec[] = [];
   // All at once, because each may wait for a registry.
   const checks = requests.map((request) => checkAdmission(context, request, without));
   await Promise.allSettled(checks);

@@ -75,7 +75,8 @@ export async function startJoined<T>(
   const { workloads, queue, options: { engine } } = context;
   const owner = workloads.get(joinedWorkload(record.request) ?? "");
   if (owner === undefined || owner.spec.job !== undefined || !canBeFiltered(owner.spec)) return await start();
-  const { generation } = owner.record, key = `filtering ${owner.id}`;
+  const { generation } = owner.record;
+  const key = `filtering ${owner.id}`;
   try {
     return await start();
   } catch (error) {

@@ -246,7 +246,8 @@ export class Supervisor {
    * its next restart is immediate. The number of its failures stays.
    */
   endBackoff(id: string): void {
-    const context = this.#context, workload = context.workloads.get(id);
+    const context = this.#context;
+    const workload = context.workloads.get(id);
     if (workload === undefined) return;
     workload.skipsBackoff = true;
     context.background("cannot restart a workload", id, () =>

@@ -28,7 +28,8 @@ export function showProgress(
   api: Pick<Api, "client">,
   { io, ...selection }: Selection & { io: Pick<Io, "err" | "status"> },
 ): AsyncDisposable {
-  const ended = new AbortController(), { signal } = ended;
+  const ended = new AbortController();
+  const { signal } = ended;
   const report = async () => {
     for (;;) {
       await sleep(io.status ? TERMINAL_MS : PIPE_MS, signal);

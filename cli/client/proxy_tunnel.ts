@@ -18,7 +18,8 @@ export function proxyFor(
   { env, ownAddresses }: { env: Record<string, string>; ownAddresses: readonly string[] },
 ): URL | undefined {
   if (url.protocol !== "https:") return undefined;
-  const { https, direct = [] } = proxySettingsOf(env) ?? {}, host = bareHost(url);
+  const { https, direct = [] } = proxySettingsOf(env) ?? {};
+  const host = bareHost(url);
   return [...direct, ...ownAddresses, "0.0.0.0", "::"].some((entry) => covers(entry, host))
     ? undefined
     : https;

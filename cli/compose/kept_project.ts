@@ -25,7 +25,8 @@ interface Parts {
 
 /** Returns the project of an application that was read with this input. */
 export function keptProject(input: ComposeInput, parts: Parts): Project {
-  const { folder, reaches, builds } = parts, { environment } = input;
+  const { folder, reaches, builds } = parts;
+  const { environment } = input;
   const flags = (flag: string, values: readonly string[]) => values.flatMap((value) => [flag, value]);
   const paths = (given: readonly string[]) => given.map((path) => pathIn(folder, resolve(input.cwd, path)));
   const profiles = input.profiles.length > 0 ? input.profiles : environment.COMPOSE_PROFILES?.split(",");
@@ -50,7 +51,8 @@ export function keptProject(input: ComposeInput, parts: Parts): Project {
 function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): void {
   let bytes = 0;
   for (const [absolute, { data, access }] of [...files].sort((a, b) => a[1].data.length - b[1].data.length)) {
-    const path = pathIn(project.folder, absolute), stat = Deno.statSync(absolute);
+    const path = pathIn(project.folder, absolute);
+    const stat = Deno.statSync(absolute);
     if (!stat.isFile) project.missing.push(`${path}, which was a pipe`);
     else if ((bytes += data.length) > MAX_DATA_BYTES) project.missing.push(`${path}, which is too large`);
     else project.files.push(create(ProjectFileSchema, { path, data, mode: stat.mode! & 0o777, ...access }));
@@ -67,7 +69,8 @@ function addMounts(project: Project, { services, localMounts }: Parts): void {
     return { ...mount, isCovered, isData: own?.readOnly === false && !isFile(mount.path) };
   });
   for (const [absolute, all] of Map.groupBy(mounts, ({ path }) => path)) {
-    const path = pathIn(project.folder, absolute), whole = all.find(({ isCovered }) => !isCovered);
+    const path = pathIn(project.folder, absolute);
+    const whole = all.find(({ isCovered }) => !isCovered);
     if (mounts.some((each) => each.isData && overlaps(each.path, absolute))) project.dataFolders.push(path);
     else if (whole === undefined) project.missing.push(`${path}, which is in a volume`);
     else {project.files.push(

@@ -36,7 +36,8 @@ export function findingsText(findings: readonly Finding[], { isWhole }: { isWhol
   const counts = STATUSES.map((each) => `${causes.filter(({ status }) => status === each).length} ${each}`);
   const kinds = Map.groupBy(causes, ({ status, findings: [{ topic }] }) => `${status} ${topic}`);
   const rows = [...kinds.values()].flatMap((all) => {
-    const [{ status, findings: [{ topic }] }] = all, shown = isWhole ? all : all.slice(0, MAX_SIMILAR);
+    const [{ status, findings: [{ topic }] }] = all;
+    const shown = isWhole ? all : all.slice(0, MAX_SIMILAR);
     return [
       ...shown.flatMap(({ findings, effects }) => [
         [status, labelOf(findings), adviceText(wordingOf(findings))],
@@ -97,7 +98,8 @@ function labelOf(like: readonly Finding[]): string {
 
 function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | "commands"> {
   if (like.length === 1) return like[0];
-  const { text, remedy } = sharedOf(like[0]), names = someOf(like.map(({ subject }) => subject));
+  const { text, remedy } = sharedOf(like[0]);
+  const names = someOf(like.map(({ subject }) => subject));
   const sentence = text.startsWith("it ") ? `each of ${names}${text.slice(2)}` : `${names}: ${text}`;
   return { text: sentence, remedy, commands: like[0].commands };
 }

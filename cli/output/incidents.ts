@@ -27,8 +27,8 @@ export function incidentsText(
   return formatLines([
     head,
     ...incidents.toReversed().flatMap(({ startedAtMs, endedAtMs, failure, response, impact }) => {
-      const [start, end] = [startedAtMs, endedAtMs].map(timeText),
-        ago = `${formatAge(nowMs - Number(startedAtMs))} ago`;
+      const [start, end] = [startedAtMs, endedAtMs].map(timeText);
+      const ago = `${formatAge(nowMs - Number(startedAtMs))} ago`;
       const when = endedAtMs === 0n
         ? `since ${start} UTC (${ago}), still going on`
         : `${start} to ${end.replace(start.slice(0, "YYYY-MM-DD ".length), "")} UTC (${ago})`;

@@ -69,9 +69,9 @@ export function parsePublished(text: string): Omit<PublishedPort, "$typeName"> {
   if (match === null) {
     throw new Error(`"${text}" is not [ADDRESS:]HOST:PORT, optionally with /tcp, /udp or /proxy`);
   }
-  const [, ipv6, ipv4, host, container, suffix] = match,
-    kind = suffix?.toLowerCase(),
-    hostAddress = ipv4 ?? ipv6 ?? "";
+  const [, ipv6, ipv4, host, container, suffix] = match;
+  const kind = suffix?.toLowerCase();
+  const hostAddress = ipv4 ?? ipv6 ?? "";
   const [from, to] = [host ?? container, container].map(parsePortRange);
   if (from.count !== to.count) throw new Error("the two ranges have different lengths");
   return {

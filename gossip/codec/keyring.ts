@@ -251,7 +251,10 @@ export class Gcm192 {
   /** Multiplies `y` by the hash key in GF(2^128). */
   #multiply(y: Uint32Array): void {
     let [v0, v1, v2, v3] = this.#h;
-    let z0 = 0, z1 = 0, z2 = 0, z3 = 0;
+    let z0 = 0;
+    let z1 = 0;
+    let z2 = 0;
+    let z3 = 0;
     for (let bit = 0; bit < 128; bit++) {
       const take = -((y[bit >> 5] >>> (31 - (bit & 31))) & 1);
       z0 ^= v0 & take;

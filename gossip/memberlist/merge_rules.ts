@@ -168,7 +168,8 @@ export class MergeRules {
    * already forgotten that death, and it no longer gets gossip from this one.
    */
   #tellOfDeath(node: Node): void {
-    const { config, nowMs } = this.#ctx, isMerging = this.#passOn !== Infinity;
+    const { config, nowMs } = this.#ctx;
+    const isMerging = this.#passOn !== Infinity;
     if (node.state !== NodeState.dead || isMerging) return;
     if (nowMs - node.stateChangeMs <= config.gossipToTheDeadMs) return;
     const word = { incarnation: node.incarnation, node: node.name, from: config.name };

@@ -368,7 +368,8 @@ export class Creation {
   #info(): ContainerInfo {
     const { io } = this.#context;
     const { id } = this.#spec;
-    const volumes = this.#ownMounts!.anonymous, exposedPort = lowestTcpPort(this.#image.config.ExposedPorts);
+    const volumes = this.#ownMounts!.anonymous;
+    const exposedPort = lowestTcpPort(this.#image.config.ExposedPorts);
     return {
       ...containerInfo({
         container: this.#container,

@@ -255,7 +255,8 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   #info(parts: Omit<Parameters<typeof containerInfo>[0], "logPath">): ContainerInfo {
-    const { io, vms } = this.#context, { id } = parts.container;
+    const { io, vms } = this.#context;
+    const { id } = parts.container;
     const info = containerInfo({ ...parts, logPath: io.logPath(id) });
     return info.vm && info.status === "running" && vms.isSuspended(id)
       ? { ...info, status: "suspended" }

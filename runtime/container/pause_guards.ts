@@ -60,7 +60,8 @@ export class PauseGuards implements AsyncDisposable {
 
 /** Writes to a guard's pipe until the disposal, which closes it. */
 function sendHeartbeats(pipe: WritableStream<Uint8Array>): AsyncDisposable {
-  const writer = pipe.getWriter(), beat = new TextEncoder().encode(".");
+  const writer = pipe.getWriter();
+  const beat = new TextEncoder().encode(".");
   // The pipe breaks when the guard has ended.
   const stop = () => clearInterval(timer);
   const timer = setInterval(() => writer.write(beat).catch(stop), HEARTBEAT_MS);

@@ -15,10 +15,12 @@ export function watchResolvers(
 ): AsyncDisposable {
   const closing = new AbortController();
   const run = async () => {
-    let applied = "", problem = "";
+    let applied = "";
+    let problem = "";
     while (await nextTick(POLL_MS, closing.signal)) {
       try {
-        const host = await readHostResolvers(), current = JSON.stringify(host);
+        const host = await readHostResolvers();
+        const current = JSON.stringify(host);
         if (current !== applied) await renew(host, closing.signal);
         [applied, problem] = [current, ""];
       } catch (error) {

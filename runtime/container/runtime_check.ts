@@ -198,7 +198,8 @@ export class ProbeContainer {
   /** Creates namespaces like those that the container of a workload joins. Returns the path of the network namespace. */
   async #mountNamespaces(firstHostId: number | undefined): Promise<string> {
     const { userNamespaces, mountCalls } = this.#options;
-    const dir = userNamespaces.mountDir(PROBE_ID), netnsPath = `${dir}/netns`;
+    const dir = userNamespaces.mountDir(PROBE_ID);
+    const netnsPath = `${dir}/netns`;
     using network = await mountCalls.createNetwork(
       firstHostId === undefined ? undefined : [{ inside: 0, outside: firstHostId, size: IDS_PER_CONTAINER }],
     );

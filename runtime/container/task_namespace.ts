@@ -135,7 +135,8 @@ export class TaskNamespace implements AsyncDisposable {
     const { userNamespaces, folders, vms } = this.#context;
     // A VMM shares its ids with nobody, so only its mounts decide.
     const byRange = firstHostId === undefined || runtime.vm ? undefined : isFilteredRange(firstHostId);
-    const isFiltered = FILTER_LABEL in labels || byRange, application = applicationByLabels(labels);
+    const isFiltered = FILTER_LABEL in labels || byRange;
+    const application = applicationByLabels(labels);
     if (firstHostId === undefined && !isFiltered && !folders.isNeeded(original) && !runtime.vm) {
       return original;
     }

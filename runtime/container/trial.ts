@@ -33,7 +33,9 @@ const SPEC: ContainerSpec = {
  * layer, in which it sees one program of the node. The caller locks {@linkcode TRIAL_ID}. Throws the error of the step that fails.
  */
 export async function runTrial(engine: EngineContext, signal: AbortSignal): Promise<void> {
-  const { client, io } = engine, leaseId = newLeaseId(TRIAL_ID), chainId = `${leaseId}-image`;
+  const { client, io } = engine;
+  const leaseId = newLeaseId(TRIAL_ID);
+  const chainId = `${leaseId}-image`;
   const context = trialContext(engine, chainId);
   const remove = async () => {
     await removeContainer(context, TRIAL_ID, { graceMs: 0 });

@@ -30,9 +30,11 @@ export interface ClientHello {
  * malformed or exceeds a limit, and with `Deno.errors.UnexpectedEof` if the connection ends first.
  */
 export async function readClientHello(conn: Pick<Deno.Conn, "read">): Promise<ClientHello> {
-  let records: Uint8Array = new Uint8Array(), message = records;
+  let records: Uint8Array = new Uint8Array();
+  let message = records;
   for (let count = 0; count < MAX_HELLO_RECORDS; count++) {
-    const head = await readExactly(conn, RECORD_HEAD_BYTES), length = numberOf(head.subarray(3));
+    const head = await readExactly(conn, RECORD_HEAD_BYTES);
+    const length = numberOf(head.subarray(3));
     if (head[0] !== HANDSHAKE) throw new NotTlsError("the client does not speak TLS");
     if (message.length + length > MAX_HELLO_BYTES) break;
     const payload = await readExactly(conn, length);
@@ -51,7 +53,8 @@ function serverNameOf(bytes: Uint8Array): string {
   hello.take(FIXED_BYTES);
   for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // session, cipher suites, compression methods
   for (const extensions = hello.vector(2); extensions.rest.length > 0;) {
-    const type = extensions.number(2), data = extensions.vector(2);
+    const type = extensions.number(2);
+    const data = extensions.vector(2);
     if (type !== SERVER_NAME) continue;
     // RFC 6066 §3 has only one type of name, and allows one name of it.
     const names = data.vector(2);

@@ -45,7 +45,8 @@ export function setOptionsOnListeners(
   options = OPTIONS,
   protocol: "tcp" | "udp" = "tcp",
 ): void {
-  const bound = typeof at === "number" ? { port: at } : at, { port } = bound;
+  const bound = typeof at === "number" ? { port: at } : at;
+  const { port } = bound;
   let found = 0;
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
     const fd = Number(name);

@@ -40,7 +40,8 @@ export function machineAuthorities(): string[] {
 
 /** Makes {@linkcode FILE} name a file with all of {@linkcode machineAuthorities}, until disposal. Has no effect on a full disk. */
 function completeList(): Disposable {
-  const undo = new DisposableStack(), before = Deno.env.get(FILE);
+  const undo = new DisposableStack();
+  const before = Deno.env.get(FILE);
   try {
     const path = undo.adopt(Deno.makeTempFileSync(), (path) => Deno.removeSync(path));
     Deno.writeTextFileSync(path, machineAuthorities().join("\n"));

@@ -88,7 +88,8 @@ export class SocketScan {
 
 /** Returns the addresses and ports of both ends of a connection, which identify it among all open ones. */
 export function endpointsOf({ remoteAddr, localAddr }: Endpoints): string {
-  const remote = remoteAddr as Deno.NetAddr, local = localAddr as Deno.NetAddr;
+  const remote = remoteAddr as Deno.NetAddr;
+  const local = localAddr as Deno.NetAddr;
   return `${canonical(remote.hostname)} ${remote.port} ${canonical(local.hostname)} ${local.port}`;
 }
 

@@ -106,7 +106,8 @@ export class TlsByName {
 
   async #contextFor(serverName: string): Promise<SecureContext> {
     try {
-      const pair = this.#options.select(serverName), { cert, key } = pair;
+      const pair = this.#options.select(serverName);
+      const { cert, key } = pair;
       if (!contexts.has(pair)) contexts.set(pair, nodeModule("node:tls").createSecureContext({ cert, key }));
       return contexts.get(pair)!;
     } catch (cause) {

@@ -151,7 +151,8 @@ class ForeignFile implements Disposable {
 
   /** Reports whether this file has an extended attribute with this ASCII value. */
   hasAttribute(attribute: string, value: string): boolean {
-    const found = new Uint8Array(value.length), size = BigInt(found.length);
+    const found = new Uint8Array(value.length);
+    const size = BigInt(found.length);
     return libc.getxattr(cString(this.path), cString(attribute), found, size) === size &&
       new TextDecoder().decode(found) === value;
   }

@@ -141,7 +141,8 @@ export class ContainerFiles implements FileAccess {
    * neither remove nor use again a cgroup that has a process.
    */
   #whileRunning(id: string, signal: AbortSignal | undefined): Disposable & { signal: AbortSignal } {
-    const ended = new AbortController(), watch = new AbortController();
+    const ended = new AbortController();
+    const watch = new AbortController();
     const scope = new AbortScope([signal, ended.signal]);
     const end = () => ended.abort(new RuntimeError("precondition", "it has ended meanwhile"));
     this.#context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal: watch.signal })

@@ -106,7 +106,8 @@ export async function putFile(
 ): Promise<void> {
   const { parent, name } = split(path);
   // A killed script would leave its draft. So a failure only ends the input, and the script finds that incomplete.
-  const failed = new AbortController(), overdue = new AbortController();
+  const failed = new AbortController();
+  const overdue = new AbortController();
   using scope = new AbortScope([signal, failed.signal]);
   scope.signal.throwIfAborted();
   let timer: ReturnType<typeof setTimeout> | undefined;

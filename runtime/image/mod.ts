@@ -215,7 +215,8 @@ export class ImageStore implements AsyncDisposable {
 
   /** Throws like {@linkcode ensure} if this node can get no variant of an image for its platform. Downloads no layer. */
   async checkPlatform(text: string, options: { digest?: string; signal: AbortSignal }): Promise<void> {
-    const reference = parseReference(text), { digest = reference.digest, signal } = options;
+    const reference = parseReference(text);
+    const { digest = reference.digest, signal } = options;
     const records = digest === undefined
       ? [await this.#record(reference.name, signal)]
       : await recordsOfVersion(this.#options.client, { repository: repositoryOf(reference), digest, signal });
@@ -290,8 +291,8 @@ export class ImageStore implements AsyncDisposable {
   async layersOf(names: readonly string[], signal?: AbortSignal): Promise<Map<string, string>> {
     const layers = new Map<string, string>();
     for (const name of names) {
-      const record = await this.#record(name, signal),
-        content = record && await this.#readManifest(record, signal);
+      const record = await this.#record(name, signal);
+      const content = record && await this.#readManifest(record, signal);
       for (const { descriptor, diffId } of content ? layersToUnpack(content.manifest, content.config) : []) {
         layers.set(descriptor.digest, diffId);
       }

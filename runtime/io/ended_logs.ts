@@ -104,7 +104,8 @@ export class EndedLogs {
   /** Deletes or trims the logs that are too old or exceed the limits. Returns the number of deleted logs. */
   async sweep(nowMs: number): Promise<number> {
     if (this.#logs.size === 0) return 0;
-    const { free } = await diskLevelOf(this.#dir), logs = [...this.#logs];
+    const { free } = await diskLevelOf(this.#dir);
+    const logs = [...this.#logs];
     const maxBytes = logBudget(logs.reduce((sum, { bytes }) => sum + bytes, free.bytes));
     const plan = planRetention(logs, { nowMs, maxBytes, maxLogs: MAX_ENDED_LOGS, ...this.#limits });
     for (const [log, bytes] of plan) await this.#shrink(log, bytes);

@@ -59,7 +59,8 @@ export class Execs implements AsyncDisposable {
 
   /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
   async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ExecSession> {
-    const { root, maxExecs = MAX_EXECS } = this.#options, { healthCheck, signal } = options;
+    const { root, maxExecs = MAX_EXECS } = this.#options;
+    const { healthCheck, signal } = options;
     if (!healthCheck && this.count >= maxExecs) {
       throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${maxExecs} exec'd processes run already`);
     }
@@ -105,7 +106,8 @@ export class Execs implements AsyncDisposable {
   ): Promise<ExecSession | undefined> {
     const shell = this.#leftovers.takeShell(id);
     if (shell === undefined) return undefined;
-    const { execId, key } = shell, { root, log } = this.#options;
+    const { execId, key } = shell;
+    const { root, log } = this.#options;
     try {
       const directory = `${root}/${id}/${execId}`;
       const session = key === shellKey(options) && await resumeShell(id, { ...context, execId, directory });
@@ -117,7 +119,8 @@ export class Execs implements AsyncDisposable {
   }
 
   #track(execId: string, session: ExecSession): void {
-    const open = this.#open.get(execId)!, { id, options: { healthCheck, signal } } = open;
+    const open = this.#open.get(execId)!;
+    const { id, options: { healthCheck, signal } } = open;
     open.session = session;
     if (healthCheck) {
       this.#kill(this.#checks.get(id));

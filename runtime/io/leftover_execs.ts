@@ -45,7 +45,8 @@ export class LeftoverExecs implements AsyncDisposable {
 
   /** Finds the processes, and begins to end them. Must be called before this agent starts any. */
   start(): void {
-    const { root } = this.#options, places = new Semaphore(CONCURRENT_CLEAN_UPS);
+    const { root } = this.#options;
+    const places = new Semaphore(CONCURRENT_CLEAN_UPS);
     for (const id of namesIn(root)) {
       const found: Leftovers = { execIds: [] };
       for (const execId of namesIn(`${root}/${id}`)) {
@@ -69,14 +70,16 @@ export class LeftoverExecs implements AsyncDisposable {
 
   /** Returns the shell that was left in a container, at most once. The caller must resume or end it. */
   takeShell(id: string): Leftovers["shell"] {
-    const found = this.#containers.get(id), shell = found?.shell;
+    const found = this.#containers.get(id);
+    const shell = found?.shell;
     delete found?.shell;
     return shell;
   }
 
   /** Kills and deletes a process. If that fails, logs it, and keeps the directory for the next agent. */
   async end(id: string, execId: string): Promise<void> {
-    const { client, root, log } = this.#options, { signal } = this.#closing;
+    const { client, root, log } = this.#options;
+    const { signal } = this.#closing;
     if (signal.aborted) return;
     try {
       await untilAborted(endProcess(new TaskProcess(client, id, { execId }), { signal, log }), signal);

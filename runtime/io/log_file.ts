@@ -61,7 +61,8 @@ export class LogFile {
   async open(): Promise<void> {
     try {
       using file = await Deno.open(this.path, { write: true, create: true, mode: 0o600 });
-      const stat = await file.stat(), { size } = stat;
+      const stat = await file.stat();
+      const { size } = stat;
       this.#createdMs = createdMsOf(stat);
       const stored = await this.#storage.readBase();
       this.#base = stored !== undefined && stored <= size ? stored : await this.#findBase(size);

@@ -186,7 +186,8 @@ export class ContainerIo implements AsyncDisposable {
   /** See `ContainerEngine.logs`. Throws `not-found` if the container has no log. */
   async *logs(id: string, options: LogOptions = {}): AsyncGenerator<LogPart> {
     checkCount(options.tail, "tail");
-    const { removedMs, ...wanted } = options, onGap = this.#reportGap(id);
+    const { removedMs, ...wanted } = options;
+    const onGap = this.#reportGap(id);
     try {
       if (removedMs === undefined) {
         return yield* readDatedLog(await this.#existingFile(id), { ...wanted, onGap });

@@ -41,7 +41,8 @@ export async function whileProgressing<T>(
   work: (signal: AbortSignal) => Promise<T>,
   { counter, idleMs, signal }: ProgressOptions,
 ): Promise<T> {
-  const stalled = new AbortController(), done = new AbortController();
+  const stalled = new AbortController();
+  const done = new AbortController();
   using scope = new AbortScope([signal, stalled.signal]);
   const watch = async () => {
     for (let last, unchanged = 0; unchanged < READINGS;) {

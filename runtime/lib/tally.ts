@@ -5,7 +5,8 @@ export class Tally<T> {
 
   /** Replaces the items of an owner. Returns the items that have entered and left the union. */
   set(owner: string, items: Iterable<T>): { added: T[]; removed: T[] } {
-    const before = this.#items.get(owner) ?? new Set<T>(), after = new Set(items);
+    const before = this.#items.get(owner) ?? new Set<T>();
+    const after = new Set(items);
     if (after.size > 0) this.#items.set(owner, after);
     else this.#items.delete(owner);
     return {

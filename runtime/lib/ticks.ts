@@ -23,7 +23,8 @@ export function nextTick(intervalMs: number, signal: AbortSignal): Promise<boole
 export function everyTick(intervalMs: number, poll: (lateMs: number) => void): Disposable {
   let timer: ReturnType<typeof setTimeout>;
   const arm = () => {
-    const nowMs = performance.now(), delayMs = untilTickMs(intervalMs, nowMs);
+    const nowMs = performance.now();
+    const delayMs = untilTickMs(intervalMs, nowMs);
     timer = setTimeout(() => {
       arm();
       poll(Math.max(0, performance.now() - nowMs - delayMs));

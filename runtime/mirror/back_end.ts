@@ -71,7 +71,8 @@ export class BackEnds {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
     // Opened now, because fsync reports only errors since the open. After an earlier error, the file may silently lack writes.
     using file = await Deno.open(this.#image.path);
-    const former = await this.current(), fault = former && await this.#fault(former);
+    const former = await this.current();
+    const fault = former && await this.#fault(former);
     if (fault !== undefined && fault !== "ENOSPC") {
       throw this.#failure(faultReason(fault));
     }
@@ -106,11 +107,13 @@ export class BackEnds {
 
   /** Returns the state of a back end, after probing its peers. */
   async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
-    const { name, peers, addresses } = back, daemon = new Daemon(this.#context, name);
+    const { name, peers, addresses } = back;
+    const daemon = new Daemon(this.#context, name);
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
       using link = new SaturationWatch(this.#context, { addresses, probeMs: options.stallMs });
-      const found = await this.#stalled(daemon, peers, options), late = found === "unknown" ? peers : found;
+      const found = await this.#stalled(daemon, peers, options);
+      const late = found === "unknown" ? peers : found;
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
@@ -126,7 +129,8 @@ export class BackEnds {
 
   /** Probes the current back end until the disposal. The signal aborts when writes wait: with a {@linkcode PeerError} if for a peer. */
   watch(): Disposable & { signal: AbortSignal } {
-    const stalled = new AbortController(), done = new AbortController();
+    const stalled = new AbortController();
+    const done = new AbortController();
     const probe = async () => {
       for (;;) {
         await sleep(WATCH_MS, done.signal);
@@ -167,7 +171,8 @@ export class BackEnds {
       });
     };
     for (const [index, { peer, key, host, port }] of links.entries()) {
-      const tls = `tls${index}`, server = { type: "inet", host, port: String(port) };
+      const tls = `tls${index}`;
+      const server = { type: "inet", host, port: String(port) };
       await monitor.execute("object-add", await daemon.credentials(tls, { key, endpoint: "client" }));
       await callPeer(
         peer,

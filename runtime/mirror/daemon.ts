@@ -98,7 +98,9 @@ export class Daemon {
   /** Like {@linkcode start}, for any program that writes to the file `ready` in its working directory. */
   async startProgram(command: readonly string[], { signal, ...how }: StartOptions = {}): Promise<void> {
     await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
-    let child: ChildProcess | undefined, message = "", hasEnded = false;
+    let child: ChildProcess | undefined;
+    let message = "";
+    let hasEnded = false;
     try {
       this.#context.calls.makeFifo(`${this.dir}/errors`);
       await Deno.writeTextFile(`${this.dir}/ready`, "", { mode: 0o600 });
@@ -162,7 +164,8 @@ export class Daemon {
    * to `name`, so that it cannot lead the agent to another socket. Throws `failed` if it is no socket.
    */
   async receiveSocket(name: string, create: () => Promise<unknown>): Promise<void> {
-    const dir = `${this.dir}/${SOCKET_DIR}`, path = `${this.dir}/${name}`;
+    const dir = `${this.dir}/${SOCKET_DIR}`;
+    const path = `${this.dir}/${name}`;
     await Deno.mkdir(dir);
     // Only the daemon's group can enter the directory above.
     await Deno.chmod(dir, 0o703);
@@ -215,7 +218,8 @@ export class Daemon {
   async #shareFiles(group: number): Promise<void> {
     for (const name of [".", ...await readdir(this.dir, { recursive: true })]) {
       if (name === SOCKET_DIR) continue;
-      const path = `${this.dir}/${name}`, { isDirectory } = await Deno.stat(path);
+      const path = `${this.dir}/${name}`;
+      const { isDirectory } = await Deno.stat(path);
       await Deno.chown(path, null, group);
       await Deno.chmod(path, isDirectory ? 0o710 : ["errors", "ready"].includes(name) ? 0o620 : 0o640);
     }

@@ -98,9 +98,11 @@ export class MirrorExport implements Mirror {
   }
 
   async inspect(): Promise<CopyReport> {
-    const failure = await this.#failure(), isOpen = failure === undefined;
+    const failure = await this.#failure();
+    const isOpen = failure === undefined;
     const exportFailure = isOpen && await this.#guard.isExceeded() ? faultReason("ENOSPC") : failure;
-    const first = await readIfExists(this.#firstStamp), stamp = await this.#image.stamp();
+    const first = await readIfExists(this.#firstStamp);
+    const stamp = await this.#image.stamp();
     const isRenewed = first !== undefined && stamp !== undefined && !isSameStamp(stamp, decodeStamp(first));
     return {
       stamp,

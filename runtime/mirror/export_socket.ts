@@ -101,7 +101,8 @@ function sourceFilter(source: Uint8Array): Instruction[] {
 
 /** Encodes a `struct sock_fprog`. The instructions follow it in the same buffer, so that they live as long as the pointer to them. */
 function filterProgram(instructions: Instruction[]): BigUint64Array<ArrayBuffer> {
-  const buffer = new ArrayBuffer(16 + 8 * instructions.length), code = new Uint32Array(buffer, 16);
+  const buffer = new ArrayBuffer(16 + 8 * instructions.length);
+  const code = new Uint32Array(buffer, 16);
   code.set(
     instructions.flatMap((
       [operation, operand],

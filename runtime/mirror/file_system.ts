@@ -178,7 +178,8 @@ export class FileSystem {
   /** Withholds the space beyond `limitBytes` from all users, root included. */
   async limit(limitBytes: number): Promise<void> {
     const setting = `/sys/fs/ext4/${this.#loopName()}/reserved_clusters`;
-    const { total } = await diskLevelOf(this.#root), reserved = Number(await Deno.readTextFile(setting));
+    const { total } = await diskLevelOf(this.#root);
+    const reserved = Number(await Deno.readTextFile(setting));
     const wanted = Math.max(
       (total.bytes - limitBytes) / EXT4_BLOCK_BYTES,
       Math.min(reserved, RESERVED_BLOCKS),
@@ -275,7 +276,8 @@ export class FileSystem {
    * which leaves the device as clean; only {@linkcode remove} may follow then.
    */
   async unmount(signal: AbortSignal): Promise<void> {
-    const loop = this.#loopName()!, device = (await readIfThere(`/sys/block/${loop}/dev`)).trim();
+    const loop = this.#loopName()!;
+    const device = (await readIfThere(`/sys/block/${loop}/dev`)).trim();
     await this.#uncover(signal);
     await this.sync(signal);
     await this.#detach(signal);
@@ -342,7 +344,8 @@ export class FileSystem {
 
   /** Lets the paths of folders in place fail. Local users can rename those, so a cover that escapes is left to the shutdown. */
   async #uncover(signal?: AbortSignal): Promise<void> {
-    const table = readMountTable(), own = table.find(({ path }) => path === this.#root);
+    const table = readMountTable();
+    const own = table.find(({ path }) => path === this.#root);
     for (const cover of coversIn(table).filter(({ device }) => device === own?.device)) {
       try {
         using opened = openMount(cover);
@@ -407,9 +410,9 @@ export class FileSystem {
 
   /** Returns the paths at which the file system or a part of it is mounted, the oldest first, without the folders in place. */
   #mountPoints(): string[] {
-    const mounts = readMountTable(),
-      own = mounts.find(({ path }) => path === this.#root),
-      covers = coversIn(mounts);
+    const mounts = readMountTable();
+    const own = mounts.find(({ path }) => path === this.#root);
+    const covers = coversIn(mounts);
     return mounts.filter((each) => each.device === own?.device && !covers.includes(each)).map(({ path }) =>
       path
     );

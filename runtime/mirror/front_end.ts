@@ -70,7 +70,8 @@ export class FrontEnd {
     { obstacle, isParallel }: { obstacle?: Obstacle; isParallel: boolean },
     signal: AbortSignal,
   ): Promise<boolean> {
-    const { dir, log } = this.#context, isOneTrip = obstacle === undefined;
+    const { dir, log } = this.#context;
+    const isOneTrip = obstacle === undefined;
     const image = {
       ...RECONNECTING_CLIENT,
       "node-name": NODE,
@@ -242,7 +243,8 @@ export class FrontEnd {
   ): Promise<T> {
     return this.session(async (monitor, signal) => {
       using clients = new DisposableStack();
-      const readers: ReadBitmap[] = [], sizeBytes = (await describeNode(monitor, NODE)).image["virtual-size"];
+      const readers: ReadBitmap[] = [];
+      const sizeBytes = (await describeNode(monitor, NODE)).image["virtual-size"];
       for (const name of names) {
         // QEMU exports a bitmap that still records only with a writable disk.
         await monitor.execute("block-export-add", {

@@ -181,7 +181,8 @@ export class HolderStack implements Holder {
   }
 
   async check(stallMs: number): Promise<HolderState> {
-    const { ended } = this.#changes, isSteady = () => this.#changes.begun === ended;
+    const { ended } = this.#changes;
+    const isSteady = () => this.#changes.begun === ended;
     const state = isSteady() ? await this.#observe(stallMs) : undefined;
     return state !== undefined && isSteady() ? state : { kind: "changing" };
   }
@@ -197,7 +198,8 @@ export class HolderStack implements Holder {
 
   async catchUp(...[peer, options]: Parameters<Holder["catchUp"]>): Promise<void> {
     using scope = new AbortScope([options.signal, this.#calls.signal]);
-    const { signal } = scope, openChannel = unmountedChannels(this.#context, this.#image);
+    const { signal } = scope;
+    const openChannel = unmountedChannels(this.#context, this.#image);
     const pass = { ...options, image: this.#image, openChannel, signal };
     await this.#bitmaps.run(peer.id, async () => {
       const { isMounted } = this.#fileSystem;
@@ -238,9 +240,11 @@ export class HolderStack implements Holder {
   }
 
   async trackWrites(peers: readonly Peer[], cancel: AbortSignal): Promise<void> {
-    const { ended } = this.#changes, isSteady = () => this.#changes.begun === ended;
+    const { ended } = this.#changes;
+    const isSteady = () => this.#changes.begun === ended;
     using scope = new AbortScope([cancel, this.#calls.signal]);
-    const { signal } = scope, back = await this.#backs.current();
+    const { signal } = scope;
+    const back = await this.#backs.current();
     if (back === undefined || !isSteady() || !peers.every(({ id }) => back.peers.includes(id))) return;
     await this.#tracking.renewIfDue(peers, {
       backEnd: back.name,
@@ -253,7 +257,8 @@ export class HolderStack implements Holder {
 
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
     this.#requireMount("grow");
-    const { signal } = this.#calls, formerBytes = await this.#image.capacityBytes();
+    const { signal } = this.#calls;
+    const formerBytes = await this.#image.capacityBytes();
     if (sizeBytes < formerBytes) {
       throw new RuntimeError(
         "invalid",
@@ -372,8 +377,10 @@ export class HolderStack implements Holder {
       const slow = links.find(({ isOneTrip }) => !isOneTrip);
       return { links, obstacle: wantsOneTrip ? slow && slowPeer(slow.peer.id) : SLOW_IMAGE };
     };
-    const unsafe = await checkDaemon(this.#context, signal), isParallel = unsafe === undefined;
-    const first = await prepare(isParallel), obstacle = unsafe ?? first.obstacle;
+    const unsafe = await checkDaemon(this.#context, signal);
+    const isParallel = unsafe === undefined;
+    const first = await prepare(isParallel);
+    const obstacle = unsafe ?? first.obstacle;
     // Synchronous images would only slow the two-trip path down.
     const { links } = obstacle?.peerId === undefined ? first : await prepare(false);
     await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
@@ -386,7 +393,8 @@ export class HolderStack implements Holder {
   async #completeJoin({ peer, isOneTrip }: PeerLink, calls: AbortSignal): Promise<void> {
     using watch = this.#backs.watch();
     using scope = new AbortScope([calls, watch.signal]);
-    const { signal } = scope, isStillServed = () => Promise.resolve(true);
+    const { signal } = scope;
+    const isStillServed = () => Promise.resolve(true);
     if (!isOneTrip) await this.#front.refuseDiscards(signal);
     const stamped = this.#bitmaps.run(
       peer.id,
@@ -410,7 +418,8 @@ export class HolderStack implements Holder {
   async #observe(stallMs: number): Promise<HolderState> {
     if (!this.#front.daemon.wasStarted && !this.#fileSystem.isMounted) return { kind: "unmounted" };
     const [back, front] = await allDone([this.#backs.current(), this.#front.daemon.process()]);
-    const isBusy = this.#fileSystem.isBusy(), written = this.#fileSystem.writtenBytes();
+    const isBusy = this.#fileSystem.isBusy();
+    const written = this.#fileSystem.writtenBytes();
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     if (performance.now() >= this.#reviveAtMs) void this.#reviveHelpers();
     const isCatchingUp = this.#catchUps.isActive;
@@ -434,7 +443,8 @@ export class HolderStack implements Holder {
 
   /** Lengthens the queue of the one-trip path while the copies keep up with it; see docs/explanations/mirrors.md. Never throws. */
   async #fitQueue(): Promise<void> {
-    const { signal } = this.#calls, queue = this.#queue;
+    const { signal } = this.#calls;
+    const queue = this.#queue;
     try {
       const isLong = queue.rate.isHigh({
         nowMs: performance.now(),

@@ -55,7 +55,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
   }
 
   async active(): Promise<string[]> {
-    const dir = `${this.#options.stateDir}/mirrors`, ids = await directories(dir);
+    const dir = `${this.#options.stateDir}/mirrors`;
+    const ids = await directories(dir);
     const parts = await Promise.all(ids.map((id) => directories(`${dir}/${id}`)));
     return ids.filter((_, index) => parts[index].length > 0);
   }
@@ -119,7 +120,8 @@ class QemuCopy implements BlockCopy {
   }
 
   async usage(): Promise<CopyUsage> {
-    const { blocks } = await Deno.stat(this.image.path), sizeBytes = await this.image.capacityBytes();
+    const { blocks } = await Deno.stat(this.image.path);
+    const sizeBytes = await this.image.capacityBytes();
     return { sizeBytes, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
   }
 }

@@ -90,7 +90,8 @@ export class NbdClient implements Disposable {
       const offset = cookie * STATUS_BYTES;
       return { cookie, offset, bytes: Math.min(STATUS_BYTES, sizeBytes - offset) };
     });
-    const replies = new Map<number, Buffer>(), ranges: BlockRange[] = [];
+    const replies = new Map<number, Buffer>();
+    const ranges: BlockRange[] = [];
     const receive = async () => {
       while (replies.size < parts.length) replies.set(...await this.#reply(0));
     };
@@ -102,7 +103,8 @@ export class NbdClient implements Disposable {
       const extents = replies.get(part.cookie)!;
       let { offset } = part;
       for (let at = 4; at < extents.length; at += 8) {
-        const first = Math.floor(offset / BLOCK_BYTES), last = ranges.at(-1);
+        const first = Math.floor(offset / BLOCK_BYTES);
+        const last = ranges.at(-1);
         offset += extents.readUInt32BE(at);
         if (extents.readUInt32BE(at + 4) === 0) continue;
         const end = Math.ceil(offset / BLOCK_BYTES);
@@ -139,7 +141,8 @@ export class NbdClient implements Disposable {
     await this.#send(Buffer.from("IHAVEOPT"), words(option, data.length), data);
     for (;;) {
       const header = await this.#read(20);
-      const text = await this.#read(header.readUInt32BE(16)), type = header.readInt32BE(12);
+      const text = await this.#read(header.readUInt32BE(16));
+      const type = header.readInt32BE(12);
       if (type === REPLY_ACK) return;
       if (type < 0) throw failure(text.toString());
     }
@@ -153,7 +156,8 @@ export class NbdClient implements Disposable {
 
   /** Returns the next reply. A simple one does not state the length of its payload, which is `simpleBytes`. */
   async #reply(simpleBytes: number): Promise<[cookie: number, payload: Buffer]> {
-    const header = await this.#read(16), cookie = header.readUInt32BE(12);
+    const header = await this.#read(16);
+    const cookie = header.readUInt32BE(12);
     if (header.readUInt32BE() === SIMPLE_REPLY_MAGIC) {
       if (header.readUInt32BE(4) !== 0) throw failure(`error ${header.readUInt32BE(4)}`);
       return [cookie, await this.#read(simpleBytes)];

@@ -67,7 +67,8 @@ export class Stamper {
   advance(signal: AbortSignal): Promise<Stamp | undefined> {
     return this.#turn.run(async () => {
       // Read before the flush, which also completes a stamp that an earlier agent has begun to write.
-      const last = await this.#image.stamp(), sizeBytes = await this.#image.sizeBytes();
+      const last = await this.#image.stamp();
+      const sizeBytes = await this.#image.sizeBytes();
       await this.#front.flush(signal);
       if (last === undefined) return undefined;
       await this.#front.requireSize(sizeBytes, signal);
@@ -82,7 +83,8 @@ export class Stamper {
   ): Promise<void> {
     let reached: Stamp | undefined;
     await this.#front.advanceBitmap(peerId, async () => {
-      const stamp = await this.advance(signal), isServed = await isStillServed();
+      const stamp = await this.advance(signal);
+      const isServed = await isStillServed();
       if (isServed) reached = stamp;
       return isServed;
     }, signal);
@@ -138,7 +140,8 @@ export class Stamper {
   async #baseline(peerId: string): Promise<Baseline | undefined> {
     const text = await readIfExists(this.#record(peerId));
     if (text === undefined) return undefined;
-    const baseline: Baseline = JSON.parse(text), { bitmap, sizeBytes } = baseline;
+    const baseline: Baseline = JSON.parse(text);
+    const { bitmap, sizeBytes } = baseline;
     const isValid = bitmap === await this.#front.bitmapOf(peerId) &&
       sizeBytes === await this.#image.sizeBytes();
     return isValid ? baseline : undefined;

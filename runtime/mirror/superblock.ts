@@ -19,10 +19,16 @@ export async function readSuperblock(device: string): Promise<Superblock> {
   using file = await Deno.open(device);
   await file.read(bytes);
   const view = new DataView(bytes.buffer, START);
-  const u16 = (at: number) => view.getUint16(at, true), u32 = (at: number) => view.getUint32(at, true);
-  const blocks = u32(0x4), blockBytes = 1_024 << u32(0x18), groups = blocks / u32(0x20);
-  const inodeTableBytes = u32(0x28) * u16(0x58), descriptorBytes = (groups + 1) * u16(0xfe);
-  const reservedBlocks = u16(0xce), state = u16(0x3a), errorCount = u32(0x194);
+  const u16 = (at: number) => view.getUint16(at, true);
+  const u32 = (at: number) => view.getUint32(at, true);
+  const blocks = u32(0x4);
+  const blockBytes = 1_024 << u32(0x18);
+  const groups = blocks / u32(0x20);
+  const inodeTableBytes = u32(0x28) * u16(0x58);
+  const descriptorBytes = (groups + 1) * u16(0xfe);
+  const reservedBlocks = u16(0xce);
+  const state = u16(0x3a);
+  const errorCount = u32(0x194);
   const groupBytes = inodeTableBytes + descriptorBytes + (reservedBlocks + 1 + SPARE_BLOCKS) * blockBytes;
   return {
     hasErrors: (state & STATE_ERRORS) !== 0 || errorCount > 0,

@@ -19,8 +19,10 @@ interface Parts extends Required<CallLimits> {
  * are equal now except for their stamp. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<PeerLink[]> {
-  const { image, front, backs, catchUps, signal, timeoutMs } = parts, limits = { signal, timeoutMs };
-  const layout = await image.layout(), served = (await backs.current())?.peers ?? [];
+  const { image, front, backs, catchUps, signal, timeoutMs } = parts;
+  const limits = { signal, timeoutMs };
+  const layout = await image.layout();
+  const served = (await backs.current())?.peers ?? [];
   const wantsOneTrip = await front.isOneTrip();
   // A joining peer must still have the export of its catch-up. If it has restarted, a snapshot may have rolled its disk back.
   const open = (some: readonly Peer[]) =>

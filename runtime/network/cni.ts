@@ -90,7 +90,8 @@ export class CniDriver {
 
   /** Throws `precondition` with the remedy unless a plugin is installed and supports {@linkcode CNI_VERSION}. */
   async checkVersion(type: string, signal?: AbortSignal): Promise<void> {
-    const program = this.find(type), stdin = JSON.stringify({ cniVersion: CNI_VERSION });
+    const program = this.find(type);
+    const stdin = JSON.stringify({ cniVersion: CNI_VERSION });
     const request = { program, args: [], env: { CNI_COMMAND: "VERSION" }, stdin, signal };
     const { stdout } = await this.options.run({ ...request, timeoutMs: CNI_PLUGIN_TIMEOUT_MS });
     const supported = /"supportedVersions":\s*\[([^\]]*)\]/.exec(stdout)?.[1];

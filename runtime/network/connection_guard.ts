@@ -76,7 +76,8 @@ export class ConnectionGuard implements AsyncDisposable {
 
   async #check(): Promise<void> {
     const { level: read = readLevel, isolation, onRefused } = this.#options;
-    const level = read(), atMs = performance.now();
+    const level = read();
+    const atMs = performance.now();
     const isSteady = Math.abs(level.count - this.#last.count) < STEP * level.max;
     if (isSteady && atMs - this.#last.atMs < COUNT_MS) return;
     this.#last = { atMs, count: level.count };

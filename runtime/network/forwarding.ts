@@ -38,7 +38,8 @@ export class Forwarding {
 
   /** Rules by chain, as `iptables -S` prints them, without `-A` and the chain. */
   get #rules(): Record<string, string[]> {
-    const subnet = this.#subnet, isIpv6 = this.#isIpv6;
+    const subnet = this.#subnet;
+    const isIpv6 = this.#isIpv6;
     const icmp = `${INTERFACE_PREFIX}v+ -p ipv6-icmp -j ACCEPT`;
     const published = `0x${PUBLISHED_BIT.toString(16)}`;
     const fromTunnel = `-i ${TUNNEL_INTERFACE} -j ACCEPT`;

@@ -149,11 +149,13 @@ export class VethLinks {
 
   /** Lists all interfaces, or only the one with this name, and the routes to containers. */
   async list(name?: string): Promise<LinkListing> {
-    const cidrs = cidrsOf(this.#subnet), show = (cidr: string) => `route show root ${cidr}`;
+    const cidrs = cidrsOf(this.#subnet);
+    const show = (cidr: string) => `route show root ${cidr}`;
     const parse = (output: string) => output.split("\n").filter(Boolean).map((line) => JSON.parse(line));
     const commands = [...cidrs.map(show), `address show${name ? ` dev ${name}` : ""}`];
     const lists = parse(await this.#ip("list interfaces", { commands, mayBeMissing: name !== undefined }));
-    const routes = lists.slice(0, cidrs.length).flat(), interfaces = lists[cidrs.length] ?? [];
+    const routes = lists.slice(0, cidrs.length).flat();
+    const interfaces = lists[cidrs.length] ?? [];
     if (!this.hasIpv6) return { routes, interfaces };
     const ipv6 = await this.#ip("list routes", { commands: cidrs.map(ipv6Of).map(show), isIpv6: true });
     return { routes: [...routes, ...parse(ipv6).flat()], interfaces };

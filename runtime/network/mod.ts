@@ -250,7 +250,8 @@ export class ContainerNetworks implements Network {
    * restores the others and then throws the first error.
    */
   async #restoreOtherRules(signal?: AbortSignal): Promise<boolean> {
-    const errors: unknown[] = [], note = (error: unknown) => void errors.push(error);
+    const errors: unknown[] = [];
+    const note = (error: unknown) => void errors.push(error);
     const results = [
       await this.#ipv6.ensure(signal).catch(note),
       await this.#forwarding.ensure(signal).catch(note),
@@ -342,7 +343,8 @@ export class ContainerNetworks implements Network {
    * call, the networks of an earlier agent apply. Throws `failed`; the next {@linkcode ensureHost} then tries again.
    */
   async setPrivateNetworks(rules: PrivateNetworkRules): Promise<void> {
-    const interfaces = this.#isolation.interfaces(), { virtualNetwork } = this;
+    const interfaces = this.#isolation.interfaces();
+    const { virtualNetwork } = this;
     this.#writePrivate = () => {
       return this.table("private").set(
         this.#privateChains.of(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
@@ -554,7 +556,8 @@ export class ContainerNetworks implements Network {
     }
     await this.#records.forEachId((id) =>
       this.#containers.run(id, async () => {
-        const record = await this.#records.read(id), link = completeLink(record);
+        const record = await this.#records.read(id);
+        const link = completeLink(record);
         if (link === undefined || !this.#netns.isUsable(id)) return;
         const place = { netnsPath: this.#netns.path(id), tap: record!.tap, listing };
         if (await this.#links.restore(link, place)) restored.push(id);
@@ -720,7 +723,8 @@ export class ContainerNetworks implements Network {
   async #detach(id: string): Promise<NetworkGarbage> {
     (await this.#records.knownRanges)?.free(id);
     const removed: NetworkGarbage = { netns: 0, addresses: 0, veths: 0, rules: 0 };
-    const record = await this.#records.read(id), isProbe = id.startsWith(PROBE_ID_PREFIX);
+    const record = await this.#records.read(id);
+    const isProbe = id.startsWith(PROBE_ID_PREFIX);
     if (isProbe && (this.#probeId ?? id) === id) await this.table("probe").set([]);
     // A container may have taken the network since garbage collection listed it as prepared.
     const isTaken = !record && isPreparedId(id) && (await this.#records.owners()).has(id);

@@ -127,7 +127,8 @@ export class PortForwarding {
    */
   set(rules: PortRules): Promise<void> {
     return this.#lock.runExclusive(async () => {
-      const before = this.#rules, mayHaveLoop = before === undefined || needsLoop(before);
+      const before = this.#rules;
+      const mayHaveLoop = before === undefined || needsLoop(before);
       this.#rules = rules;
       await this.options.gates.setWaits("ports", rules.waits ?? [], () => this.#write(rules));
       if (mayHaveLoop && !needsLoop(rules)) {
@@ -232,7 +233,8 @@ export class PortForwarding {
   /** Creates the loop unless it exists, and configures it. Returns the interface index of its entry. */
   async #ensureLoop(): Promise<number> {
     const { subnet, run, writeSysctl } = this.options;
-    const { entry, exit } = portLoopNames(subnet), hasIpv6 = this.options.ipv6.isOn();
+    const { entry, exit } = portLoopNames(subnet);
+    const hasIpv6 = this.options.ipv6.isOn();
     const { code } = await run({ program: "ip", args: ["link", "show", entry], timeoutMs: TIMEOUT_MS });
     const settings = `address ${LOOP_MAC} mtu 65535`;
     if (code !== 0) {
@@ -280,7 +282,8 @@ export class PortForwarding {
   /** Removes conntrack entries that would keep UDP clients from the targets for as long as they send. */
   async #forgetStaleFlows(all: readonly ForwardedPort[], version: 4 | 6): Promise<void> {
     const ports = all.filter(({ protocol }) => protocol === "udp");
-    const { run, subnet } = this.options, text = JSON.stringify(ports);
+    const { run, subnet } = this.options;
+    const text = JSON.stringify(ports);
     if (text === this.#flushed[version]) return;
     const listing = await conntrack(run, ["-L", "-f", `ipv${version}`, "-p", "udp"]);
     const addresses = ports.length === 0 ? "" : await this.#run("ip", [`-${version}`, "-o", "address"]);
@@ -369,7 +372,8 @@ function forwardingChains(
   { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
 ): Chain[] {
   const { exit } = portLoopNames(subnet);
-  const ours = `"${INTERFACE_PREFIX}*"`, tunnel = `"${TUNNEL_INTERFACE}"`;
+  const ours = `"${INTERFACE_PREFIX}*"`;
+  const tunnel = `"${TUNNEL_INTERFACE}"`;
   const fromContainer = `iifname ${ours} iifname != ${tunnel} ip saddr ${nftNetworks(subnet)}`;
   const { sets, admitted, served, translations, reservations } = portMatches(ports, "ip");
   const toNodeOnly = [
@@ -443,9 +447,9 @@ function ipv6Chains(
   ports: readonly Ipv6Port[],
   { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
 ): Chain[] {
-  const { exit } = portLoopNames(subnet),
-    ours = `"${INTERFACE_PREFIX}*"`,
-    containers = nftNetworks(subnet, ipv6Of);
+  const { exit } = portLoopNames(subnet);
+  const ours = `"${INTERFACE_PREFIX}*"`;
+  const containers = nftNetworks(subnet, ipv6Of);
   const { sets, admitted, served, translations, reservations } = portMatches(ports, "ip6");
   const toNodeOnly = ["fib daddr type != local return", "ip6 daddr { ::1, fe80::/10 } return"];
   const isForwardable = ["tcp flags & syn == 0 return", "ip6 saddr { ::1, fe80::/10 } return", ...toNodeOnly];
@@ -527,7 +531,8 @@ function portMatches(ports: readonly Ipv6Port[], ip: "ip" | "ip6"): PortMatches 
   const isServed = ({ targets }: ForwardedPort) => targets.length > 0;
   const direct = single.filter(({ targets }) => targets.length === 1);
   const withOwnRule = [...single.filter(({ targets }) => targets.length > 1), ...others.filter(isServed)];
-  const publish = `${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT}`, fromPort = "meta l4proto . th sport";
+  const publish = `${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT}`;
+  const fromPort = "meta l4proto . th sport";
   return {
     sets: [
       { name: "ports", type: TO_PORT, elements: single.map(key) },

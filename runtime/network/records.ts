@@ -105,7 +105,8 @@ export class NetworkRecords {
 
   /** Returns the record of the container with an IPv4 address. Reads the other records only if that address has changed hands. */
   async withAddress(address: string): Promise<NetworkRecord | undefined> {
-    const id = this.#holders.get(address), known = id === undefined ? undefined : await this.read(id);
+    const id = this.#holders.get(address);
+    const known = id === undefined ? undefined : await this.read(id);
     if (completeLink(known)?.address === address) return known;
     const all = new Map((await this.#all()).map((record) => [completeLink(record)?.address, record]));
     this.#holders = new Map(all.entries().map(([each, { id }]) => [each, id]));

@@ -136,7 +136,8 @@ function emptySegment(
   { sequence, flags }: { sequence: number; flags: number },
 ): Uint8Array<ArrayBuffer> {
   const [versionAndLength, timeToLive, tcpBytes, dataOffset] = [0x45, 64, 20, 0x5000];
-  const packet = new Uint8Array(20 + tcpBytes), view = new DataView(packet.buffer);
+  const packet = new Uint8Array(20 + tcpBytes);
+  const view = new DataView(packet.buffer);
   packet[0] = versionAndLength;
   packet.set([timeToLive, IPPROTO_TCP], 8);
   packet.set([...to.destination, ...to.source], 12);

@@ -54,7 +54,8 @@ export interface Cidr {
 export function parseCidr(text: string): Cidr | { reason: string } {
   const match = /^(\d{1,3}(?:\.\d{1,3}){3})(?:\/(\d{1,2}))?$/.exec(text);
   if (match === null) return { reason: "it is not an IPv4 network such as 10.0.0.0/8" };
-  const address = ipv4Number(match[1]), prefix = Number(match[2] ?? 32);
+  const address = ipv4Number(match[1]);
+  const prefix = Number(match[2] ?? 32);
   if (Number.isNaN(address)) return { reason: "a part of the address is over 255" };
   if (prefix > 32) return { reason: "its prefix is over /32" };
   const base = networkBase(address, prefix);

@@ -102,11 +102,13 @@ export interface RulesetOptions {
 export function ruleset(options: RulesetOptions): string {
   const { subnet, proxyHosts, containers, access = NO_ACCESS, routed = [] } = options;
   const { virtualNetwork = DEFAULT_VIRTUAL_NETWORK } = options;
-  const table = `inet ${tableName(subnet)}`, own = nftNetworks(subnet);
+  const table = `inet ${tableName(subnet)}`;
+  const own = nftNetworks(subnet);
   const toDns = `ip daddr { ${subnet.gateway}, ${DOCKER_RESOLVER} } meta l4proto { tcp, udp } th dport 53`;
   const toVirtual = `ip daddr ${virtualNetwork} ${MAY_BE_VIRTUAL}`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
-  const tunnel = `"${TUNNEL_INTERFACE}"`, ours = `"${INTERFACE_PREFIX}*"`;
+  const tunnel = `"${TUNNEL_INTERFACE}"`;
+  const ours = `"${INTERFACE_PREFIX}*"`;
   return `table ${table}
 delete table ${table}
 table ${table} {

@@ -60,7 +60,8 @@ export function parseSubnet(text: string): Subnet {
   };
   const match = /^((\d{1,3})\.(\d{1,3})\.\d{1,3}\.\d{1,3})\/(\d{1,2})$/.exec(text);
   if (match === null) return refuse("it is not an IPv4 network such as 192.168.127.0/24");
-  const address = ipv4Number(match[1]), [a, b, prefix] = match.slice(2).map(Number);
+  const address = ipv4Number(match[1]);
+  const [a, b, prefix] = match.slice(2).map(Number);
   if (Number.isNaN(address)) refuse("a part of the address is over 255");
   if (prefix < MIN_SUBNET_PREFIX || prefix > MAX_SUBNET_PREFIX) {
     refuse(`its prefix is not between /${MIN_SUBNET_PREFIX} and /${MAX_SUBNET_PREFIX}`);

@@ -83,7 +83,8 @@ export class ManagedTable implements Table {
   }
 
   async #write(): Promise<void> {
-    const after = this.#wanted!, before = this.#written;
+    const after = this.#wanted!;
+    const before = this.#written;
     if (after === before) return;
     const table = `${this.#nft.family} ${this.#nft.options.table}`;
     const replace = () => this.#run(replacement(table, { content: after, declarations: this.#sets }));

@@ -139,7 +139,8 @@ export function mayRedirect(before: PrivateNetworkRules | undefined, after: Priv
  * the former workload for as long as their client keeps sending. Of TCP, these are only the attempts to connect.
  */
 export function misdirectedFlows(listing: string, rules: PrivateNetworkRules): string[][] {
-  const destination = destinations(rules), filters = new Set<string>();
+  const destination = destinations(rules);
+  const filters = new Set<string>();
   const flows = listing.matchAll(/^(udp|icmp|tcp(?=.* SYN_SENT )) .*? src=(\S+) dst=(\S+) .* src=(\S+)/gm);
   for (const [, protocol, client, address, container] of flows) {
     if (destination(client, address) === container) continue;

@@ -108,7 +108,8 @@ function allowsQueries(rules: NetworkRules | undefined, server: string): boolean
 
 /** Parses a resolv.conf as C libraries do (resolv.conf(5)). `servers` are at most three IP addresses, link-local ones with their zone. */
 export function parseResolvConf(text: string): { servers: string[]; search: string[]; options: string[] } {
-  const servers: string[] = [], options: string[] = [];
+  const servers: string[] = [];
+  const options: string[] = [];
   let search: string[] = [];
   for (const line of text.split("\n")) {
     const [keyword, ...values] = line.replace(/[#;].*/, "").trim().split(/\s+/);

@@ -366,7 +366,8 @@ function seccompOf(
   security: SecurityOptions = {},
   { architecture, appArmorProfile, kernel }: SpecContext,
 ): SpecSeccomp | undefined {
-  const { seccomp } = security, capabilities = rootCapabilities(security);
+  const { seccomp } = security;
+  const capabilities = rootCapabilities(security);
   if (seccomp === "unconfined") return undefined;
   if (seccomp !== undefined) {
     return seccompFilter(parseSeccompProfile(seccomp), { architecture, capabilities, kernel });

@@ -36,7 +36,8 @@ export class PlaceEnding {
 
   /** Puts a folder, or nothing, in the place of the mounts and the bare folder. */
   async #replace(place: Place, folder?: Entry): Promise<void> {
-    const mounts = this.#mounts, { calls } = mounts;
+    const mounts = this.#mounts;
+    const { calls } = mounts;
     using parent = openWithoutLinks(dirname(locationOf(place)));
     const entry = { parent, name: basename(locationOf(place)) };
     mounts.unblock(place);

@@ -40,7 +40,8 @@ export class PlaceMounts {
   async take(place: Place): Promise<Place> {
     using root = openRoot("/");
     using parent = root.openOrCreate(dirname(place.path));
-    const entry = { parent, name: basename(place.path) }, placed = { ...place, isPlaced: true };
+    const entry = { parent, name: basename(place.path) };
+    const placed = { ...place, isPlaced: true };
     const inner = mountsAt(place.path).at(1);
     if (inner !== undefined) throw refusal(place, `a file system is mounted at ${inner.path}`);
     if (readMountTable().some(({ path, type }) => path === place.path && type !== `fuse.${place.id}`)) {
@@ -72,7 +73,8 @@ export class PlaceMounts {
 
   /** Opens the files of a place in its volume. Throws if they are missing, or their image is not mounted. */
   async openFiles(place: PlacedFolder): Promise<ForeignFile> {
-    const { volume, subpath } = place, isImage = (await this.volumes.get(volume))?.isMirrored;
+    const { volume, subpath } = place;
+    const isImage = (await this.volumes.get(volume))?.isMirrored;
     using opened = new DisposableStack();
     const outer = opened.use(openRoot(this.volumes.path(volume)));
     let files = opened.use(openRoot(this.volumes.dataPath(volume)));
@@ -133,7 +135,8 @@ export class PlaceMounts {
    * Git, builds and backups of the project do not find it.
    */
   async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
-    const path = await Deno.readLink(parent.path), { dev } = await Deno.stat(parent.path);
+    const path = await Deno.readLink(parent.path);
+    const { dev } = await Deno.stat(parent.path);
     const dataDir = await Deno.realPath(this.#dataDir);
     for (const candidate of [dataDir, mountsAt(path)[0].path, path]) {
       using outer = candidate === path ? parent.open(".") : openWithoutLinks(candidate);
@@ -189,7 +192,8 @@ export async function blockPlaces(
   dataDir: string,
   { except = [] }: { except?: readonly string[] } = {},
 ): Promise<string[]> {
-  const store = new PlaceStore(dataDir), problems: string[] = [];
+  const store = new PlaceStore(dataDir);
+  const problems: string[] = [];
   const mounts = new PlaceMounts(dataDir);
   for (const { id, path } of await store.list()) {
     try {

@@ -69,8 +69,8 @@ export class PlainCopy implements Disposable {
   static async requireRoom(copies: readonly PlainCopy[], signal: AbortSignal): Promise<void> {
     const needs = new Map<number, number>();
     for (const copy of copies) {
-      const { path } = copy.#draft,
-        [{ dev }, { bavail, bsize }] = await Promise.all([Deno.stat(path), statfs(path)]);
+      const { path } = copy.#draft;
+      const [{ dev }, { bavail, bsize }] = await Promise.all([Deno.stat(path), statfs(path)]);
       const neededBytes = (needs.get(dev) ?? 0) + await copy.#missingBytes(signal) * (1 + MARGIN);
       needs.set(dev, neededBytes);
       if (neededBytes <= bavail * bsize) continue;
@@ -129,7 +129,8 @@ export class PlainCopy implements Disposable {
 
   /** Puts the draft at the path, and ends a place there. Returns where the replaced files are; undefined if there were none. */
   async install(): Promise<string | undefined> {
-    const from = await this.#checked(), place = this.#place;
+    const from = await this.#checked();
+    const place = this.#place;
     const name = nameWithTime(`${crypto.randomUUID().slice(0, 6)}-${this.#target.name}`, Date.now());
     const aside = { parent: this.#originals, name };
     if (this.#fixed !== undefined) {
@@ -148,8 +149,8 @@ export class PlainCopy implements Disposable {
     await syncFileSystem(this.#originals.path);
     if (place !== undefined) await this.#store.remove(place.id);
     await this.discard();
-    const kept = await this.#originals.stat(name),
-      path = `${await Deno.realPath(this.#originals.path)}/${name}`;
+    const kept = await this.#originals.stat(name);
+    const path = `${await Deno.realPath(this.#originals.path)}/${name}`;
     if (!kept?.isDirectory || !await isEmptyDirectory(path)) return kept && path;
     this.#mounts.calls.removeEmpty(aside);
   }
@@ -168,7 +169,8 @@ export class PlainCopy implements Disposable {
   }
 
   async #openTarget(): Promise<void> {
-    const { path, spared = [] } = this.destination, mounts = this.#mounts;
+    const { path, spared = [] } = this.destination;
+    const mounts = this.#mounts;
     const place = this.#place = (await this.#store.list()).find((each) =>
       each.isPlaced && locationOf(each) === path
     );
@@ -176,7 +178,8 @@ export class PlainCopy implements Disposable {
     const other = inner.find((mount) => !spared.some((each) => isWithin(mount.path, join(path, each))));
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
     using root = openRoot("/");
-    const parent = this.#held.use(root.openOrCreate(dirname(path))), name = basename(path);
+    const parent = this.#held.use(root.openOrCreate(dirname(path)));
+    const name = basename(path);
     this.#target = { parent, name };
     if (place?.isMountPoint) {
       using _lock = await this.#store.lock(place.id);
@@ -208,8 +211,8 @@ export class PlainCopy implements Disposable {
   }
 
   async #missingBytes(signal: AbortSignal): Promise<number> {
-    const { remoteBytes } = this.destination,
-      sizeOf = ({ path }: ForeignFile) => volumeSize(`${path}/.`, signal);
+    const { remoteBytes } = this.destination;
+    const sizeOf = ({ path }: ForeignFile) => volumeSize(`${path}/.`, signal);
     using files = remoteBytes === undefined ? await this.#mounts.openFiles(this.destination) : undefined;
     return Math.max(0, (remoteBytes ?? await sizeOf(files!)) - await sizeOf(this.#draft));
   }
@@ -222,8 +225,11 @@ export class PlainCopy implements Disposable {
 
   /** Returns the entry of the draft that will take the path. Throws unless it is a file or a folder, as the path is. */
   async #checked(): Promise<Entry> {
-    const path = join(FILES, this.destination.inner ?? ""), name = basename(path), target = this.#target;
-    const parent = this.#held.use(this.#draft.open(dirname(path))), info = await parent.stat(name);
+    const path = join(FILES, this.destination.inner ?? "");
+    const name = basename(path);
+    const target = this.#target;
+    const parent = this.#held.use(this.#draft.open(dirname(path)));
+    const info = await parent.stat(name);
     const isFolder = this.#place !== undefined ||
       (await target.parent.stat(target.name) ?? info)?.isDirectory;
     if (isFolder ? info?.isDirectory : info?.isFile) return { parent, name };
@@ -242,7 +248,8 @@ export class PlainCopy implements Disposable {
     { folder, aside, spared }: { folder: ForeignFile; aside: Entry; spared: readonly string[] },
   ): Promise<void> {
     const { calls } = this.#mounts;
-    using fresh = calls.openOrCreate(from), old = calls.openOrCreate(aside);
+    using fresh = calls.openOrCreate(from);
+    using old = calls.openOrCreate(aside);
     for (const name of new Set([...await readdir(fresh.path), ...await readdir(folder.path)])) {
       const [from, to, aside] = [fresh, folder, old].map((parent) => ({ parent, name }));
       const below = spared.flatMap((path) => path.startsWith(`${name}/`) ? path.slice(name.length + 1) : []);

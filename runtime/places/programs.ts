@@ -25,7 +25,9 @@ export async function programsIn(folder: string, { isWriting = false } = {}): Pr
  * have their own copies of it, and the watchdog detaches a cover that is writable. Without `files`, only those copies count.
  */
 export async function remainingWriters(placeId: string, files: ForeignFile | undefined): Promise<string[]> {
-  const own = await namespaceOf("self"), seen = new Set([own]), pids: string[] = [];
+  const own = await namespaceOf("self");
+  const seen = new Set([own]);
+  const pids: string[] = [];
   for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
     const namespace = await namespaceOf(pid);
     if (seen.has(namespace)) continue;

@@ -115,7 +115,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
 
   #vm({ name, options }: ContainerSpec["runtime"]): Pick<ContainerInfo, "vm"> {
     if (name !== VM_RUNTIME) return {};
-    const selection = parseVmSelection(options), { provider } = selection;
+    const selection = parseVmSelection(options);
+    const { provider } = selection;
     if (this.accelerator === undefined || provider !== "qemu") {
       throw vmError("precondition", `${provider} is missing; run "hypercore install --vm"`);
     }
@@ -305,7 +306,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   }
 
   findLog(idOrName: string): Promise<FoundLog | undefined> {
-    const kept = this.#removed.map(logOf), present = this.#entries.get(idOrName);
+    const kept = this.#removed.map(logOf);
+    const present = this.#entries.get(idOrName);
     const found = (present && logOf(present)) ?? kept.findLast(({ id }) => id === idOrName) ??
       kept.findLast(({ name }) => ID.test(name) && name === idOrName);
     return Promise.resolve(found && { id: found.id, endedMs: found.removedMs ?? this.#nowMs() });
@@ -333,8 +335,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     let next = options.tail === undefined ? 0 : Math.max(0, entry.log.length - options.tail);
     for (;;) {
       for (; next < entry.log.length; next++) yield* entry.log.read(next, options);
-      const { signal, writerEnded, untilMs = Infinity } = options,
-        follow = options.follow && untilMs > this.#nowMs();
+      const { signal, writerEnded, untilMs = Infinity } = options;
+      const follow = options.follow && untilMs > this.#nowMs();
       if (!follow || signal?.aborted || writerEnded?.aborted || this.#entries.get(id) !== entry) return;
       await this.#change(signal, writerEnded);
     }
@@ -630,7 +632,8 @@ function memoryMetrics(
   times: { startedAtMs: number; waitedMs?: number; nowMs: number },
 ): ContainerMetrics {
   const atMs = exitedAtMs ?? times.nowMs;
-  const ageMs = atMs - times.startedAtMs, runMs = ageMs - (times.waitedMs ?? 0);
+  const ageMs = atMs - times.startedAtMs;
+  const runMs = ageMs - (times.waitedMs ?? 0);
   return {
     atMs,
     pid,

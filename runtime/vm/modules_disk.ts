@@ -18,7 +18,9 @@ export async function writeModulesDisk(
   { source, release, find }: { source: string; release: string; find: FindProgram },
 ): Promise<void> {
   const [depmod, mke2fs, tools] = [find("depmod"), find("mkfs.ext4"), TOOLS.map(find)];
-  const draft = `${path}.draft`, root = `${draft}/lib/modules`, image = `${draft}/image`;
+  const draft = `${path}.draft`;
+  const root = `${draft}/lib/modules`;
+  const image = `${draft}/image`;
   await removeAll(draft);
   try {
     for (const name of [release, ".tools"]) await Deno.mkdir(`${root}/${name}`, { recursive: true });

@@ -67,7 +67,8 @@ export class ChangeWatch implements Disposable {
    * mapped file is reported only when it is closed. File systems that are mounted in the directory are not covered.
    */
   async end(): Promise<Changes | undefined> {
-    const isComplete = this.#read(), { wallMs, steadyMs } = this.#start;
+    const isComplete = this.#read();
+    const { wallMs, steadyMs } = this.#start;
     this.#stop();
     const isClockSetBack = Date.now() - wallMs < performance.now() - steadyMs - TIME_STEP_MS;
     if (!isComplete || isClockSetBack) return undefined;
@@ -111,7 +112,8 @@ export class ChangeWatch implements Disposable {
     const add = (masks: Map<string, number>, key: string) => masks.set(key, mask | (masks.get(key) ?? 0));
     if (mask & FAN_Q_OVERFLOW) this.#stop();
     for (let at = event.readUInt16LE(6); at < event.length; at += event.readUInt16LE(at + 2)) {
-      const handle = event.subarray(at + 12), end = handleBytes(handle);
+      const handle = event.subarray(at + 12);
+      const end = handleBytes(handle);
       if (event[at] === INFO_TYPE_FID) add(this.#files, handle.toString("latin1", 0, end));
       else if (event[at] === INFO_TYPE_DFID_NAME) {
         add(this.#names, handle.toString("latin1", 0, handle.indexOf(0, end) + 1));
@@ -122,13 +124,16 @@ export class ChangeWatch implements Disposable {
   /** Finds the present paths of the events. Throws {@linkcode UnknownChanges}. */
   async #resolve(rootFd: number): Promise<Changes> {
     const changes: Changes = { replaced: new Map(), files: new Set(), directories: new Set() };
-    const root = this.#pathOf(rootFd), isInside = (path: string) => `${path}/`.startsWith(`${root}/`);
+    const root = this.#pathOf(rootFd);
+    const isInside = (path: string) => `${path}/`.startsWith(`${root}/`);
     const pathsByInode = new Map<number | null, string>();
     for (const [key, mask] of this.#names) {
-      const handle = Buffer.from(key, "latin1"), name = handle.subarray(handleBytes(handle));
+      const handle = Buffer.from(key, "latin1");
+      const name = handle.subarray(handleBytes(handle));
       using directory = await this.#open("open_by_handle_at", [rootFd, handle, O_PATH]);
       if (directory === undefined || (await statOf(directory)).nlink === 0) continue;
-      const parent = this.#pathOf(directory.fd), path = `${parent}/${name.toString("latin1").slice(0, -1)}`;
+      const parent = this.#pathOf(directory.fd);
+      const path = `${parent}/${name.toString("latin1").slice(0, -1)}`;
       using file = await this.#open("openat", [directory.fd, name, O_PATH | constants.O_NOFOLLOW]);
       if (file !== undefined) pathsByInode.set((await statOf(file)).ino, path);
       if (!isInside(parent)) continue;

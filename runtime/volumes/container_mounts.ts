@@ -100,7 +100,8 @@ export class ContainerMounts {
   /** Throws `unavailable` if one of these results of {@linkcode writableVolumes} is of a mirrored volume that is not mounted. */
   async requireMounted(dataPaths: readonly string[]): Promise<void> {
     for (const path of dataPaths) {
-      const dir = posix.dirname(path), name = posix.basename(dir);
+      const dir = posix.dirname(path);
+      const name = posix.basename(dir);
       if (!(await this.#volumes.get(name))?.isMirrored) continue;
       const [outer, inner] = await Promise.all([Deno.stat(dir), Deno.stat(path).catch(ignoreMissing)]);
       if (!inner || inner.dev === outer.dev) {
@@ -126,7 +127,8 @@ export class ContainerMounts {
     mount: VolumeMount,
     request: VolumeRequest,
   ): Promise<string> {
-    const { name, target } = mount, { container, created } = request;
+    const { name, target } = mount;
+    const { container, created } = request;
     let volume = await this.#volumes.get(name);
     if (volume === undefined) {
       if (!created) {

@@ -138,7 +138,8 @@ export async function archiveFiles(
 ): Promise<Uint8Array | undefined> {
   const script = "tar --create --numeric-owner --no-recursion --hard-dereference --null --files-from=-";
   await using shell = startShell(script, { dir, signal });
-  const fed = shell.feed(pathList(paths)), pieces: Uint8Array[] = [];
+  const fed = shell.feed(pathList(paths));
+  const pieces: Uint8Array[] = [];
   let sizeBytes = 0;
   for await (const piece of shell.output) {
     if ((sizeBytes += piece.length) > maxBytes) return undefined;

@@ -83,7 +83,8 @@ export async function fillIfEmpty(
   directory: ForeignFile,
   { draft, ...options }: FillOptions & { draft: string },
 ): Promise<void> {
-  const { layers, source, layerFiles } = options, { path } = directory;
+  const { layers, source, layerFiles } = options;
+  const { path } = directory;
   if (!await exists(draft)) {
     if (!await isEmptyDirectory(path)) return;
     if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
@@ -127,8 +128,8 @@ export async function seedFile(
   const mark = link?.readLink() ?? "";
   if (present !== undefined && mark.startsWith(markOf(file))) return;
   const found = present && await describe(present);
-  const wasWritten = found !== undefined && isWritten(found, mark),
-    isEqual = found?.content === contentDigest(file.data);
+  const wasWritten = found !== undefined && isWritten(found, mark);
+  const isEqual = found?.content === contentDigest(file.data);
   const setAccess = async (path: string) => {
     await Deno.chown(path, file.uid, file.gid);
     await Deno.chmod(path, file.mode);

@@ -123,7 +123,8 @@ export class FolderMounts {
     const isPrivileged = canRemount && hasHostKernel && hasHostUsers;
     const setuidMounts: SpecMount[] = [];
     const mounts = mountsOf(spec).map((mount, index) => {
-      const part = this.#partOf(mount), target = `${dir}/folder-${index}`;
+      const part = this.#partOf(mount);
+      const target = `${dir}/folder-${index}`;
       if (!isDirectoryMount(mount) || part?.subpath === "") return mount;
       if (part !== undefined) {
         using opened = this.openPart(part.dataPath, part.subpath);
@@ -195,7 +196,8 @@ export class FolderMounts {
     given: SpecMount,
     { places, target }: { places: readonly PlaceMount[]; target: string },
   ): SpecMount {
-    const { calls } = this.#options, path = posix.resolve("/", given.source);
+    const { calls } = this.#options;
+    const path = posix.resolve("/", given.source);
     // The changes below must not reach the node.
     const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
     const outer = places.find((place) => isWithin(path, place.path));
@@ -226,7 +228,8 @@ export class FolderMounts {
 
   /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */
   #copy(mount: SpecMount, { opened, target }: { opened: ForeignFile; target: string }) {
-    const { calls } = this.#options, { options } = mount;
+    const { calls } = this.#options;
+    const { options } = mount;
     calls.mountCopy(opened, {
       target,
       isReadOnly: options.includes("ro"),
@@ -234,7 +237,8 @@ export class FolderMounts {
     });
     // No container can rename anything in between.
     using mounted = openRoot(target);
-    const table = readMountTable(), tree = mountTree(table, mountId(mounted.fd));
+    const table = readMountTable();
+    const tree = mountTree(table, mountId(mounted.fd));
     calls.disableSetuid(target, { keepsDevices: !options.includes("nodev") });
     const locked = LOCKED_OPTIONS.filter((each) => tree[0]?.options.includes(each));
     return {

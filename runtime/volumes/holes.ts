@@ -70,7 +70,8 @@ async function digFile(
 
 /** Reads what a new hole changes, the time of a file and its capabilities. Returns the function that sets them again. */
 async function saveAttributes(fd: number): Promise<() => Promise<void>> {
-  const status = new BigInt64Array(STATX_WORDS), capabilities = new Uint8Array(MAX_CAPABILITIES_BYTES);
+  const status = new BigInt64Array(STATX_WORDS);
+  const capabilities = new Uint8Array(MAX_CAPABILITIES_BYTES);
   checked("statx", await libcAsync.statx(fd, NO_PATH, AT_EMPTY_PATH, STATX_MTIME, status));
   const times = BigInt64Array.of(0n, UTIME_OMIT, status[MTIME_WORD], status[MTIME_WORD + 1]);
   const size = await libcAsync.fgetxattr(fd, CAPABILITIES, capabilities, BigInt(capabilities.length));
@@ -85,7 +86,8 @@ function zeroRanges(data: Buffer): [number, number][] {
   const ranges: [number, number][] = [];
   for (let at = 0; at < data.length; at += BLOCK_BYTES) {
     if (data[at] !== 0) continue;
-    const block = data.subarray(at, at + BLOCK_BYTES), last = ranges.at(-1);
+    const block = data.subarray(at, at + BLOCK_BYTES);
+    const last = ranges.at(-1);
     if (!block.equals(ZEROS.subarray(0, block.length))) continue;
     if (last?.[1] === at) last[1] += BLOCK_BYTES;
     else ranges.push([at, at + BLOCK_BYTES]);

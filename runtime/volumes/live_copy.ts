@@ -144,7 +144,8 @@ export class LiveCopy implements StagedCopy {
 
   /** Runs a pass like that of a move. Returns whether it has missed nothing but the changes during it. */
   async #copyAll({ accepted, signal }: Run): Promise<boolean> {
-    const { outside, inside } = this.#source, changed = this.#changed;
+    const { outside, inside } = this.#source;
+    const changed = this.#changed;
     const start = { senderMs: Date.now(), askedMs: performance.now(), answeredMs: performance.now() };
     for (const path of [outside, ...await this.#innerMounts()]) await syncFileSystem(path, signal);
     const { sinceMs } = changed;
@@ -167,7 +168,8 @@ export class LiveCopy implements StagedCopy {
 
   /** Copies only these changes. Returns false, and does nothing, if hard links tie them to other files, or an overlayfs may hide some. */
   async #copyChanges(changes: Changes, signal: AbortSignal): Promise<boolean> {
-    const { inside } = this.#source, target = this.#target;
+    const { inside } = this.#source;
+    const target = this.#target;
     if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return false;
     const skipped = new Set([
       ...changes.replaced.keys(),

@@ -33,9 +33,12 @@ export class LiveFileCopy implements StagedCopy {
   [Symbol.dispose](): void {}
 
   async #pass(accepted: readonly number[], signal: AbortSignal): Promise<void> {
-    const { folder, name } = this.source, { target, root, isDisarmed } = this.options;
-    const info = await folder.stat(name), changedMs = info?.ctime?.getTime() ?? Infinity;
-    const version = `${info?.ino} ${changedMs}`, isSettled = changedMs < Date.now() - SETTLED_MS;
+    const { folder, name } = this.source;
+    const { target, root, isDisarmed } = this.options;
+    const info = await folder.stat(name);
+    const changedMs = info?.ctime?.getTime() ?? Infinity;
+    const version = `${info?.ino} ${changedMs}`;
+    const isSettled = changedMs < Date.now() - SETTLED_MS;
     if (version === this.#copied) return;
     // After a flush, the next write to a mapped page changes the file's times again.
     await syncFileSystem(folder.path, signal);

@@ -199,7 +199,8 @@ export async function follow(
   { isForComparison = false } = {},
 ): Promise<{ path: string; isMissing: boolean }> {
   const pending = posix.resolve("/", source).split("/");
-  let path = "/", links = 0;
+  let path = "/";
+  let links = 0;
   while (pending.length > 0) {
     const next = posix.join(path, pending.shift()!);
     const info = await Deno.lstat(next).catch((error) => {

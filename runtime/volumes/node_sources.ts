@@ -122,14 +122,16 @@ export class NodeSources {
     { root, ...rest }: { root: string; isDisarmed?: boolean; onProgress?: OnProgress },
   ): Promise<StagedCopy> {
     using opening = new DisposableStack();
-    const { name, access: { opened } } = opening.use(await this.#openExactly(part)), isFile = name !== ".";
+    const { name, access: { opened } } = opening.use(await this.#openExactly(part));
+    const isFile = name !== ".";
     const options = { root, target: posix.join(root, part.subpath), excluded: part.excluded, ...rest };
     const copy = opening.use(
       isFile
         ? new LiveFileCopy({ folder: opened, name: posix.basename(name) }, options)
         : new LiveCopy(opened, options),
     );
-    const folderOf = (path: string) => isFile ? posix.dirname(path) : path, stack = opening.move();
+    const folderOf = (path: string) => isFile ? posix.dirname(path) : path;
+    const stack = opening.move();
     return {
       begin: (signal) => {
         using volume = openRoot(root);

@@ -296,10 +296,12 @@ export class ChangedFiles {
     const entries = new Entries(find.output[Symbol.asyncIterator]());
     const [changed, steady, directories] = [this.#changedFiles, this.#steadyDirectories, this.#inodes];
     const goneDirectories: string[] = [];
-    let hasLinks = false, keptDirectories = 0;
+    let hasLinks = false;
+    let keptDirectories = 0;
     const distrusted = async function* () {
       for (let entry; (entry = await entries.next()) !== undefined;) {
-        const file = entry.slice(entry.indexOf(" ") + 1), parent = parentOf(file);
+        const file = entry.slice(entry.indexOf(" ") + 1);
+        const parent = parentOf(file);
         if (entry.startsWith("d")) {
           if (directories.has(file)) keptDirectories++;
           else if (parent === "" || directories.has(parent)) goneDirectories.push(file);

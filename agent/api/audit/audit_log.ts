@@ -112,7 +112,8 @@ export class AuditLog implements Audit, AsyncDisposable {
 
   /** Writes an entry to the agent's log. Returns its line for the file. */
   #publish(given: NewEntry): Line {
-    const entry = truncated(given), atMs = this.#options.nowMs();
+    const entry = truncated(given);
+    const atMs = this.#options.nowMs();
     this.#options.log.info("audit", entry);
     return { ...accountOf(entry), atMs, text: entryLine({ atMs, ...entry }) };
   }

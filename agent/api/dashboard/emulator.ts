@@ -20,7 +20,8 @@ export function openEmulator(parent: HTMLElement, signal: AbortSignal): Terminal
   // Lets the keyboard's focus leave the terminal.
   terminal.attachCustomKeyEventHandler(({ key, shiftKey }) => !(key === "Tab" && shiftKey));
   copyStyles();
-  const restyled = new MutationObserver(copyStyles), resized = new ResizeObserver(() => fit.fit());
+  const restyled = new MutationObserver(copyStyles);
+  const resized = new ResizeObserver(() => fit.fit());
   for (const style of styles()) restyled.observe(style, { childList: true });
   resized.observe(parent);
   fit.fit();

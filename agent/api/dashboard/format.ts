@@ -2,7 +2,8 @@ const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 /** Formats a size with up to three significant digits, such as "1.25 GiB". */
 export function formatBytes(bytes: number | bigint): string {
-  let value = Number(bytes), unit = 0;
+  let value = Number(bytes);
+  let unit = 0;
   while (value >= 1000 && unit < UNITS.length - 1) {
     value /= 1024;
     unit++;
@@ -50,7 +51,8 @@ export function formatClock(ms: number): string {
 
 /** Formats the day of a time: "Today", "Yesterday", or such as "Mon 28 Dec", with the year if that is another one. */
 export function formatDay(ms: number, nowMs: number): string {
-  const date = new Date(ms), now = new Date(nowMs);
+  const date = new Date(ms);
+  const now = new Date(nowMs);
   const yesterday = new Date(now.getFullYear(), now.getMonth(), now.getDate() - 1);
   if (date.toDateString() === now.toDateString()) return "Today";
   if (date.toDateString() === yesterday.toDateString()) return "Yesterday";

@@ -161,7 +161,8 @@ export class SessionList {
 
   async #write(): Promise<void> {
     if (this.#file === undefined || !this.#isChanged) return;
-    const { dataDir, log } = this.#file, path = `${dataDir}/${SESSIONS_FILE}`;
+    const { dataDir, log } = this.#file;
+    const path = `${dataDir}/${SESSIONS_FILE}`;
     this.#isChanged = false;
     try {
       await writeAtomically(path, JSON.stringify([...this.#sessions]));

@@ -229,7 +229,8 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     options.count(c.res.status);
   });
   app.use(async (c, next) => {
-    const { path } = c.req, { host } = c.env;
+    const { path } = c.req;
+    const { host } = c.env;
     const rule = HTTP_ACCESS[path] as AccessRule | undefined;
     const isLocalScrape = path === "/metrics" && isLoopback(host);
     const auth = dashboardHeaders(c, logins);
@@ -277,7 +278,8 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
 
 /** Answers GET and PUT of a file, with the checks that the API port makes for `cp`. */
 async function transferFile(c: AppContext, { files, view, log }: HttpAppOptions): Promise<Response> {
-  const { client, signal, held } = c.var, path = c.req.query(PATH.name) ?? "";
+  const { client, signal, held } = c.var;
+  const path = c.req.query(PATH.name) ?? "";
   const isPut = c.req.method === "PUT";
   const describe = (id = "") => c.set("object", `${isPut ? "put" : "get"} ${id} ${path}`);
   try {

@@ -60,7 +60,8 @@ const LINGER_MS = 5_000;
 async function lingering(answer: Response | Promise<Response>, incoming: IncomingMessage): Promise<Response> {
   const response = await answer;
   if (response.ok || incoming.complete) return response;
-  const bytes = await response.bytes(), headers = new Headers(response.headers);
+  const bytes = await response.bytes();
+  const headers = new Headers(response.headers);
   headers.set("content-length", String(bytes.length));
   headers.set("connection", "close");
   incoming.removeAllListeners("data").resume();

@@ -123,7 +123,8 @@ export class UnreadClient implements Disposable {
 }
 
 function frame(type: number, payload: Uint8Array | string, { stream = 0, flags = 0 } = {}): Uint8Array {
-  const head = Buffer.alloc(9), body = Buffer.from(payload as string);
+  const head = Buffer.alloc(9);
+  const body = Buffer.from(payload as string);
   head.writeUIntBE(body.length, 0, 3);
   head[3] = type;
   head[4] = flags;

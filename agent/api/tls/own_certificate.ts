@@ -43,7 +43,8 @@ export async function apiCertificate(
   { address, key, nowMs }: ApiCertificateOptions,
 ): Promise<ApiCertificate | undefined> {
   const { apiTls, insecure, dataDir, nodeName } = config;
-  const certFile = `${dataDir}/${API_CERT_FILE}`, keyFile = `${dataDir}/${API_KEY_FILE}`;
+  const certFile = `${dataDir}/${API_CERT_FILE}`;
+  const keyFile = `${dataDir}/${API_KEY_FILE}`;
   const hosts = [config.grpcBindAddr.host, config.httpBindAddr.host];
   if (apiTls !== undefined || insecure || hosts.every(isLoopback)) {
     await Deno.remove(certFile).catch(ignoreMissing);

@@ -39,7 +39,8 @@ export interface Tokens extends Feature {
 
 /** Opens the API tokens and their service. */
 export function openTokens(records: RecordStore): Tokens {
-  const tokens = new ApiTokens(records), key = new ApiKey(records);
+  const tokens = new ApiTokens(records);
+  const key = new ApiKey(records);
   return {
     tokens,
     key,

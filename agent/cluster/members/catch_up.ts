@@ -45,7 +45,8 @@ export interface CaughtUp {
 export async function catchUp(addresses: readonly HostPort[], options: CatchUpOptions): Promise<CaughtUp> {
   const { isMember, isDenied, merge, log } = options;
   const places = new Semaphore(MAX_CONCURRENT_QUESTIONS);
-  const denying: string[] = [], reportingClone: string[] = [];
+  const denying: string[] = [];
+  const reportingClone: string[] = [];
   const answers = await Promise.all(
     addresses.map((address) =>
       places.run(() => requestEnrolment(address, options)).catch((error) => {

@@ -220,7 +220,8 @@ function authenticate(
 }
 
 function parseRedirect(text: string): Endpoint {
-  const parts = splitHostPort(text, 0), endpoint = parts && Endpoint.parse(parts.host, parts.port);
+  const parts = splitHostPort(text, 0);
+  const endpoint = parts && Endpoint.parse(parts.host, parts.port);
   if (endpoint === undefined) throw new Error("it announces an invalid address");
   return endpoint;
 }

@@ -163,7 +163,8 @@ export class EnrolServer {
     request: EnrolRequest,
     connection: Connection,
   ): Promise<{ isAdmitted: boolean; response: Findings } | EnrolRefusal> {
-    const { tokenId, tokenProof, subnet } = request, { transcript, reachedAt } = connection;
+    const { tokenId, tokenProof, subnet } = request;
+    const { transcript, reachedAt } = connection;
     const { enrolled, subnets, log } = this.#options;
     if (enrolled.isDenied(joiner.id)) return "denied";
     if (tokenId === "") {

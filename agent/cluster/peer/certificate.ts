@@ -81,7 +81,8 @@ async function read(path: string): Promise<PeerCertificate | undefined> {
 }
 
 function parse(text: string): PeerCertificate {
-  const certPem = block(text, "CERTIFICATE"), keyPem = block(text, "PRIVATE KEY");
+  const certPem = block(text, "CERTIFICATE");
+  const keyPem = block(text, "PRIVATE KEY");
   const certificate = new X509Certificate(certPem);
   const der = new Uint8Array(certificate.raw);
   return {

@@ -488,7 +488,8 @@ export class RecordStore implements Records, AsyncDisposable {
 
 /** Encodes the entries of a journal in pieces of about {@linkcode PIECE_BYTES}. */
 function* piecesOf(entries: Iterable<TableEntry>): Generator<Uint8Array> {
-  let piece: Uint8Array[] = [], bytes = 0;
+  let piece: Uint8Array[] = [];
+  let bytes = 0;
   for (const entry of entries) {
     piece.push(encodeEntry(entry));
     bytes += piece.at(-1)!.length;
@@ -552,7 +553,8 @@ export async function loadTable(
   const table = new RecordTable();
   const bytes = await disk.read();
   const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
-  let invalid = damaged, outdatedBytes = 0;
+  let invalid = damaged;
+  let outdatedBytes = 0;
   const entryBytes = new Map<string, number>();
   for (const entry of entries) {
     try {

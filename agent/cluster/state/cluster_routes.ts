@@ -41,7 +41,9 @@ export class ClusterRoutes {
 
   /** Returns the groups that may have changed since the last call; see {@linkcode group}. `own` are the routes to this node's workloads. */
   changes(own: readonly OwnRoute[]): RouteChanges {
-    const { core } = this.#options, { routePlan } = core, before = this.#own;
+    const { core } = this.#options;
+    const { routePlan } = core;
+    const before = this.#own;
     this.#own = Map.groupBy(
       own.filter(({ id }) => !core.isStopped(id)),
       ({ id }) => routePlan.groupOf(id) ?? UNGROUPED,
@@ -64,7 +66,8 @@ export class ClusterRoutes {
    * - services, also those that have routes but no replicas
    */
   group(key: string): RouteGroup {
-    const { core: { routePlan }, apps } = this.#options, planned = routePlan.group(key);
+    const { core: { routePlan }, apps } = this.#options;
+    const planned = routePlan.group(key);
     const application = applicationOf(key);
     const stored = application === undefined ? { revisions: [] } : apps.rulesOf(application);
     if (stored.isIncomplete) this.#unsure.add(key);
@@ -174,7 +177,8 @@ export class ClusterRoutes {
       const { address } = this.#options.core.loneProxy(nodeId);
       return address && { kind: "peer", node: nodeId, hostname: address.host, port: address.port };
     }
-    const hostname = member.address.host, port = hopPortOf(member);
+    const hostname = member.address.host;
+    const port = hopPortOf(member);
     // A node that runs the Go original serves workloads on their host ports. Like this node, it selects the workload by the id in
     // the host name.
     if (isForeign(member)) return { kind: "tcp", hostname, port: hostPort };

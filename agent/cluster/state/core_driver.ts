@@ -57,7 +57,8 @@ export class CoreDriver implements Disposable {
 
   /** Most inputs do not change the time of the next tick, and a new timer would cost more than many of them do. */
   #arm(): void {
-    const nowMs = Date.now(), wakeMs = Math.min(this.#core.nextWakeMs(), nowMs + MAX_SLEEP_MS);
+    const nowMs = Date.now();
+    const wakeMs = Math.min(this.#core.nextWakeMs(), nowMs + MAX_SLEEP_MS);
     if (wakeMs === this.#wakeMs) return;
     this.#wakeMs = wakeMs;
     clearTimeout(this.#timer);

@@ -106,7 +106,8 @@ export class HopPort implements Feature {
 
   async #announce(): Promise<void> {
     const { nodeId, certificate, records, log } = this.#options;
-    const key = PROXY_PREFIX + nodeId, record = records.get(key);
+    const key = PROXY_PREFIX + nodeId;
+    const record = records.get(key);
     if (record && certificateIn(record) === certificate.certPem) return;
     await records.put(key, certificate.der).catch((error) =>
       log.warn("cannot announce the certificate of this node's proxy", { reason: reasonOf(error) })
@@ -121,7 +122,8 @@ export class HopPort implements Feature {
   }
 
   async #update(): Promise<void> {
-    const settings = this.#settings(this.port!), lostAddress = this.#lostAddress;
+    const settings = this.#settings(this.port!);
+    const lostAddress = this.#lostAddress;
     this.#lostAddress = undefined;
     if (lostAddress !== undefined) await this.#send({ ...settings, lostAddress });
     else if (!isDeepStrictEqual(settings, this.#sent)) await this.#send(settings);

@@ -108,7 +108,8 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   const core = await startCore(options, membership);
   stack.defer(() => network.closeCalls());
   const afterLeave = stack.use(new DisposableStack());
-  const left = new AbortController(), { signal } = left;
+  const left = new AbortController();
+  const { signal } = left;
   stack.defer(() => left.abort());
   stack.defer(async () => {
     await Promise.all([requestRecords.leave(), durable.saveLeftBehind(core.leftBehind)]).catch((error) => {

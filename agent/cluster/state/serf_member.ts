@@ -230,7 +230,8 @@ export class SerfMember implements AsyncDisposable {
 
   async #keepJoining(addresses: readonly string[]): Promise<void> {
     const { memberIds, log } = this.#options;
-    const found = new AbortController(), signal = AbortSignal.any([this.#closing.signal, found.signal]);
+    const found = new AbortController();
+    const signal = AbortSignal.any([this.#closing.signal, found.signal]);
     const timer = setInterval(() => {
       if (memberIds?.()?.every((id) => this.members().get(id)?.status === "alive")) found.abort();
     }, JOIN_CHECK_MS);

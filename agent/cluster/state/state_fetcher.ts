@@ -51,7 +51,8 @@ export class StateFetcher {
     const answer = await network.peer(nodeId).fetchState(request, { signal: scope.signal }).catch(() => {});
     if (answer === undefined) return false;
     driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
-    const known = core.root(nodeId), { state } = answer;
+    const known = core.root(nodeId);
+    const { state } = answer;
     return state !== undefined && known?.incarnation === state.incarnation && known.version >= state.version;
   }
 
@@ -78,7 +79,8 @@ export class StateFetcher {
   /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. An error confirms nothing. */
   async askWitness(effect: ClusterEffect & { kind: "ask-witness" }): Promise<void> {
     const { core, driver, network, signal, log } = this.#options;
-    const nodeIds = [...effect.about], isWitness = !nodeIds.includes(effect.nodeId);
+    const nodeIds = [...effect.about];
+    const isWitness = !nodeIds.includes(effect.nodeId);
     // The core repeats its questions every second. If nodes are too busy to answer, further ones would make that worse.
     if (isWitness && (this.#awaited.has(effect.nodeId) || this.#liveAwaited() >= MAX_AWAITED_WITNESSES)) {
       return;

@@ -141,7 +141,8 @@ export class Subnets {
 
   /** Use of the pool, in subnets of this node's size. */
   get limits(): LimitUse[] {
-    const { pool, own } = this, max = Math.floor(networkSize(prefixOf(pool)) / networkSize(prefixOf(own)));
+    const { pool, own } = this;
+    const max = Math.floor(networkSize(prefixOf(pool)) / networkSize(prefixOf(own)));
     return [{
       name: `/${prefixOf(own)} subnets in ${pool}`,
       used: Math.max(0, max - this.#countFree()),
@@ -251,7 +252,8 @@ export class Subnets {
 
   /** Returns what this node needs of a new subnet, if its virtual addresses are in `virtualNetwork`. */
   #ownRequest(virtualNetwork = this.#options.own.virtualNetwork) {
-    const { own } = this.#options, routes = [...own.routes, ...this.#ownSubnets, virtualNetwork];
+    const { own } = this.#options;
+    const routes = [...own.routes, ...this.#ownSubnets, virtualNetwork];
     return { pool: "", prefix: prefixOf(own.cidr), routes, wideRoutes: [] };
   }
 
@@ -283,7 +285,9 @@ export class Subnets {
     // Another member may have removed or replaced the record.
     await records.put(nodeId, own.stored);
     await this.#publishChosenPool();
-    const { claims, pool } = records, rival = claims.rivalOf(nodeId), { isGuess, sinceMs } = own.stored;
+    const { claims, pool } = records;
+    const rival = claims.rivalOf(nodeId);
+    const { isGuess, sinceMs } = own.stored;
     const virtualNetwork = config.virtualNetwork ??
       virtualNetworkOf(claims.get(claims.oldest!) ?? own.stored);
     const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);

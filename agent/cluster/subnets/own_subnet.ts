@@ -101,7 +101,8 @@ export class OwnSubnet {
 
   /** Makes the claims younger than all that exist. */
   renew(): Promise<void> {
-    const sinceMs = Date.now(), further = this.#stored.further?.map(({ cidr }) => ({ cidr, sinceMs }));
+    const sinceMs = Date.now();
+    const further = this.#stored.further?.map(({ cidr }) => ({ cidr, sinceMs }));
     return this.#store({ ...this.#stored, sinceMs, further });
   }
 
@@ -118,7 +119,8 @@ export class OwnSubnet {
 
 /** Throws `invalid` if `--subnet`, `--subnet-pool` or `--virtual-network` cannot be used on a machine with these routes. */
 export async function checkSubnetSettings(config: AgentConfig, all: readonly HostRoute[]): Promise<void> {
-  const { subnet, subnetPool: pool } = config, stored = await readSubnet(config.dataDir);
+  const { subnet, subnetPool: pool } = config;
+  const stored = await readSubnet(config.dataDir);
   const given = config.virtualNetwork && parseVirtualNetwork(config.virtualNetwork);
   const virtualNetwork = given ??
     (stored ? stored.virtualNetwork : chooseRanges({ subnet, pool }, classifyRoutes(all)).virtualNetwork);
@@ -160,7 +162,8 @@ export async function subnetsInUse(config: Pick<AgentConfig, "dataDir" | "subnet
 
 function firstSubnet(config: AgentConfig, { assigned, ...routes }: OwnSubnetOptions): StoredSubnet {
   const { subnet, subnetPool: pool, virtualNetwork, cluster: { joins } } = config;
-  const configured = subnet ?? DEFAULT_SUBNET, nowMs = Date.now();
+  const configured = subnet ?? DEFAULT_SUBNET;
+  const nowMs = Date.now();
   if (assigned !== undefined) return { ...inNetwork(assigned, virtualNetwork), configured };
   if (joins.length === 0) {
     const ranges = chooseRanges({ subnet, pool, virtualNetwork }, routes);
@@ -188,7 +191,8 @@ function nextSubnet(
   config: AgentConfig,
   { assigned, ...routes }: OwnSubnetOptions,
 ): StoredSubnet {
-  const { subnet } = config, configured = subnet ?? DEFAULT_SUBNET;
+  const { subnet } = config;
+  const configured = subnet ?? DEFAULT_SUBNET;
   const virtualNetwork = config.virtualNetwork ?? virtualNetworkOf(assigned ?? before);
   const hasNewFlag = configured !== before.configured || (before.isChosen && subnet !== undefined);
   const hasNewNetwork = virtualNetwork !== virtualNetworkOf(before);
@@ -212,7 +216,8 @@ function nextSubnet(
 }
 
 async function readSubnet(dataDir: string): Promise<StoredSubnet | undefined> {
-  const path = `${dataDir}/${SUBNET_FILE}`, text = await readIfExists(path);
+  const path = `${dataDir}/${SUBNET_FILE}`;
+  const text = await readIfExists(path);
   if (text === undefined) return undefined;
   try {
     const stored: StoredSubnet = JSON.parse(text);

@@ -57,7 +57,8 @@ export class SubnetRecords {
 
   /** Stores the claim of a node, unless it is stored already. */
   async put(nodeId: string, claim: Claim): Promise<void> {
-    const key = SUBNET_PREFIX + nodeId, stored = this.#read(key);
+    const key = SUBNET_PREFIX + nodeId;
+    const stored = this.#read(key);
     if (!isDeepStrictEqual(stored, inNetwork(claim))) await this.#write(key, claim);
   }
 
@@ -152,7 +153,8 @@ export function parseClaim(record: SubnetRecord): Claim {
     cidr: parseSubnet(cidr).cidr,
     sinceMs: Number(sinceMs),
   });
-  const further = record.further.slice(0, MAX_FURTHER_SUBNETS).map(parse), { virtualNetwork } = record;
+  const further = record.further.slice(0, MAX_FURTHER_SUBNETS).map(parse);
+  const { virtualNetwork } = record;
   return inNetwork(
     { ...parse(record), further },
     virtualNetwork === "" ? undefined : parseVirtualNetwork(virtualNetwork),

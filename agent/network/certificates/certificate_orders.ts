@@ -173,7 +173,8 @@ export class CertificateOrders implements Disposable {
     const { certificateRecords, core, config, nowMs } = this.#options;
     if (this.#running.has(domain)) return MAX_SLEEP_MS;
     const now = nowMs();
-    const order = certificateRecords.order(domain), certificate = certificateRecords.certificate(domain);
+    const order = certificateRecords.order(domain);
+    const certificate = certificateRecords.certificate(domain);
     const dueMs = Math.max(
       order && isRequested(order, certificate) ? 0 : this.renewsAtMs(domain),
       Number(order?.nextAttemptMs ?? 0),

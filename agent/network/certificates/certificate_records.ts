@@ -98,7 +98,8 @@ export class CertificateRecords {
   }
 
   order(name: string): StoredOrder | undefined {
-    const order = this.#order(ORDER_PREFIX, name), request = this.#order(REQUEST_PREFIX, name);
+    const order = this.#order(ORDER_PREFIX, name);
+    const request = this.#order(REQUEST_PREFIX, name);
     if (request === undefined || request.requestedMs <= (order?.requestedMs ?? 0n)) return order;
     const { failures, failureKind, problem, nextAttemptMs, requestedMs } = request;
     return { ...order ?? request, failures, failureKind, problem, nextAttemptMs, requestedMs };

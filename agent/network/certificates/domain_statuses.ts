@@ -22,7 +22,8 @@ export function domainStatuses(
   const certificates = new Map(records.certificates().map((certificate) => [certificate.name, certificate]));
   const orders = records.orders();
   return [...domains.union(certificates)].sort().map((name) => {
-    const certificate = certificates.get(name), order = orders.get(name);
+    const certificate = certificates.get(name);
+    const order = orders.get(name);
     return {
       name,
       used: domains.has(name),

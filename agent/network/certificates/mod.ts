@@ -66,7 +66,8 @@ export class Certificates implements Feature {
         const { principal, scope } = values.get(CLIENT) ?? {};
         // A token with a scope must not learn which domains the others have.
         if (scope !== undefined || !this.#needsAuthority()) return {};
-        const mayAccept = principal !== undefined && hasRole(principal, "admin"), known = this.domains();
+        const mayAccept = principal !== undefined && hasRole(principal, "admin");
+        const known = this.domains();
         return { domains: domains.filter((domain) => !known.has(domain)), mayAccept };
       },
     },
@@ -124,7 +125,8 @@ export class Certificates implements Feature {
   /** Replaces the orders if their settings have changed. Those under way are aborted, and stay stored for the next attempt. */
   #followAuthority(): void {
     const { config, settings, nodeId, cluster, network, locks, domainNetwork, nowMs, log } = this.#options;
-    const { acme, hasCommonAuthority } = settings.current, { core, events, recordSync } = cluster;
+    const { acme, hasCommonAuthority } = settings.current;
+    const { core, events, recordSync } = cluster;
     if (isDeepStrictEqual(this.#authority, { acme, hasCommonAuthority })) return;
     this.#authority = { acme, hasCommonAuthority };
     for (const outcome of ["completed", "failed"] as const) {
@@ -178,7 +180,8 @@ export class Certificates implements Feature {
 
   /** Returns changed routes with HTTPS added for the domains that have a certificate. Orders the missing certificates. */
   complete(changes: RouteChanges, served: readonly ServedPort[]): RouteChanges {
-    const { names, has } = this.#proxy, { baseDomain, suspendedBaseDomain } = this.#options.settings.current;
+    const { names, has } = this.#proxy;
+    const { baseDomain, suspendedBaseDomain } = this.#options.settings.current;
     const hasWildcard = [baseDomain, suspendedBaseDomain].some((base) =>
       base !== undefined && has(`any.${base}`)
     );
@@ -193,7 +196,8 @@ export class Certificates implements Feature {
   }
 
   #secure(domains: ReadonlySet<string>): void {
-    const { acme } = this.#options.settings.current, siblings = siblingsOf(domains);
+    const { acme } = this.#options.settings.current;
+    const siblings = siblingsOf(domains);
     this.#proxy.redirect(siblings);
     this.#domains = acme?.wildcard === undefined ? domains : domains.union(new Set([acme.wildcard]));
     this.#orders?.want(this.#domains, siblings);

@@ -28,7 +28,8 @@ export class Directory {
     for (const member of members) {
       for (const network of member.networks) this.#networks.get(network)?.push(member);
     }
-    const earlier = new Map(addresses), assigned = new Map<string, AddressEntries>();
+    const earlier = new Map(addresses);
+    const assigned = new Map<string, AddressEntries>();
     for (const [key, group] of Map.groupBy(clients, ({ member }) => zoneKey(member))) {
       const visible = new Set(group[0].member.networks.flatMap((network) => this.#networks.get(network)!));
       const old = previous && previous.#zones.get(key);

@@ -40,7 +40,8 @@ type MemberWait = Exclude<Wait, { kind: "port" }> & { clients: readonly string[]
 /** Returns the waits of this node's containers for the owners that are `away`. */
 function atVirtualAddresses(state: DirectoryState, away: ReadonlySet<string>): MemberWait[] {
   if (away.size === 0) return [];
-  const zones = Map.groupBy(state.members, zoneKey), byAddress = new Map<string, string[]>();
+  const zones = Map.groupBy(state.members, zoneKey);
+  const byAddress = new Map<string, string[]>();
   for (const [key, entries] of state.addresses) {
     for (const [address, { owner }] of entries.filter(([, { owner }]) => away.has(owner))) {
       const local = waitersFor(owner, zones.get(key) ?? []).filter(({ nodeId }) => nodeId === state.selfId);

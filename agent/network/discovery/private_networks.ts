@@ -168,12 +168,14 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   async #apply(cluster: NetworkCluster): Promise<void> {
-    const { networks, log } = this.#options, { selfId, core } = cluster;
+    const { networks, log } = this.#options;
+    const { selfId, core } = cluster;
     this.#forgetKnown(cluster);
     const members = withRemembered(core.networkMembers(), this.#remembered).map((member) =>
       withRightfulAddresses(member, cluster)
     );
-    const { virtualNetwork } = networks, before = this.#directory.state;
+    const { virtualNetwork } = networks;
+    const before = this.#directory.state;
     // The containers that knew the addresses of another network have been restarted.
     const isSame = (before.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK) === virtualNetwork;
     const directory = new Directory({
@@ -204,7 +206,8 @@ export class PrivateNetworks implements AsyncDisposable {
 
   /** Drops the remembered members about which the cluster has informed this agent. Returns whether anything has changed. */
   #forgetKnown({ core, subnets }: NetworkCluster): boolean {
-    const before = this.#remembered, { selfId } = this.#directory.state;
+    const before = this.#remembered;
+    const { selfId } = this.#directory.state;
     this.#remembered = stillUnknown(before, {
       knows: (id, nodeId) =>
         nodeId === selfId || core.root(nodeId) !== undefined || core.isStopped(id) ||

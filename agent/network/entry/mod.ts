@@ -156,7 +156,8 @@ export class Entry implements Feature {
       this.#hadMajority ||= this.#options.cluster.core.hasMajority;
       this.#probePaths(others);
       await Promise.all(this.#elections.entries().map(([subject, each]) => each.tick(this.#ballot(subject))));
-      const before = this.#published, now = this.#published = this.#own();
+      const before = this.#published;
+      const now = this.#published = this.#own();
       if (JSON.stringify(before) === JSON.stringify(now)) return;
       this.#options.publish();
       for (const subject of this.#elections.keys()) {
@@ -213,7 +214,8 @@ export class Entry implements Feature {
       this.#elections.entries().map(([key, { standing }]) => [key, standing]),
     );
     if (!this.#elections.has(COMMAND) || this.#fitness === FITNESS.unfit) return { standings, addresses: [] };
-    const { machineNetwork, cluster: { membership } } = this.#options, nowMs = performance.now();
+    const { machineNetwork, cluster: { membership } } = this.#options;
+    const nowMs = performance.now();
     if (nowMs - this.#ownAddresses.atMs >= RENEW_MS) {
       this.#ownAddresses = {
         list: publicAddresses(machineNetwork(), membership.self.address.host),
@@ -234,7 +236,8 @@ export class Entry implements Feature {
     const count = { alive: 1, known: Math.min(core.headcount.known, MAX_ROLL_CALL + 1) };
     const { promise, resolve } = Promise.withResolvers<boolean>();
     void Promise.all(others.map(async ({ id }) => {
-      const address = membership.locate(id), probes = { count: 1, intervalMs: 0, signal: this.#signal };
+      const address = membership.locate(id);
+      const probes = { count: 1, intervalMs: 0, signal: this.#signal };
       if (address !== undefined && await measureLoss(address, probes) === 0) count.alive++;
       if (isMajority(count)) resolve(true);
     })).then(() => resolve(false));

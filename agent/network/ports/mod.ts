@@ -144,7 +144,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       };
       return { closed: await this.#options.proxy.applyRelays(table), failures };
     };
-    let result = await open(), isExplained = false;
+    let result = await open();
+    let isExplained = false;
     for (const { hostPort, protocol = "tcp", reason } of result.closed) {
       const relay = published.find((each) => portKey(each) === portKey({ hostPort, protocol }));
       if (relay !== undefined && await this.#sourcePorts.explain(relay, reason)) isExplained = true;
@@ -171,8 +172,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   async #forward(served: readonly ServedPort[], publishers: readonly Publisher[]): Promise<void> {
-    const before = this.#applied,
-      now = { served, publishers: JSON.stringify(publishers), atMs: performance.now() };
+    const before = this.#applied;
+    const now = { served, publishers: JSON.stringify(publishers), atMs: performance.now() };
     const isSame = !this.#isStale && before?.served === served && before.publishers === now.publishers;
     if (isSame && (this.#failures.length === 0 || now.atMs - before.atMs < RECHECK_MS)) return;
     this.#applied = undefined;

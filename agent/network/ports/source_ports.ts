@@ -29,7 +29,8 @@ export class SourcePorts {
     if (relay.hasProxyProtocol || !reason.endsWith(PORT_TAKEN) || await this.options.hasListener(relay)) {
       return false;
     }
-    const free: string[] = [], taken: string[] = [];
+    const free: string[] = [];
+    const taken: string[] = [];
     for (const address of this.options.addressesOf(relay)) {
       const problem = await this.#problem(relay, [address]);
       if (problem === undefined) free.push(address);
@@ -43,10 +44,13 @@ export class SourcePorts {
 
   /** Returns the relays on their free addresses, and failures for the addresses on which nothing serves them. */
   async narrow(relays: readonly Relay[]): Promise<{ relays: Relay[]; failures: PortFailure[] }> {
-    const keys = new Set(relays.map(portKey)), narrowed: Relay[] = [], failures: PortFailure[] = [];
+    const keys = new Set(relays.map(portKey));
+    const narrowed: Relay[] = [];
+    const failures: PortFailure[] = [];
     for (const key of this.#blocked.keys()) if (!keys.has(key)) this.#blocked.delete(key);
     for (const relay of relays) {
-      const { hostPort, protocol } = relay, blocked = this.#blocked.get(portKey(relay));
+      const { hostPort, protocol } = relay;
+      const blocked = this.#blocked.get(portKey(relay));
       if (blocked === undefined || await this.#problem(relay, blocked.taken) === undefined) {
         this.#blocked.delete(portKey(relay));
         narrowed.push(relay);

@@ -175,7 +175,8 @@ export class NodeTunnel implements Feature {
   }
 
   #read(record: StoredRecord): void {
-    const id = record.key.slice(TUNNEL_PREFIX.length), end = parseEnd(record);
+    const id = record.key.slice(TUNNEL_PREFIX.length);
+    const end = parseEnd(record);
     if (id === this.#options.identity.nodeId) this.#isAnnounced = isDeepStrictEqual(end, this.#own.end);
     else if (end !== undefined) {
       // Of two nodes with one key, the one that had it first stays a peer.
@@ -249,9 +250,11 @@ export class NodeTunnel implements Feature {
     this.#obstacles = new Map();
     for (const [id, end] of this.#ends) {
       if (!enrolled.isMember(id)) continue;
-      const subnet = subnets.of(id), reason = obstacleOf(end, own);
+      const subnet = subnets.of(id);
+      const reason = obstacleOf(end, own);
       if (subnet !== undefined && reason === undefined) {
-        const { host, port, publicKey } = end, further = subnets.furtherOf(id);
+        const { host, port, publicKey } = end;
+        const further = subnets.furtherOf(id);
         this.#peers.set(id, { subnet, ...further.length > 0 && { further }, host, port, publicKey });
         own.keys.add(end.publicKey);
         continue;

@@ -115,7 +115,8 @@ export class Paths {
 
   /** Probes a path now, or waits for the probe in progress. Never throws. */
   async probe(id: string): Promise<void> {
-    const path = this.#paths.get(id), { tunnel, nowMs, log } = this.#options;
+    const path = this.#paths.get(id);
+    const { tunnel, nowMs, log } = this.#options;
     if (path === undefined || tunnel.mtu === undefined) return;
     await (path.probing ??= this.#measure(path, tunnel.mtu).catch((error) => {
       log.debug("cannot probe a node", { node: id, reason: reasonOf(error) });

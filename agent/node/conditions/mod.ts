@@ -82,7 +82,8 @@ export class NodeConditions implements Feature {
   }
 
   #publish(): void {
-    const { core, driver, network } = this.#options.cluster, before = this.#results;
+    const { core, driver, network } = this.#options.cluster;
+    const before = this.#results;
     const parts = (test: (prober: Prober) => boolean) =>
       [...this.#probers].filter(([, prober]) => test(prober)).map(([part]) => part);
     const results = this.#results = {
@@ -97,7 +98,8 @@ export class NodeConditions implements Feature {
   }
 
   #report(conditions: readonly Condition[]): void {
-    const { config: { nodeName }, log } = this.#node, text = conditionText(conditions);
+    const { config: { nodeName }, log } = this.#node;
+    const text = conditionText(conditions);
     const errors = Object.fromEntries(conditions.map((each) => [each, this.#probers.get(each)!.failure]));
     if (text === undefined) log.info("this node can serve again");
     else log.error("this node cannot serve", errors);

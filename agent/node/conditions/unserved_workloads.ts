@@ -46,7 +46,8 @@ export class UnservedWorkloads {
     const conditions = faults.conditions.filter((each) => each !== "network");
     const count = conditions.length + faults.failedVolumes.length + faults.outdatedVolumes.length;
     if (count === 0 && !this.#hasGivenUp) return;
-    const workloads = manager.list(), staying = workloads.filter(({ phase }) => phase !== "stopping");
+    const workloads = manager.list();
+    const staying = workloads.filter(({ phase }) => phase !== "stopping");
     const keyOf = ({ id, record }: Workload) => groupKey(id, record.request.replica, apps);
     for (const group of Map.groupBy(staying, keyOf).values()) {
       await this.#reviewGroup(group, { ...faults, conditions });
@@ -57,7 +58,8 @@ export class UnservedWorkloads {
 
   /** Workloads that share volumes can only leave together. */
   async #reviewGroup(group: readonly Workload[], faults: Faults): Promise<void> {
-    const { processes } = this.#options, { conditions } = faults;
+    const { processes } = this.#options;
+    const { conditions } = faults;
     const ended = new Set<Workload>();
     for (const each of conditions.length > 0 ? group : []) {
       if (each.phase === "running" && await processes.hasEnded(each.id)) ended.add(each);

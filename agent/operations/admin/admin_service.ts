@@ -121,7 +121,8 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
         );
       }
       const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
-      const { address } = membership.self, hosts = options.addresses.offered();
+      const { address } = membership.self;
+      const hosts = options.addresses.offered();
       return {
         id: token.id,
         token: joinTokenText(token),

@@ -39,7 +39,8 @@ export class AlertPlan {
     // A new cause is reported at once, and so is its end for the last subject.
     const held = Map.groupBy(lasting, (alert) => `${alert.state} ${causeOf(alert)}`).values().filter(
       (like) => {
-        const [first] = like, { length } = likeTold.get(causeOf(first)) ?? [];
+        const [first] = like;
+        const { length } = likeTold.get(causeOf(first)) ?? [];
         return BATCHED.includes(first.status) && length > (first.state === "firing" ? 0 : like.length) &&
           like.every((alert) => ageOf(alert) < afterMs + BATCH_MS);
       },

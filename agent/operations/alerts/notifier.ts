@@ -48,7 +48,8 @@ export class Notifier {
     await this.#record();
     const webhook = records.webhook();
     if (webhook === undefined || !isSender()) return this.#plan.reset();
-    const { url, afterSeconds } = webhook, nowMs = steadyMs();
+    const { url, afterSeconds } = webhook;
+    const nowMs = steadyMs();
     const alerts = this.#plan.due(assessment(), {
       reported: records.reported(),
       afterMs: afterSeconds * 1000,

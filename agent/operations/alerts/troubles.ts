@@ -68,7 +68,8 @@ function ofApplication({ name: subject, status, problem, troubles }: AppState): 
 }
 
 function ofVolume({ register }: VolumeInfo, reach: NodeReach): Trouble[] {
-  const subject = register.name, diverged = divergence(subject);
+  const subject = register.name;
+  const diverged = divergence(subject);
   const alarm = diverged ?? copyAlarm(register, reach);
   const status = diverged ? "set aside" : "too few copies";
   return alarm ? [{ kind: "volume", subject, status, text: `${alarm.text}; ${alarm.remedy}` }] : [];

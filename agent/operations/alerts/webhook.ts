@@ -47,7 +47,8 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount }
 }
 
 function lineOf(like: readonly Alert[]): string {
-  const [alert] = like, isOne = like.length === 1;
+  const [alert] = like;
+  const isOne = like.length === 1;
   const who = isOne
     ? keyOf(alert)
     : `${like.length} ${alert.kind}s (${someOf(like.map(({ subject }) => subject))})`;

@@ -59,9 +59,11 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
   return {
     async *list(request, context) {
       using _slot = slots.take(slotHolder(context));
-      const { volume, path } = findVolumePath(request, sources), { signal } = context;
+      const { volume, path } = findVolumePath(request, sources);
+      const { signal } = context;
       const snapshot = await selectBackup({ volume, request, signal }, options);
-      const backup = backupMessage(snapshot), files: BackupFile[] = [];
+      const backup = backupMessage(snapshot);
+      const files: BackupFile[] = [];
       try {
         for await (const file of listFiles({ snapshot, path, signal })) {
           if (files.push(fileMessage(file)) === FILES_PER_MESSAGE) yield { backup, files: files.splice(0) };
@@ -73,7 +75,8 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
     },
     async *read(request, context) {
       using _slot = slots.take(slotHolder(context));
-      const { volume, path, innerMounts } = findVolumePath(request, sources), { signal } = context;
+      const { volume, path, innerMounts } = findVolumePath(request, sources);
+      const { signal } = context;
       if (innerMounts.length > 0) {
         const reason = `${
           innerMounts[0]
@@ -104,7 +107,8 @@ async function selectBackup(
 ): Promise<ReadableSnapshot> {
   const choice = { atMs: Number(request.atMs) || undefined, signal };
   const ids = [volume, ...volumeRecords.registers(volume).map(({ id }) => id)];
-  const isOnNodes = ids.some((id) => backupRecords.hasKey(id)), hasTarget = offsite.state() !== undefined;
+  const isOnNodes = ids.some((id) => backupRecords.hasKey(id));
+  const hasTarget = offsite.state() !== undefined;
   if (request.offsite || (hasTarget && !isOnNodes)) return await offsite.openSnapshot(volume, choice);
   if (!isOnNodes && ids.length === 1 && volumeRecords.get(volume) === undefined) {
     const reason = "no workload or volume has this name; outside its project, a service is APP/SERVICE";

@@ -74,7 +74,9 @@ interface Contents {
 }
 
 async function survey(selection: Selection): Promise<Contents> {
-  let top: SnapshotFile | undefined, count = 0, sizeBytes = 0;
+  let top: SnapshotFile | undefined;
+  let count = 0;
+  let sizeBytes = 0;
   const omitted = new Set<string>();
   for await (const file of filesAt(selection, ["--recursive"])) {
     top ??= file;
@@ -118,7 +120,8 @@ async function* entriesOf(
 
 /** Yields the selected file, and then what `restic ls` finds in it. */
 async function* filesAt(selection: Selection, flags: readonly string[]): AsyncGenerator<SnapshotFile> {
-  let hasSnapshot = false, hasFile = false;
+  let hasSnapshot = false;
+  let hasFile = false;
   for await (const line of linesOf(outputOf(selection, ["ls", "--json", ...flags]))) {
     const { path, type, size = 0, mode = 0, uid, gid, mtime } = JSON.parse(line);
     hasSnapshot = true;
@@ -139,7 +142,8 @@ async function* outputOf(selection: Selection, command: readonly string[]): Asyn
   const { snapshot, signal } = selection;
   const args = [...command, "--no-lock", snapshotArgument(snapshot.id), snapshotPath(selection)];
   const { readable, writable } = new TransformStream<Uint8Array, Uint8Array>();
-  const writer = writable.getWriter(), left = new AbortController();
+  const writer = writable.getWriter();
+  const left = new AbortController();
   using scope = new AbortScope([signal, left.signal]);
   const ended = snapshot.read(args, { onStdout: (chunk) => writer.write(chunk), signal: scope.signal })
     .then(() => writer.close()).catch((error) => writer.abort(error));

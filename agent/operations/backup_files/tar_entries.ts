@@ -73,7 +73,8 @@ export async function* unpackEntries(archive: AsyncIterable<Uint8Array>): AsyncG
 export async function* packEntries(
   entries: AsyncIterable<TarEntry>,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  let parts: Uint8Array[] = [], bytes = 0;
+  let parts: Uint8Array[] = [];
+  let bytes = 0;
   for await (const part of partsOf(entries)) {
     parts.push(part);
     if ((bytes += part.length) < CHUNK_BYTES) continue;
@@ -101,7 +102,8 @@ async function* partsOf(entries: AsyncIterable<TarEntry>): AsyncGenerator<Uint8A
 /** Yields the blocks before an entry's content. One packer for all entries would buffer any number of empty ones. */
 async function* headerOf(entry: TarEntry): AsyncGenerator<Uint8Array> {
   const { path: name, type, sizeBytes: size, mode, uid, gid, linkname } = entry;
-  const seconds = Math.floor(entry.modifiedAtMs / 1000), plain = Math.min(Math.max(seconds, 0), MAX_SECONDS);
+  const seconds = Math.floor(entry.modifiedAtMs / 1000);
+  const plain = Math.min(Math.max(seconds, 0), MAX_SECONDS);
   const header: ExtendedHeaders = { name, type, size, mode: mode | MODE_IS_SET, uid, gid, linkname };
   if (plain !== seconds || Math.max(uid, gid) > MAX_ID) header.pax = { uid, gid, mtime: seconds };
   const packer = pack();

@@ -39,7 +39,8 @@ export function findVolumePath(given: { source: string; path: string }, sources:
   if (!given.path.startsWith("/") || given.path.includes("\0") || given.path.length > MAX_PATH_LENGTH) {
     throw refuse("invalid", `the path must be absolute, with at most ${MAX_PATH_LENGTH} characters`);
   }
-  const path = posix.resolve(given.path), inVolume = { volume: source, path, innerMounts: [] };
+  const path = posix.resolve(given.path);
+  const inVolume = { volume: source, path, innerMounts: [] };
   const workload = workloadNamed(source, sources);
   if (workload === undefined) return inVolume;
   // The request of a replica has the volumes that its image declares, and that of other workloads does not.

@@ -17,7 +17,8 @@ import { OPEN_MS, Survey } from "./survey.ts";
 export function openConnectivity(
   options: Omit<OwnNetworkOptions, "prober"> & { network: PeerNetwork },
 ): Feature & { survey: Survey; prober: PortProber } {
-  const prober = new PortProber(), own = new OwnNetwork({ ...options, prober });
+  const prober = new PortProber();
+  const own = new OwnNetwork({ ...options, prober });
   return {
     prober,
     survey: new Survey({ ...options, own }),

@@ -78,9 +78,11 @@ export class NodeProbes {
 
   /** Asks name servers on other machines from the node. The first that answers must also answer a workload, which tests its way to the outside. */
   async ofNameServers(hosts: readonly string[]): Promise<ProbeResult[]> {
-    const { network } = this.#options, line = { protocol: "udp", port: DNS_PORT };
+    const { network } = this.#options;
+    const line = { protocol: "udp", port: DNS_PORT };
     const query = (host: string) => ({ host, port: DNS_PORT, datagram: QUERY });
-    const answered = new AbortController(), { signal } = answered;
+    const answered = new AbortController();
+    const { signal } = answered;
     const states = await Promise.all(hosts.map(async (host) => {
       const state = await this.#probe(query(host), { signal }).catch((error) => {
         if (!signal.aborted) throw error;

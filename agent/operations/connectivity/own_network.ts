@@ -72,14 +72,15 @@ export class OwnNetwork implements AsyncDisposable {
 
   /** Opens this node's targets until the result is disposed. */
   async open(): Promise<AsyncDisposable & { targets: ProbeTargets }> {
-    const publishedPorts = await this.#targets.publishedPorts(), used = await this.#targets.use();
+    const publishedPorts = await this.#targets.publishedPorts();
+    const used = await this.#targets.use();
     return { ...used, targets: { ...used.targets, publishedPorts } };
   }
 
   /** Probes this node's own network, and the targets of members. Throws the signal's reason. */
   send(all: readonly ProbeTargets[], caller: AbortSignal): Promise<ProbeResult[]> {
-    const { nodeId, membership, prober } = this.#options,
-      signal = AbortSignal.any([caller, this.#closing.signal]);
+    const { nodeId, membership, prober } = this.#options;
+    const signal = AbortSignal.any([caller, this.#closing.signal]);
     return this.#sending.run(async () => {
       await using used = await this.#targets.use();
       const probes = new NodeProbes({ prober, network: used.network, signal });
@@ -100,7 +101,8 @@ export class OwnNetwork implements AsyncDisposable {
   ): Promise<Block[]> {
     const { config, networks: { gateway, hasIpv6 }, membership, subnets } = this.#options;
     const firewall = await this.#firewall[isQuick ? "quick" : "full"].run();
-    const { address, tags } = membership.self, members = membership.members();
+    const { address, tags } = membership.self;
+    const members = membership.members();
     const ids = peerIds.slice(0, MAX_EXAMPLES);
     const workloadAt = (gateway: string) => ipv4Text(ipv4Number(gateway) + 1);
     const served = config.proxyBindHosts.every(isLoopback) ? [] : published.slice(0, MAX_COMPARED_PORTS);
@@ -135,7 +137,8 @@ export class OwnNetwork implements AsyncDisposable {
   }
 
   async #probeOutside(): Promise<ProbeResult[]> {
-    const { prober } = this.#options, { signal } = this.#closing;
+    const { prober } = this.#options;
+    const { signal } = this.#closing;
     await using used = await this.#targets.use();
     return await new NodeProbes({ prober, network: used.network, signal }).ofNameServers(
       await this.#nameServers(),

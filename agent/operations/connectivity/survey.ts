@@ -62,7 +62,8 @@ export class Survey {
       return [];
     };
     const opening = ids.map((id) => this.#open(id, { stack, groundwork, signal }).catch(failing(id)));
-    const all = (await Promise.all(opening)).flat(), { hasTunnel } = await groundwork;
+    const all = (await Promise.all(opening)).flat();
+    const { hasTunnel } = await groundwork;
     await Promise.all(all.map(({ nodeId, omission }, at) => {
       const targets = [...all.slice(at), ...all.slice(0, at)].map((each, distance) => ({
         ...each,
@@ -88,7 +89,8 @@ export class Survey {
       signal: AbortSignal;
     },
   ): Promise<Block[] | undefined> {
-    const { nodeId, own, log } = this.#options, timeoutMs = isPressing ? QUICK_MS : READ_MS;
+    const { nodeId, own, log } = this.#options;
+    const timeoutMs = isPressing ? QUICK_MS : READ_MS;
     const request = { peerIds: peerIds.slice(0, MAX_EXAMPLES), published, isQuick };
     const read = async () =>
       id === nodeId

@@ -56,7 +56,8 @@ export class CatchUp {
   }
 
   async #askAll(): Promise<void> {
-    const { core, signal, log } = this.#options, { answered, failures } = this.#asked;
+    const { core, signal, log } = this.#options;
+    const { answered, failures } = this.#asked;
     const sources = core.nodes().filter(({ id, isSelf, life, kind, header }) =>
       !isSelf && life === "live" && header !== undefined && kind === "hypercore" &&
       !answered.has(id) && (failures.get(id) ?? 0) < MAX_ATTEMPTS
@@ -116,9 +117,11 @@ export function historyForPeers(
 ): ServiceImpl<typeof HistoryPeerService> {
   return {
     async *fillGaps(request) {
-      const aheadMs = request.nowMs - Date.now(), offsetMs = Math.abs(aheadMs) < SAME_CLOCK_MS ? 0 : aheadMs;
+      const aheadMs = request.nowMs - Date.now();
+      const offsetMs = Math.abs(aheadMs) < SAME_CLOCK_MS ? 0 : aheadMs;
       await started;
-      const nowMs = Date.now() + offsetMs, mine = request.coverage;
+      const nowMs = Date.now() + offsetMs;
+      const mine = request.coverage;
       const theirs = store.coverage.map(({ fromMs, visibility }) => ({
         fromMs: fromMs + offsetMs,
         visibility,

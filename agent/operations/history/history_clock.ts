@@ -13,7 +13,8 @@ export class HistoryClock {
 
   /** Returns milliseconds since the epoch. If the clock was set since the previous call, it first calls `onStep`. */
   readonly nowMs = (): number => {
-    const nowMs = Date.now(), stepMs = Math.round(nowMs - performance.now() - this.#offsetMs);
+    const nowMs = Date.now();
+    const stepMs = Math.round(nowMs - performance.now() - this.#offsetMs);
     this.#offsetMs += stepMs;
     if (Math.abs(stepMs) >= MIN_STEP_MS) this.#onStep(stepMs);
     return nowMs;

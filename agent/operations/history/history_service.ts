@@ -43,7 +43,8 @@ export function historyApi(store: Store, apps: Apps): ClientApi {
 function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistoryService> {
   return {
     listIncidents({ name, limit }, context) {
-      const nowMs = Date.now(), visible = within(store.incidents(), scopeOf(context));
+      const nowMs = Date.now();
+      const visible = within(store.incidents(), scopeOf(context));
       const found = describeAll(
         current(name === "" ? visible : incidentsOf(visible, name), { apps, nowMs }),
         nowMs,
@@ -64,7 +65,8 @@ function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistorySer
         );
       }
       // The file is trimmed only when it is full.
-      const fromMs = Math.max(Number(sinceMs), Date.now() - MAX_HISTORY_AGE_MS), scope = scopeOf(context);
+      const fromMs = Math.max(Number(sinceMs), Date.now() - MAX_HISTORY_AGE_MS);
+      const scope = scopeOf(context);
       const visible = within(
         await store.events((atMs) => atMs >= fromMs && (untilMs === 0n || atMs <= untilMs)),
         scope,

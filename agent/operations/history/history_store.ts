@@ -173,9 +173,9 @@ export class HistoryStore implements AsyncDisposable {
 
   /** Adds an incident, or replaces its earlier version. */
   putIncident(incident: StoredIncident): void {
-    const all = this.#incidents.get(incident.subject) ?? [],
-      line = lineOf(incident),
-      topic = topicOf(incident);
+    const all = this.#incidents.get(incident.subject) ?? [];
+    const line = lineOf(incident);
+    const topic = topicOf(incident);
     const at = all.findLastIndex((each) =>
       each.startedAtMs === incident.startedAtMs && topicOf(each) === topic
     );
@@ -195,7 +195,8 @@ export class HistoryStore implements AsyncDisposable {
       events: events.filter((each) => isWellFormed(StoredEventSchema, each)),
     };
     const comparison = { mine: this.coverage, theirs: other.coverage, nowMs: this.#options.nowMs(), self };
-    const before = this.incidents(), merged = mergeIncidents([before, other.incidents], comparison);
+    const before = this.incidents();
+    const merged = mergeIncidents([before, other.incidents], comparison);
     if (new Set(merged).symmetricDifference(new Set(before)).size > 0) {
       this.#setIncidents(merged);
       await this.#rewriteIncidents();
@@ -280,7 +281,8 @@ export class HistoryStore implements AsyncDisposable {
 
   /** Keeps those of the incidents that the bounds allow. Returns their lines. */
   #setIncidents(incidents: readonly StoredIncident[]): string[] {
-    const kept = keptIncidents(incidents, this.#options.nowMs()), lines = kept.map(lineOf);
+    const kept = keptIncidents(incidents, this.#options.nowMs());
+    const lines = kept.map(lineOf);
     this.#hasGarbage ||= kept.length > MANY_ENTRIES;
     this.#incidents = Map.groupBy(kept, ({ subject }) => subject);
     this.#incidentBytes = lines.reduce((sum, { length }) => sum + length, 0);

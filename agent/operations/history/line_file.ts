@@ -75,7 +75,8 @@ export class LineFile implements AsyncDisposable {
   /** Yields the lines a few at a time, because the heap keeps the size that a whole file has given it. */
   async *#batches(): AsyncGenerator<string[]> {
     using file = await Deno.open(this.#path).catch(ignoreMissing);
-    const buffer = new Uint8Array(READ_BYTES), decoder = new TextDecoder();
+    const buffer = new Uint8Array(READ_BYTES);
+    const decoder = new TextDecoder();
     let rest = "";
     for (let count = await file?.read(buffer); count; count = await file!.read(buffer)) {
       const lines = (rest + decoder.decode(buffer.subarray(0, count), { stream: true })).split("\n");

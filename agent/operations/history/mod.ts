@@ -33,7 +33,8 @@ export function openHistory(
 ): Feature {
   const { config: { dataDir, nodeName, cluster: { respawn } }, nodeId, startedMs, log } = node;
   const { core, driver, events, network, durable, recordSync, members: { enrolled } } = cluster;
-  const closing = new AbortController(), started = Promise.withResolvers<void>();
+  const closing = new AbortController();
+  const started = Promise.withResolvers<void>();
   const { nowMs } = new HistoryClock((stepMs) => {
     store.clockStepped(stepMs);
     recorder.clockStepped(stepMs);
@@ -63,7 +64,8 @@ export function openHistory(
   const isAwaiting = () => hadPeers && core.nodes().length === 1 && !enrolled.isOnlyMember(nodeId);
   const onMerged = () => recorder.storeChanged();
   const catchUp = new CatchUp({ nodeName, core, network, store, onMerged, signal: closing.signal, log });
-  const stack = new AsyncDisposableStack(), stopListening = events.listen((event) => recorder.event(event));
+  const stack = new AsyncDisposableStack();
+  const stopListening = events.listen((event) => recorder.event(event));
   watcher.listen((application) => recorder.changed(application));
   return {
     clientApis: [historyApi(store, apps)],

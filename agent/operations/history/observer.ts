@@ -49,7 +49,8 @@ export class Observer {
 
   /** Observes the application with this name, or else the workload with this id. Jobs have no incidents. */
   observe(subject: string, nowMs: number): Observation {
-    const { core, apps } = this.#options, record = apps.record(subject);
+    const { core, apps } = this.#options;
+    const record = apps.record(subject);
     if (record !== undefined && !record.isRemoving) return this.#application(subject, nowMs);
     const { sourceRequest: request, status = "" } = core.reads.instances(subject)[0]?.workload ?? {};
     const isWanted = request !== undefined && request.replica === undefined && request.job === undefined &&
@@ -94,7 +95,8 @@ export class Observer {
   }
 
   #application(name: string, nowMs: number): Observation {
-    const { core, apps } = this.#options, rollout = apps.rollout(name)?.value;
+    const { core, apps } = this.#options;
+    const rollout = apps.rollout(name)?.value;
     if (rollout === undefined) return { subject: name, name, services: [] };
     const { revision, serving, phase, problem, addedIds, completedIds, suspendedIds, changedAtMs } = rollout;
     const present = Map.groupBy(
@@ -149,7 +151,8 @@ export class Observer {
 
   /** Returns an instance with the absence of its node, which lasts until the node has said what has become of the instance. */
   #confirmed(instance: ListedInstance, nowMs: number): ListedInstance & { absence?: Absence } {
-    const { nodeId, isLive, workload } = instance, before = this.#outdated.get(workload);
+    const { nodeId, isLive, workload } = instance;
+    const before = this.#outdated.get(workload);
     if (isLive && before !== undefined && this.#options.core.reads.presence(nodeId).isUnconfirmed) {
       before.returnedMs ??= nowMs;
       const absence = { ...before.absence, isEnding: true };
@@ -162,7 +165,8 @@ export class Observer {
   }
 
   #absenceOf({ nodeId, isLive, workload }: ListedInstance, nowMs: number): Absence | undefined {
-    const { core, lastRun, startedMs } = this.#options, shutdown = this.#shutdowns.get(nodeId);
+    const { core, lastRun, startedMs } = this.#options;
+    const shutdown = this.#shutdowns.get(nodeId);
     const isStopping = workload.reason === SHUTTING_DOWN;
     if (isLive && shutdown === undefined && !isStopping) return undefined;
     const { life, incarnation, lastAliveMs } = core.reads.presence(nodeId);
@@ -181,7 +185,8 @@ export class Observer {
     nodeId: string,
     { id, mirrored, status, sourceRequest }: WorkloadState,
   ): Pick<Absence, "isProxied" | "workedMs"> {
-    const { core } = this.#options, writtenMs = mirrored ? core.unattendedWriteMs(id) : undefined;
+    const { core } = this.#options;
+    const writtenMs = mirrored ? core.unattendedWriteMs(id) : undefined;
     if (sourceRequest === undefined || !usesHttp(sourceRequest)) return { workedMs: writtenMs };
     if (status === "sleeping") return {};
     const { isUp: isProxied, answeredMs } = core.loneProxy(nodeId);

@@ -68,18 +68,18 @@ export class Recorder implements Disposable {
 
   /** Begins to write, once the store is loaded and this node has had time to join. */
   start(lastRun: LastRun | undefined): void {
-    const { core, apps, store, nodeName, startedMs, respawns, wasProxyAdopted, isInformed } = this.#options,
-      early = this.#early ?? [];
+    const { core, apps, store, nodeName, startedMs, respawns, wasProxyAdopted, isInformed } = this.#options;
+    const early = this.#early ?? [];
     const observer = this.#observer = new Observer({
-        core,
-        apps,
-        startedMs,
-        respawns,
-        wasProxyAdopted,
-        isInformed,
-        lastRun,
-      }),
-      nowMs = this.#options.nowMs();
+      core,
+      apps,
+      startedMs,
+      respawns,
+      wasProxyAdopted,
+      isInformed,
+      lastRun,
+    });
+    const nowMs = this.#options.nowMs();
     this.#early = undefined;
     early.forEach((event) => this.event(event));
     this.#look(nowMs);
@@ -97,8 +97,8 @@ export class Recorder implements Disposable {
   event(event: ClusterEventInit): void {
     if (this.#early !== undefined) return void this.#early.push(event);
     const { apps, store } = this.#options;
-    const stored = storedEvent(event, (name) => apps.record(name) !== undefined),
-      { kind, node, name, id, what } = stored;
+    const stored = storedEvent(event, (name) => apps.record(name) !== undefined);
+    const { kind, node, name, id, what } = stored;
     // A mere change of a member's tags.
     if (kind !== "member" || what !== "updated") store.addEvent(stored);
     if (kind === "member" && what === SHUTDOWN_EVENT) this.#changed.shutdowns.add(node);
@@ -132,7 +132,8 @@ export class Recorder implements Disposable {
 
   /** `lateMs` is the time by which the tick is late. */
   tick(lateMs: number): void {
-    const { store, askOthers } = this.#options, nowMs = this.#options.nowMs();
+    const { store, askOthers } = this.#options;
+    const nowMs = this.#options.nowMs();
     if (lateMs > TICK_MS) {
       // The agent was frozen. What it sees first after that is out of date.
       store.cover(nowMs - lateMs - TICK_MS, this.#visibility = Visibility.NONE);
@@ -162,7 +163,8 @@ export class Recorder implements Disposable {
   /** Records a change of how well this node sees the cluster. */
   #look(nowMs: number): void {
     const { store, seesCluster, askOthers } = this.#options;
-    const before = this.#visibility, visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
+    const before = this.#visibility;
+    const visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
     if (visibility === before) return;
     this.#visibility = visibility;
     // The nodes that make up the new majority were heard just before.
@@ -174,7 +176,8 @@ export class Recorder implements Disposable {
 
   /** This node has lost the others a while before it knows, and may have blamed the first of them. */
   #loseMajority(nowMs: number): void {
-    const { core, store } = this.#options, visibility = Visibility.MINORITY;
+    const { core, store } = this.#options;
+    const visibility = Visibility.MINORITY;
     const heardMs = Math.max(
       nowMs - MAX_UNNOTICED_MS,
       ...core.nodes().map(({ id }) => core.reads.presence(id).lastAliveMs ?? 0),
@@ -199,8 +202,10 @@ export class Recorder implements Disposable {
   }
 
   #observe(): void {
-    const { core, store, log } = this.#options, { subjects, nodes, shutdowns } = this.#changed;
-    const observer = this.#observer, nowMs = this.#options.nowMs();
+    const { core, store, log } = this.#options;
+    const { subjects, nodes, shutdowns } = this.#changed;
+    const observer = this.#observer;
+    const nowMs = this.#options.nowMs();
     clearTimeout(this.#timer);
     this.#timer = undefined;
     if (observer === undefined) return;

@@ -102,7 +102,8 @@ export class ClusterCheck {
   /** Returns all findings, the most severe first. With `triesContainers`, each node starts a trial container. */
   async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Finding[]> {
     const { snapshots, apps, appStates, core, staleFiles } = this.#options;
-    const snapshot = snapshots.take(), applications = appStates.list("");
+    const snapshot = snapshots.take();
+    const applications = appStates.list("");
     const down = downFindings(applications, core.list());
     const live = liveNodes(snapshot);
     const [, sampling, domains] = await Promise.all([
@@ -181,7 +182,8 @@ export class ClusterCheck {
   async outage(signal: AbortSignal): Promise<Outage> {
     const { snapshots, policies } = this.#options;
     const snapshot = snapshots.take();
-    const workloads = strandedWorkloads(snapshot), live = liveNodes(snapshot);
+    const workloads = strandedWorkloads(snapshot);
+    const live = liveNodes(snapshot);
     if (workloads.length > 0) {
       const probed = live.length <= MAX_PROBED ? live : spareNodesOf(workloads, snapshot);
       await Promise.all([
@@ -297,7 +299,8 @@ export class ClusterCheck {
     snapshot: Snapshot,
     { triesContainer, signal }: { triesContainer: boolean; signal: AbortSignal },
   ): Promise<Finding[]> {
-    const { nodeId, survey } = this.#options, live = liveNodes(snapshot);
+    const { nodeId, survey } = this.#options;
+    const live = liveNodes(snapshot);
     const sample = sampleOf(live, ({ id }) => id === nodeId);
     // The sample comes first, so that its nodes probe the paths to each other.
     const probing = this.#probe([...new Set([...sample, ...live])], {
@@ -317,7 +320,8 @@ export class ClusterCheck {
       groundwork,
     ]);
     for (const node of sample) node.packets = reports.get(node.id);
-    const failures = failuresOf(snapshot), involved = new Set(failures.flatMap(({ from, to }) => [from, to]));
+    const failures = failuresOf(snapshot);
+    const involved = new Set(failures.flatMap(({ from, to }) => [from, to]));
     const asked = new Set([...sample, ...[...involved].slice(0, MAX_SAMPLED_NODES)]);
     await this.#readFirewalls([...asked].filter(({ probe }) => probe !== undefined), {
       snapshot,
@@ -341,9 +345,9 @@ export class ClusterCheck {
     },
   ): Promise<void> {
     const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
-    const published = publishedPorts(snapshot.workloads),
-      isQuick = !failures?.length,
-      isPressing = failures === undefined;
+    const published = publishedPorts(snapshot.workloads);
+    const isQuick = !failures?.length;
+    const isPressing = failures === undefined;
     await Promise.all(nodes.map(async (node) => {
       const partners = (failures ?? []).flatMap(({ from, to }) =>
         from === node ? to : to === node ? from : []
@@ -463,7 +467,8 @@ async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
 async function closedPorts({ membership, prober }: ProbeOptions, nodeId: string) {
   const member = membership.members().get(nodeId);
   if (member === undefined) return [];
-  const { name, address: { host, port }, tags } = member, hopPort = Number(tags[TAG.hopPort]);
+  const { name, address: { host, port }, tags } = member;
+  const hopPort = Number(tags[TAG.hopPort]);
   const targets: PortTarget[] = [{ host, port }, { host, port, datagram: membership.serf.pingPacket(name) }];
   if (hopPort > 0) targets.push({ host, port: hopPort });
   const states = await Promise.all(targets.map((target) => prober.probe(target)));

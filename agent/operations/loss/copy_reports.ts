@@ -33,7 +33,8 @@ export async function addCopyReports(
   snapshot: Snapshot,
   { nodeId, copyFiles, network, signal }: CopyReportsOptions & { signal: AbortSignal },
 ): Promise<void> {
-  const { nodes } = snapshot, registers = snapshot.volumes.map(({ register }) => register);
+  const { nodes } = snapshot;
+  const registers = snapshot.volumes.map(({ register }) => register);
   const outdated = registers
     .filter((each) => nodes.get(each.holder)?.life !== "live" && liveMirrors(snapshot, each).length === 0)
     .flatMap(copiesOf);

@@ -19,7 +19,8 @@ export interface RefusalsOptions {
  * about those without mirrors that need more of a node than room. Rejects only if `signal` aborts.
  */
 export async function addRefusals(snapshot: Snapshot, options: RefusalsOptions): Promise<void> {
-  const nodes = [...snapshot.nodes.values()], calls = new Semaphore(MAX_CALLS);
+  const nodes = [...snapshot.nodes.values()];
+  const calls = new Semaphore(MAX_CALLS);
   const isMixed = new Set(nodes.flatMap(({ tags }) => tags[TAG.arch] ?? [])).size > 1;
   const portable = snapshot.workloads.filter(({ request, isComplete }) => isComplete && isPortable(request));
   const mirrorsOf = ({ volumes: [first] }: WorkloadInfo) =>

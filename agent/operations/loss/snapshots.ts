@@ -166,7 +166,8 @@ export class Snapshots {
 
   /** Reports whether a completed rollout has replaced a replica, which is about to be removed. */
   #isReplaced(id: string, application = ""): boolean {
-    const { apps } = this.#options, rollout = apps.rollout(application)?.value;
+    const { apps } = this.#options;
+    const rollout = apps.rollout(application)?.value;
     const revision = rollout?.phase === "done" ? apps.revision(application, rollout.serving) : undefined;
     return revision !== undefined && !desiredReplicas(revision).some((replica) => replica.id === id);
   }

@@ -33,7 +33,8 @@ export function dashboardService(
   return {
     createLogin,
     async *watch(_request, context) {
-      const { signal } = context, limited = scopeOf(context);
+      const { signal } = context;
+      const limited = scopeOf(context);
       const scope = limited && new ScopedChanges(limited);
       for await (const all of feed.watch(signal)) {
         const { goneNodes, goneWorkloads, ...changes } = scope?.limit(all) ?? all;
@@ -211,7 +212,8 @@ class ClusterFeed {
 }
 
 function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): NodeView {
-  const { capacity } = header ?? {}, { standings = {} } = parseEntry(header?.tags[TAG.entry]) ?? {};
+  const { capacity } = header ?? {};
+  const { standings = {} } = parseEntry(header?.tags[TAG.entry]) ?? {};
   return create(NodeViewSchema, {
     id,
     name,

@@ -65,7 +65,8 @@ export function openOffsite(
   const { nodeName, dataDir, diskReserve } = options.config;
   const { core, events, recordSync, signal } = options.cluster;
   const { store: apps, volumes: appVolumes, urls } = options.apps;
-  const dir = `${dataDir}/${OFFSITE_DIR}`, nowMs = Date.now;
+  const dir = `${dataDir}/${OFFSITE_DIR}`;
+  const nowMs = Date.now;
   const client = (to: string) => network.client(OffsiteNodeService, to);
   const offsiteRecords = new OffsiteRecords(records);
   const offsite = new Offsite({

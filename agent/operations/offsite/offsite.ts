@@ -213,7 +213,8 @@ export class Offsite {
     { id, name }: BackedUpVolume,
     search: BackupSearch,
   ): Promise<Omit<Restore, "register"> & { isImage: boolean }> {
-    const saved = await this.#findSaved({ id, name }, search), { repository } = search;
+    const saved = await this.#findSaved({ id, name }, search);
+    const { repository } = search;
     const { snapshot, workload, target } = saved;
     const sizeBytes = await repository.sizeOf(snapshot);
     const fill = async (dir: string, signal?: AbortSignal) => {

@@ -143,7 +143,8 @@ export class Recovery {
   /** Returns the volumes that are still to be recovered. */
   async #volumes({ saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
     const present = new Set(this.#options.volumeRecords.holders().map(({ id }) => id));
-    const volumes: RecoveredVolume[] = [], setAside: RecoveredVolume[] = [];
+    const volumes: RecoveredVolume[] = [];
+    const setAside: RecoveredVolume[] = [];
     for (
       const { id, name, snapshot, generation, epoch, workload, target, ...volume } of withUniqueNames(
         saved.volumes,

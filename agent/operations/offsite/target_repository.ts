@@ -337,9 +337,11 @@ export class TargetRepository implements AsyncDisposable {
     command: Command,
     { writable, source }: Pick<Run, "writable" | "source">,
   ): Promise<Command> {
-    const { url } = this.target, isFolder = parseTargetAddress(url).kind === "folder";
+    const { url } = this.target;
+    const isFolder = parseTargetAddress(url).kind === "folder";
     if (writable === undefined && !isFolder) return command;
-    const ofTarget: string[] = [], places = { cache: this.#cacheDir, cwd: this.workDir };
+    const ofTarget: string[] = [];
+    const places = { cache: this.#cacheDir, cwd: this.workDir };
     for (const path of isFolder ? [url] : new Set([...NETWORK_FILES, ...authorityPaths()])) {
       if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
     }

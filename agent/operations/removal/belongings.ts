@@ -19,7 +19,8 @@ export async function belongingsOf(context: RemovalContext, signal: AbortSignal)
   const { nodeId, manager, storage: { backupRecords, registers }, scheduling: { desired, placement } } =
     context;
   const copyRefusals = await exchangeRecords(context, signal);
-  const volumes = await manager.volumes(), uses = placement.folders.uses();
+  const volumes = await manager.volumes();
+  const uses = placement.folders.uses();
   const judgeOf = placement.policies.judges();
   const describe = async ({ id, name, request }: Named, isActive: boolean): Promise<User> => {
     const group = request.replica && desired.apps.groupOf(request.replica);

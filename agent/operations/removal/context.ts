@@ -48,7 +48,8 @@ export async function exchangeRecords(
   const others = core.nodes().filter(({ isSelf, life, kind }) =>
     !isSelf && life === "live" && kind === "hypercore"
   );
-  const calls = new Semaphore(MAX_CALLED), refusals = new Map<string, string>();
+  const calls = new Semaphore(MAX_CALLED);
+  const refusals = new Map<string, string>();
   await Promise.all(others.map(({ id }) =>
     calls.run(async () => {
       const { copyRefusal } = await network.client(SuccessorService, id).catchUp({}, { signal });

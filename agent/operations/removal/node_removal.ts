@@ -100,7 +100,8 @@ export class NodeRemoval {
       yield `deleted the container of the stopped ${nameOf(each)}`;
     }
     const names = new Map(manager.list().map((each) => [each.id, nameOf(each)]));
-    const only = new Set(having("active").map(({ id }) => id)), failures = new Map<string, string>();
+    const only = new Set(having("active").map(({ id }) => id));
+    const failures = new Map<string, string>();
     for await (const event of mover.moveAll(nodeId, { ...this.#call, only, needsHealthySet: true })) {
       const { id = "", step, node, detail } = event;
       if (step === "failed") failures.set(id, `${names.get(id)} is left: ${detail}`);
@@ -168,7 +169,8 @@ export class NodeRemoval {
   /** Has the node download an image that others ask for it first. Returns its name. */
   async #keepElsewhere(image: Belongings["images"][number]): Promise<string> {
     const { nodeId, snapshots, cluster: { network } } = this.#context;
-    const snapshot = snapshots.take(), architecture = snapshot.nodes.get(nodeId)!.tags[TAG.arch];
+    const snapshot = snapshots.take();
+    const architecture = snapshot.nodes.get(nodeId)!.tags[TAG.arch];
     const able = remainingNodes(snapshot, nodeId).filter(({ tags }) => tags[TAG.arch] === architecture);
     const [id] = new Rendezvous(able.map(({ id }) => id)).first(`image/${image.digest}`, 1);
     if (id === undefined) throw this.#refusal(`no other node can store image ${image.imageRef}`);
@@ -212,12 +214,15 @@ export class NodeRemoval {
 
   /** Polls until nothing is pending, and yields what is. Throws after {@linkcode STALL_MS} without a change. */
   async *#await(list: () => Pending[] | Promise<Pending[]>): AsyncGenerator<string> {
-    let changed = { state: "", atMs: 0 }, reported = { texts: new Set<string>(), atMs: -Infinity };
+    let changed = { state: "", atMs: 0 };
+    let reported = { texts: new Set<string>(), atMs: -Infinity };
     for (;; await sleep(POLL_MS, this.#call.signal)) {
       this.#checkWanted();
-      const pending = await list(), atMs = performance.now();
+      const pending = await list();
+      const atMs = performance.now();
       if (pending.length === 0) return;
-      const state = JSON.stringify(pending), texts = new Set(pending.map(({ text }) => text));
+      const state = JSON.stringify(pending);
+      const texts = new Set(pending.map(({ text }) => text));
       if (state !== changed.state) changed = { state, atMs };
       if (atMs - changed.atMs > STALL_MS) throw this.#refusal(`it is still waiting for ${someOf(texts)}`);
       if (atMs - reported.atMs < REPORT_MS) continue;

@@ -38,7 +38,8 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
       return await network.client(RemovalService, id).planRemoval(request, forwarded(call));
     },
     async *removeNode(request, call) {
-      const { id, name, life } = find(context, request.node), by = clientName(call);
+      const { id, name, life } = find(context, request.node);
+      const by = clientName(call);
       // An earlier attempt may have ended before the members had new keys.
       if (life === "revoked") await revocation.revoke(id, { by });
       else if (id === selfId) {
@@ -65,7 +66,8 @@ function find(
   nameOrId: string,
 ): NodeInfo {
   const { id, name } = enrolled.isEnforced ? enrolled.find(nameOrId) : view.node(nameOrId);
-  const { nodes, volumes } = snapshots.take(), node = nodes.get(id);
+  const { nodes, volumes } = snapshots.take();
+  const node = nodes.get(id);
   if (node === undefined) {
     throw refusal(name, "it runs the original Hypercore or plain Serf; stop it instead");
   }

@@ -36,7 +36,8 @@ export class Successor implements AsyncDisposable {
         return { copyRefusal: await copyFiles.refusal(0) };
       },
       async moveBackups({ volumeId }, context) {
-        const { signal } = context, from = callerOf(context).nodeId;
+        const { signal } = context;
+        const from = callerOf(context).nodeId;
         const name = registers.records.get(volumeId)?.name ?? volumeId;
         await backups.whileLocked([name], {
           signal,
@@ -83,7 +84,8 @@ export class Successor implements AsyncDisposable {
   async #endMembership(nodeId: string, by = "an operator"): Promise<void> {
     const { config, revocation, cluster: { members, membership, records, recordSync, view, events }, log } =
       this.#context;
-    const { signal } = this.#closing, name = view.nodeName(nodeId);
+    const { signal } = this.#closing;
+    const name = view.nodeName(nodeId);
     const hasLeft = () => (membership.participants().get(nodeId)?.status ?? "left") === "left";
     const awaitLeave = async () => {
       const endMs = performance.now() + LEAVE_MS;

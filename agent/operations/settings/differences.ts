@@ -20,7 +20,8 @@ export function differingNodes(
   const own = nodes.map(({ tags }) => new URLSearchParams(tags[TAG.settings]));
   const differing = new Map<SettingName, string[]>();
   for (const setting of SETTING_NAMES) {
-    const digests = own.map((each) => each.get(setting)), values = cluster[setting];
+    const digests = own.map((each) => each.get(setting));
+    const values = cluster[setting];
     const common = values ? digestOf(values) : new Set(digests).size === 1 ? digests[0] : undefined;
     const names = nodes.filter((_, at) => digests[at] !== null && digests[at] !== common).map(({ name }) =>
       name

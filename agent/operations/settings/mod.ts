@@ -104,7 +104,8 @@ export class Settings implements Feature {
   }
 
   #list() {
-    const { inForce, suspended } = readSettings(this.options.cluster.records), differing = this.differing();
+    const { inForce, suspended } = readSettings(this.options.cluster.records);
+    const differing = this.differing();
     return SETTING_NAMES.map((name) => ({
       name,
       values: shownValues(name, inForce[name] ?? suspended[name] ?? []),
@@ -149,11 +150,13 @@ export class Settings implements Feature {
 
   /** Has the other members apply a record. Returns the names of those that have not. */
   async #applyOnOthers(key: string): Promise<string[]> {
-    const { records, network, signal } = this.options.cluster, { nodeId, log } = this.node;
+    const { records, network, signal } = this.options.cluster;
+    const { nodeId, log } = this.node;
     const { counter, writer } = records.table.get(key)?.version ?? {};
     // A setting that was not set has needed no change.
     if (counter === undefined || writer !== nodeId) return [];
-    const request = { key, counter: BigInt(counter), writer }, calls = new Semaphore(MAX_CALLS);
+    const request = { key, counter: BigInt(counter), writer };
+    const calls = new Semaphore(MAX_CALLS);
     const pending = await Promise.all(
       this.#members().filter(({ isSelf }) => !isSelf).map(async ({ id, name, life }) => {
         if (life !== "live") return name;

@@ -62,7 +62,8 @@ export function shownValues(name: SettingName, values: readonly string[]): strin
 
 /** Throws an Error for a mirror that would fail the pulls of some nodes, match no image, or reveal a password to all clients. */
 function checkCommonMirror(text: string): void {
-  const { registry } = mirrorOf(text), url = new URL(mirrorOf(text).url);
+  const { registry } = mirrorOf(text);
+  const url = new URL(mirrorOf(text).url);
   if (url.username + url.password !== "") {
     throw new Error(`the URL of a mirror has no password; store that with "hypercore login ${url.host}"`);
   }

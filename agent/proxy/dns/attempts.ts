@@ -54,6 +54,7 @@ export function isFailure(response: Uint8Array): boolean {
 
 /** Reports whether a response has answers, or is truncated and may have some. */
 function hasRecords(response: Uint8Array): boolean {
-  const isTruncated = (response[2] & 2) !== 0, answers = response[6] << 8 | response[7];
+  const isTruncated = (response[2] & 2) !== 0;
+  const answers = response[6] << 8 | response[7];
   return isTruncated || answers > 0;
 }

@@ -209,7 +209,8 @@ export class DnsServer implements AsyncDisposable {
   /** Like `#answer`, after the wait that the container's rate requires. Returns undefined if that would be too long. */
   #answerInTurn(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
     if (bytes.length > MAX_QUERY_BYTES) return undefined;
-    const nowMs = performance.now(), cost = (isTcp ? COSTS.tcp : COSTS.udp) + lengthCost(bytes);
+    const nowMs = performance.now();
+    const cost = (isTcp ? COSTS.tcp : COSTS.udp) + lengthCost(bytes);
     const waitMs = this.#pacer.admit(container, { cost, nowMs });
     if (waitMs === 0) return this.#answer(bytes, container, isTcp);
     if (nowMs - this.#warnedMs >= WARN_MS) {
@@ -249,7 +250,8 @@ export class DnsServer implements AsyncDisposable {
       if (known === undefined) return undefined;
       if (known.type === "unknown") return unknownResponse(query);
       if (known.type !== "forward") return recordsResponse(query, { ...ordered(known, container), isTcp });
-      const { servers, addresses } = known, records = addresses && addressRecords(query, addresses);
+      const { servers, addresses } = known;
+      const records = addresses && addressRecords(query, addresses);
       if (records !== undefined) return recordsResponse(query, { ...records, isTcp });
       if (this.#forwarded.isFull(container)) return undefined;
       const forward = () => this.#forwarder.forward(bytes, { servers, isTcp });

@@ -54,7 +54,8 @@ export class Forwarder {
     const exchanges: Exchange[] = [];
     let wake = () => {};
     while (!this.#signal.aborted) {
-      const nowMs = performance.now(), step = nextStep(exchanges, { servers: servers.length, nowMs });
+      const nowMs = performance.now();
+      const step = nextStep(exchanges, { servers: servers.length, nowMs });
       if (step.type === "end") {
         for (const exchange of exchanges) if (exchange.isPending) this.#release(exchange);
         return step.response;
@@ -73,8 +74,10 @@ export class Forwarder {
     query: Uint8Array<ArrayBuffer>,
     { hostname, isTcp, onEnd }: { hostname: string; isTcp: boolean; onEnd: () => void },
   ): Exchange {
-    const key = `${hostname} ${isTcp ? "tcp" : "udp"}`, askedMs = performance.now();
-    const canceled = new AbortController(), cancel = () => canceled.abort();
+    const key = `${hostname} ${isTcp ? "tcp" : "udp"}`;
+    const askedMs = performance.now();
+    const canceled = new AbortController();
+    const cancel = () => canceled.abort();
     const silentSinceMs = this.#silent.get(key) ?? askedMs;
     const exchange: Exchange = { key, askedMs, silentSinceMs, isPending: true, cancel };
     this.#silent.set(key, silentSinceMs);
@@ -92,7 +95,8 @@ export class Forwarder {
   }
 
   #ended(exchange: Exchange): void {
-    const { key, response, askedMs } = exchange, lingering = this.#lingering.get(key);
+    const { key, response, askedMs } = exchange;
+    const lingering = this.#lingering.get(key);
     exchange.isPending = false;
     // A server that takes long to fail delays queries as a silent one does.
     if (response !== undefined && (!isFailure(response) || performance.now() - askedMs < NEXT_SERVER_MS)) {

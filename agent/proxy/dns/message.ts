@@ -120,7 +120,8 @@ export function failureResponse(query: DnsQuery): Uint8Array {
 export function workloadNames(queried: string): { name: string; network?: string }[] {
   const labels = queried.split(".");
   if (labels.length > 1 && labels.at(-1) === SEARCH_DOMAIN) labels.pop();
-  const whole = { name: labels.join(".") }, network = labels.pop();
+  const whole = { name: labels.join(".") };
+  const network = labels.pop();
   return labels.length > 0 ? [whole, { name: labels.join("."), network }] : [whole];
 }
 

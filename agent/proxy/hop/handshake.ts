@@ -52,7 +52,8 @@ export async function admitMember(
   await writeFields(conn, [challenge]);
   const node = decode(await readField(conn));
   const transcript = transcriptOf({ client: node, server, nonces: [challenge, await readField(conn)] });
-  const signature = await readField(conn), mac = await readField(conn);
+  const signature = await readField(conn);
+  const mac = await readField(conn);
   const cert = await certificateOf(node);
   if (cert === undefined) return refuse("this node is not a member of its cluster");
   if (!isSigned(transcript, { cert, signature })) return refuse("it knows another certificate of this node");

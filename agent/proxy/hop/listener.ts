@@ -175,7 +175,8 @@ export class HopListener {
 
   /** Performs the server's side of the handshake. Returns undefined if the peer does not prove its membership. */
   async #member(conn: Deno.Conn): Promise<Member | undefined> {
-    const own = this.#identity!, { members: { certificateOf }, context } = this.options;
+    const own = this.#identity!;
+    const { members: { certificateOf }, context } = this.options;
     const peer = await admitMember(conn, { own, certificateOf });
     if (peer === undefined) context.counters.hopsRefused++;
     return peer && { ...peer, keys: own.keys };
@@ -331,7 +332,8 @@ export class HopConnection implements Connection, Watched {
   }
 
   async #serve(stream: MuxStream, occupant: Occupying): Promise<void> {
-    const { context, client } = this.options, { place } = occupant;
+    const { context, client } = this.options;
+    const { place } = occupant;
     const source = new Source(stream, context.buffers);
     try {
       await this.#awaitRequest(stream, source, occupant);

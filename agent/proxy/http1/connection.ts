@@ -168,7 +168,9 @@ export class Http1Connection implements Connection, Watched {
   /** Lets a failed request wait, and forwards it again. Throws if it may not wait. Forwarded requests wait on the client's node. */
   async #repeat(error: unknown): Promise<boolean> {
     if (!mayWait(error) || this.#client.hop || this.#closed) throw error;
-    const { source } = this, request = this.#request, client = this.#router.clientAddress;
+    const { source } = this;
+    const request = this.#request;
+    const client = this.#router.clientAddress;
     const kept = this.#kept ??= this.#takeHead();
     const bodyBytes = request.chunked ? Infinity : Math.max(0, request.contentLength);
     const bytes = kept.buffer.length + Math.min(kept.headEnd + bodyBytes, source.buffer.length);
@@ -207,7 +209,8 @@ export class Http1Connection implements Connection, Watched {
 
   /** Forwards the next request, or one that has waited. Reports whether the connection can serve another one. */
   async #forwardOne(kept?: KeptRequest): Promise<boolean> {
-    const { limits, counters, buffers, accessLog } = this.#context, request = this.#request;
+    const { limits, counters, buffers, accessLog } = this.#context;
+    const request = this.#request;
     const source = kept ? { buffer: kept.buffer, start: 0, end: kept.buffer.length } : this.source;
     const headEnd = kept?.headEnd ?? await this.#readHead();
     if (headEnd < 0 || this.#expired || this.#closed) return false;
@@ -220,7 +223,8 @@ export class Http1Connection implements Connection, Watched {
     }
     const direct = this.#router.route(request, source.buffer);
     const admission = direct ? undefined : await this.#admit(source.buffer);
-    const route = direct ?? admission!.route, target = admission?.target;
+    const route = direct ?? admission!.route;
+    const target = admission?.target;
     if (request.contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
     this.#idleTimeoutMs = route.idleTimeoutMs ?? this.#idleTimeoutMs;
     const pooled = buffers.takeSmall();
@@ -234,7 +238,8 @@ export class Http1Connection implements Connection, Watched {
     const upgrade = request.upgrade && !hasBody && request.minor === 1;
     const forwarding = this.#router.forwarding(route.upstream, route);
     const headLength = rewriteRequest(out, source.buffer, request, { forwarding, upgrade, target });
-    const bodyBytes = isWhole ? request.contentLength : 0, length = headLength + bodyBytes;
+    const bodyBytes = isWhole ? request.contentLength : 0;
+    const length = headLength + bodyBytes;
     if (isWhole) putBytes(out, headLength, source.buffer, headEnd, headEnd + bodyBytes);
     // The next read may overwrite the client's own head, which another admission would need.
     putBytes(out, length, source.buffer, source.start, headEnd);
@@ -295,7 +300,8 @@ export class Http1Connection implements Connection, Watched {
 
   /** Returns the offset after the next request head, or -1 if the client sends no more requests. */
   async #readHead(): Promise<number> {
-    const { limits, deadlines } = this.#context, { source } = this;
+    const { limits, deadlines } = this.#context;
+    const { source } = this;
     this.#phase = "idle";
     const isFirst = this.#served++ === 0;
     if (this.#draining && !isFirst && !source.hasUnread) return -1;
@@ -316,7 +322,8 @@ export class Http1Connection implements Connection, Watched {
   };
 
   async #sendBody(sink: ContentSink): Promise<void> {
-    const { limits, counters } = this.#context, request = this.#request;
+    const { limits, counters } = this.#context;
+    const request = this.#request;
     this.#isMoving = true;
     await moveContent(
       this.source,
@@ -369,7 +376,9 @@ export class Http1Connection implements Connection, Watched {
 
   /** Forwards the response. Reports whether the client connection can be reused. */
   async #forwardResponse(exchange: Exchange, headEnd: number): Promise<boolean> {
-    const { source } = exchange.connection!, response = this.#response, request = this.#request;
+    const { source } = exchange.connection!;
+    const response = this.#response;
+    const request = this.#request;
     if (response.status === 101) return await this.#forwardUpgrade(exchange, headEnd);
     const framing = exchange.framing();
     const isOld = request.minor === 0;
@@ -473,7 +482,8 @@ export class Http1Connection implements Connection, Watched {
 
   /** Sends a response that the proxy itself generates. Returns whether the connection can be reused. */
   async #answer(failure: HttpError): Promise<boolean> {
-    const request = this.#request, { status } = failure;
+    const request = this.#request;
+    const { status } = failure;
     const isParsed = status < 400 || PARSED_REFUSALS.includes(status) || status >= 502;
     const next = isParsed ? this.#nextRequest() : CONSUMED;
     const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#isLast;

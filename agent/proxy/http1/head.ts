@@ -123,7 +123,8 @@ export class RequestHead extends Fields {
       buffer[at + 3] === 80 &&
       buffer[at + 4] === 47 && buffer[at + 6] === 46 && buffer[at + 8] === CR && buffer[at + 9] === LF;
     if (!isHttp) throw new HttpError(400, "malformed request line");
-    const major = buffer[at + 5], minor = buffer[at + 7];
+    const major = buffer[at + 5];
+    const minor = buffer[at + 7];
     if (major !== 49 || minor < 48 || minor > 57) {
       throw new HttpError(505, "only HTTP/1.1 and HTTP/2 are supported");
     }
@@ -133,7 +134,8 @@ export class RequestHead extends Fields {
   }
 
   #classifyMethod(buffer: Uint8Array): void {
-    const start = this.methodStart, first = buffer[start];
+    const start = this.methodStart;
+    const first = buffer[start];
     switch (this.methodEnd - start) {
       case 3:
         this.isSafe = first === 71 && buffer[start + 1] === 69 && buffer[start + 2] === 84;
@@ -234,7 +236,9 @@ export class ResponseHead extends Fields {
     const isHttp = buffer[at] === 72 && buffer[at + 1] === 84 && buffer[at + 2] === 84 &&
       buffer[at + 3] === 80 &&
       buffer[at + 4] === 47 && buffer[at + 5] === 49 && buffer[at + 6] === 46 && buffer[at + 8] === SPACE;
-    const a = buffer[at + 9] - 48, b = buffer[at + 10] - 48, c = buffer[at + 11] - 48;
+    const a = buffer[at + 9] - 48;
+    const b = buffer[at + 10] - 48;
+    const c = buffer[at + 11] - 48;
     const isStatus = a >= 1 && a <= 9 && b >= 0 && b <= 9 && c >= 0 && c <= 9;
     if (!isHttp || !isStatus) throw new HttpError(502, "malformed status line");
     this.minor = buffer[at + 7] === 48 ? 0 : 1;

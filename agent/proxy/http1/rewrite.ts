@@ -60,7 +60,8 @@ export function rewriteRequest(
     at = putBytes(out, at, buffer, head.hostStart, head.hostEnd);
     at = putText(out, at, "\r\n");
   }
-  let runStart = 0, runEnd = 0;
+  let runStart = 0;
+  let runEnd = 0;
   for (let i = 0; i < head.count; i++) {
     if (!keepsRequestField(head, i)) continue;
     if (runEnd !== head.nameStart(i)) {
@@ -114,7 +115,8 @@ export function rewriteResponse(
   out[at++] = 32;
   at = putBytes(out, at, buffer, head.reasonStart, head.reasonEnd);
   at = putText(out, at, "\r\n");
-  let runStart = 0, runEnd = 0;
+  let runStart = 0;
+  let runEnd = 0;
   for (let i = 0; i < head.count; i++) {
     const kind = head.kind(i);
     const isFraming = kind === Field.ContentLength || kind === Field.TransferEncoding;

@@ -55,7 +55,9 @@ export class Http1Router {
 
   /** Applies the rules of its host name to the request for which {@linkcode route} has returned none. Throws like {@linkcode admit}. */
   async admit(head: RequestHead, buffer: Uint8Array): Promise<Admission> {
-    const { context, client } = this, origin = this.#origin, host = this.#host;
+    const { context, client } = this;
+    const origin = this.#origin;
+    const host = this.#host;
     const admission = await admit({
       hostPort: client.hostPort,
       authority: this.#authority,

@@ -130,7 +130,8 @@ export class Http2Front implements Connection, Watched {
       client.place?.assign(client.address, outage.id);
       throw unavailable(authority.hostname, outage, Date.now());
     }
-    const currentRoute = () => context.routes.lookup(client.hostPort, authority), first = currentRoute();
+    const currentRoute = () => context.routes.lookup(client.hostPort, authority);
+    const first = currentRoute();
     if (first) client.place?.assign(client.address, workloadOf(first));
     if (!first?.isHttp2) return undefined;
     const { connection, upstream, route } = await this.#dialer.dial(first, currentRoute);

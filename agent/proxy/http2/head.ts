@@ -103,7 +103,8 @@ interface Checked {
 }
 
 async function admitted(request: Request, checked: Checked): Promise<RoutedRequest> {
-  const { context, client, host, authority, path } = checked, { method, headers } = request;
+  const { context, client, host, authority, path } = checked;
+  const { method, headers } = request;
   const origin = requestOrigin(headers, host, checked);
   const admission = await admit({
     ...{ hostPort: client.hostPort, authority, method, scheme: origin.scheme, host, target: path },
@@ -116,7 +117,8 @@ async function admitted(request: Request, checked: Checked): Promise<RoutedReque
 
 function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedRequest {
   const { context, client, host, authority, path, fields, admission } = checked;
-  const { method, headers } = request, { limits } = context;
+  const { method, headers } = request;
+  const { limits } = context;
   const route = stick(found, headers.get("cookie") ?? "");
   const contentLength = parseLength(headers.get("content-length"));
   if (contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
@@ -223,7 +225,8 @@ export function isForwarding(name: string): boolean {
 
 /** Returns the header lines to forward to the upstream. Throws {@linkcode HttpError}: 400, 431. */
 function fieldLines(headers: Headers, maxHeaders: number): string {
-  let text = "", count = 0;
+  let text = "";
+  let count = 0;
   for (const [name, value] of headers) {
     if (++count > maxHeaders) throw new HttpError(431, `more than ${maxHeaders} header fields`);
     if (!isEach(name, TOKEN) || /[\r\n\0]/.test(value)) throw new HttpError(400, "malformed header field");

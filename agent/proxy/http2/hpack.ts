@@ -55,7 +55,8 @@ export class HpackDecoder {
     this.#block = block;
     this.#at = 0;
     const fields: HeaderField[] = [];
-    let bytes = 0, isWithin = true;
+    let bytes = 0;
+    let isWithin = true;
     while (this.#at < block.length && block[this.#at] >> 5 === 1) this.#resize();
     while (this.#at < block.length) {
       const field = this.#field();
@@ -220,7 +221,9 @@ function buildCode(): Uint16Array {
 
 /** Decodes a Huffman-encoded HPACK string to Latin-1; undefined if it is malformed. */
 function decodeHuffman(bytes: Uint8Array): string | undefined {
-  let text = "", code = 0, bits = 0;
+  let text = "";
+  let code = 0;
+  let bits = 0;
   for (const byte of bytes) {
     for (let bit = 7; bit >= 0; bit--) {
       code = code * 2 + (byte >> bit & 1);

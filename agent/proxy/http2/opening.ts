@@ -48,8 +48,11 @@ export async function readOpening(
   await writeAll(conn, encodeSettings([[Setting.MaxConcurrentStreams, limits.maxStreams]]));
   source.start += PREFACE.length;
   const headers = new HeaderReader(limits);
-  const settings: Uint8Array[] = [], others: Uint8Array[] = [];
-  let bytes = 0, isAcknowledged = false, host: string | undefined;
+  const settings: Uint8Array[] = [];
+  const others: Uint8Array[] = [];
+  let bytes = 0;
+  let isAcknowledged = false;
+  let host: string | undefined;
   while (host !== "" && (host === undefined || !isAcknowledged)) {
     const { buffer, start } = source;
     const frame = readFrame(buffer, start, source.end);

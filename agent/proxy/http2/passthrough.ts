@@ -165,7 +165,8 @@ export class Http2Passthrough implements Connection, Watched {
     for (;;) {
       const { buffer, start } = source;
       const parts: Uint8Array[] = [];
-      let at = start, unchangedFrom = start;
+      let at = start;
+      let unchangedFrom = start;
       for (let frame = readFrame(buffer, at, source.end); frame; frame = readFrame(buffer, at, source.end)) {
         const next = at + HEADER_BYTES + frame.payload.length;
         const replacement = take(frame);

@@ -50,7 +50,8 @@ export class Deadlines {
 
   sweep(): void {
     const { sweepMs, now } = this.options;
-    const sweptMs = now(), passedMs = this.#nowMs - sweepMs;
+    const sweptMs = now();
+    const passedMs = this.#nowMs - sweepMs;
     const untilMs = passedMs + Math.min(sweptMs - this.#sweptMs, MAX_PERIODS * sweepMs);
     this.#sweptMs = sweptMs;
     this.#nowMs = untilMs + sweepMs;

@@ -149,7 +149,8 @@ class Census {
     this.#keys.delete(place);
     for (const side of SIDES) {
       const { places, counts } = this.#holdings[side].get(keys[side])!;
-      const other = keys[OTHER[side]], left = counts.get(other)! - 1;
+      const other = keys[OTHER[side]];
+      const left = counts.get(other)! - 1;
       places.delete(place);
       if (left > 0) counts.set(other, left);
       else counts.delete(other);
@@ -162,7 +163,8 @@ class Census {
     const largest = this.#largest();
     if (largest === undefined) return undefined;
     const { side, holding: { places, counts } } = largest;
-    let partner = "", most = 0;
+    let partner = "";
+    let most = 0;
     for (const [other, count] of counts) if (count >= most) [partner, most] = [other, count];
     const isCrowded = side === "workload" && most < places.size * CROWDED_FRACTION;
     let newest: Place | undefined;

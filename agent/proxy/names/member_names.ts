@@ -26,7 +26,8 @@ export class MemberNames {
 
   /** Resolves a lower-case name for the local member with the address `container`. Returns undefined if its networks lack the name. */
   resolve(container: string, name: string): NameRecords | undefined {
-    const client = this.#clients.get(container), reversed = reversedAddress(name);
+    const client = this.#clients.get(container);
+    const reversed = reversedAddress(name);
     if (client === undefined) return undefined;
     const zone = this.#zoneOf(client.member);
     const data = reversed === undefined ? zone.addresses(client, name) : zone.names(reversed);

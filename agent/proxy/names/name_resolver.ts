@@ -60,7 +60,8 @@ export class NameResolver {
   }
 
   #answer(container: string, name: string): Resolution {
-    const probe = this.#probeAt(container), client = this.#clients.get(container);
+    const probe = this.#probeAt(container);
+    const client = this.#clients.get(container);
     if (probe !== undefined) return { type: "A", data: [probe.virtualAddress] };
     if (client === undefined) return undefined;
     if (!client.isInternetOnly) return this.#find(container, name) ?? this.#outside(client, name);
@@ -71,7 +72,8 @@ export class NameResolver {
 
   /** Resolves a name that the client's networks lack. */
   #outside({ dns, isInternal }: NameClient, name: string): Resolution {
-    const reversed = reversedAddress(name), addresses = this.#hosts.get(name);
+    const reversed = reversedAddress(name);
+    const addresses = this.#hosts.get(name);
     if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
     // The proxy reaches every container, and must not do so for a workload.
     if (dns.length > 0) return { type: "forward", servers: dns.filter((server) => !this.#isInside(server)) };

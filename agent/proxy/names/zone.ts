@@ -91,7 +91,8 @@ export class Zone {
     if (member === undefined) return undefined;
     const names = namesOf(member).filter((name) => this.#byName.get(name)?.includes(member));
     // Servers check that the name leads back to the address, so no other member may have it. glibc takes the first name, musl the last.
-    const { id, hostname = id } = member, host = this.#byHost.get(hostname)!.length === 1 ? hostname : id;
+    const { id, hostname = id } = member;
+    const host = this.#byHost.get(hostname)!.length === 1 ? hostname : id;
     return [host, ...names, `${host}.${SEARCH_DOMAIN}`];
   }
 

@@ -63,7 +63,8 @@ export class ProxyChild {
 
   /** Undefined unless the process runs. */
   get pid(): number | undefined {
-    const first = read(`${this.folder}/${STAT_FILE}`), pid = parseInt(first);
+    const first = read(`${this.folder}/${STAT_FILE}`);
+    const pid = parseInt(first);
     const { state, threads, startedAt } = parseStat(read(`/proc/${pid}/stat`));
     // A folder can outlive a reboot, after which pids and times of start repeat.
     const isSame = startedAt === parseStat(first).startedAt &&

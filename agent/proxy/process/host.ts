@@ -129,7 +129,8 @@ export class ProxyHost {
 
   /** Sends an entry of a log, or keeps it until an agent reads. */
   #record<Name extends "log" | "access">(name: Name, ...args: ArgumentsOf<AgentCalls[Name]>): void {
-    const send = () => this.#link?.notify(name, ...args), backlog = this.#backlog;
+    const send = () => this.#link?.notify(name, ...args);
+    const backlog = this.#backlog;
     if (this.#link?.isCongested === false && backlog.chars === 0) return send();
     backlog.chars += JSON.stringify(args).length;
     if (backlog.chars <= MAX_BACKLOG_CHARS) backlog.entries.push(send);

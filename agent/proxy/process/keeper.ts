@@ -132,7 +132,8 @@ export class ProxyKeeper {
   }
 
   #watch(process: ProxyProcess): ProxyProcess {
-    const { child, link } = process, startedMs = performance.now();
+    const { child, link } = process;
+    const startedMs = performance.now();
     this.failure = undefined;
     void link.closed.then((reason) => {
       if (this.#closing.signal.aborted) return;
@@ -145,7 +146,8 @@ export class ProxyKeeper {
   }
 
   #replace(failed?: ProxyChild): void {
-    const { signal } = this.#closing, restarts = this.#restarts++;
+    const { signal } = this.#closing;
+    const restarts = this.#restarts++;
     this.ready = Promise.try(async () => {
       await failed?.stop(0);
       await sleep(restarts === 0 ? 0 : backoffMs(restarts - 1, BACKOFF), signal);

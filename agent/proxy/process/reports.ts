@@ -18,7 +18,8 @@ const LEVELS: readonly (keyof Log)[] = ["debug", "info", "warn", "error"];
 
 /** Returns a function that checks a call of the process, and passes it to `agent`. */
 export function checkedCalls(agent: AgentCalls): (method: string, args: unknown[]) => unknown {
-  const mayLog = rateLimit(), mayReport = rateLimit();
+  const mayLog = rateLimit();
+  const mayReport = rateLimit();
   const calls: Record<keyof AgentCalls, (...args: unknown[]) => unknown> = {
     log(level, message, fields) {
       if (mayLog()) agent.log(oneOf(LEVELS, level), like("", message), parseFields(fields));
@@ -105,7 +106,8 @@ function malformed(): never {
 
 /** Returns a function that is true at most {@linkcode MAX_REPORTS_PER_SECOND} times a second. */
 function rateLimit(): () => boolean {
-  let second = 0, count = 0;
+  let second = 0;
+  let count = 0;
   return () => {
     const now = Math.floor(performance.now() / 1_000);
     if (now !== second) [second, count] = [now, 0];

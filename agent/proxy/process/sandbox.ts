@@ -57,8 +57,10 @@ export interface ProxyProgram {
 
 /** Returns the proxy of this build. In a checkout, bundles it into `scratchDir`, because the sandbox has no sources. Throws if that fails. */
 export async function proxyProgram(scratchDir: string): Promise<ProxyProgram> {
-  const url = moduleUrl(import.meta), isSource = url.endsWith(".ts");
-  const here = fileURLToPath(new URL(".", url)), dir = isSource ? scratchDir : here;
+  const url = moduleUrl(import.meta);
+  const isSource = url.endsWith(".ts");
+  const here = fileURLToPath(new URL(".", url));
+  const dir = isSource ? scratchDir : here;
   const hash = createHash("sha256").update([Deno.execPath(), Deno.version.deno, here, ENTER].join());
   for (const [script, source] of Object.entries(SCRIPTS)) {
     if (isSource) await bundle(source, { cwd: here, to: `${dir}/${script}` });
@@ -108,7 +110,8 @@ export function spawnSandboxed({ dir }: ProxyProgram, folder: string): Deno.Chil
 
 /** Returns a path of this process's executable, also after an upgrade has replaced the file. */
 function executable(): string {
-  const link = `${Deno.realPathSync("/proc/self")}/exe`, path = Deno.readLinkSync(link);
+  const link = `${Deno.realPathSync("/proc/self")}/exe`;
+  const path = Deno.readLinkSync(link);
   return path.endsWith(" (deleted)") ? link : path;
 }
 

@@ -3,7 +3,8 @@ type End = Pick<Deno.Conn, "read" | "write" | "close">;
 /** Returns the ends of a connection in memory. A write takes at most `maxBytes`. */
 export function pipe(maxBytes = 1 << 16): [End, End] {
   const queues: Uint8Array[][] = [[], []];
-  let changed = Promise.withResolvers<void>(), isClosed = false;
+  let changed = Promise.withResolvers<void>();
+  let isClosed = false;
   const wake = () => {
     changed.resolve();
     changed = Promise.withResolvers();

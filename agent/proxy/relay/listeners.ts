@@ -62,7 +62,8 @@ export class RelayListeners {
   }
 
   async #listen(key: string, addresses: Endpoint[]): Promise<() => Promise<void>> {
-    const listeners: Deno.Listener[] = [], options = [preferNewest(this.options.workers)];
+    const listeners: Deno.Listener[] = [];
+    const options = [preferNewest(this.options.workers)];
     try {
       for (const address of addresses) {
         listeners.push(

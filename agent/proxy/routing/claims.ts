@@ -16,7 +16,8 @@ export class Claims<Claim, Result> {
 
   /** Claims a name in any case. Returns a function that withdraws the claim. */
   add(name: string, claim: Claim): () => void {
-    const key = name.toLowerCase(), claims = this.#claims.get(key) ?? [];
+    const key = name.toLowerCase();
+    const claims = this.#claims.get(key) ?? [];
     this.#claims.set(key, claims);
     claims.push(claim);
     this.#unsettled.add(key);

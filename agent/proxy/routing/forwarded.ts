@@ -125,7 +125,8 @@ function forwarded(value: string): ProxyChain {
 /** Splits `text` at each `separator` that is not within quotes. */
 function splitQuoted(text: string, separator: string): string[] {
   const parts: string[] = [];
-  let start = 0, isQuoted = false;
+  let start = 0;
+  let isQuoted = false;
   for (let i = 0; i <= text.length; i++) {
     if (text[i] === '"') isQuoted = !isQuoted;
     if (i < text.length && (isQuoted || text[i] !== separator)) continue;

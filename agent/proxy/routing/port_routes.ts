@@ -88,7 +88,8 @@ export class PortRoutes {
   }
 
   #claimForWorkload(target: Route | Outage): (() => void)[] {
-    const isLost = "isLost" in target && target.isLost === true, rank = isLost ? LOST : ACTIVE;
+    const isLost = "isLost" in target && target.isLost === true;
+    const rank = isLost ? LOST : ACTIVE;
     const label = (name: string, rank: number) =>
       this.labels.add(name, { target, rank: rank + Number(isLost) });
     return [
@@ -101,7 +102,8 @@ export class PortRoutes {
   }
 
   #claimForService(target: ReplicaSet): (() => void)[] {
-    const { rules, aliases, isStandby } = target, rank = isStandby ? STANDBY : ACTIVE;
+    const { rules, aliases, isStandby } = target;
+    const rank = isStandby ? STANDBY : ACTIVE;
     const host = rules === undefined ? target : rulesOfAliases(target);
     const label = { target, host, rank: isStandby ? LABEL.standby : LABEL.service };
     return [

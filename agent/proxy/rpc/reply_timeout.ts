@@ -13,7 +13,8 @@ export function setReplyTimeout(
   onTimeout: () => void,
   { timeoutMs, starvedMs = () => 0 }: ReplyTimeout,
 ): () => void {
-  let passedMs = 0, firstStarvedMs: number | undefined;
+  let passedMs = 0;
+  let firstStarvedMs: number | undefined;
   const timer = setInterval(() => {
     passedMs += STEP_MS;
     // Most replies arrive before the first step, and cost no reading.

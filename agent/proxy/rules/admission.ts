@@ -52,12 +52,14 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   const rules = context.routes.rulesOf(hostPort, authority);
   if (rules === undefined) throw context.routes.refusal(hostPort, authority, Date.now());
   const queryAt = target.includes("?") ? target.indexOf("?") : target.length;
-  const path = normalPath(target.slice(0, queryAt) || "/"), query = target.slice(queryAt);
+  const path = normalPath(target.slice(0, queryAt) || "/");
+  const query = target.slice(queryAt);
   const match = rules.match(path);
   if (match === undefined) {
     throw new HttpError(404, `no service answers at this path of "${authority.hostname}"`);
   }
-  const { rule } = match.chosen, response = await checkClient(request, match, context);
+  const { rule } = match.chosen;
+  const response = await checkClient(request, match, context);
   const redirect = await redirectOf(rule, { ...request, path, query });
   if (redirect !== undefined) throw redirect.with(response?.added ?? []);
   if (match.guards.some((guard) => guard.rule.isRefused)) throw new HttpError(403, "this path is not served");

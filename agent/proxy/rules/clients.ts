@@ -33,7 +33,8 @@ export class Clients {
     // Requests are compared with each of these networks, so their number must not grow with the cluster.
     const isPooled = trustedProxies(pools);
     const unpooled = nodes.flatMap(({ subnets }) => subnets).filter((each) => !isPooled(each.split("/")[0]));
-    const workloads = [...pools, ...unpooled], allSubnets = workloads.filter((each) => !each.includes(":"));
+    const workloads = [...pools, ...unpooled];
+    const allSubnets = workloads.filter((each) => !each.includes(":"));
     for (const { addresses, subnets } of nodes) {
       for (const address of new Set(addresses.map(canonical))) {
         const known = this.#subnets.get(address) ?? [];

@@ -57,7 +57,8 @@ export class HostRules<Target> {
     if (this.#mayBeWithheld(chosen.rule, path)) return undefined;
     if (!this.#hasProtections) return { chosen, guards: [] };
     const { rest } = stripPrefix(chosen.rule, path);
-    const mayBeRequested = matcherOf(path), mayBeForwarded = rest === path ? mayBeRequested : matcherOf(rest);
+    const mayBeRequested = matcherOf(path);
+    const mayBeForwarded = rest === path ? mayBeRequested : matcherOf(rest);
     const guards = this.#rules.filter(({ rule, target, requested, forwarded }, at) =>
       isProtected(rule) && (at === index || (at < index && mayBeRequested(requested)) ||
         // With a stripped prefix, the service gets the same path by two routes.

@@ -47,7 +47,8 @@ export class PasswordChecks {
     const { name, password } = credentials;
     const user = users.find((line) => line.startsWith(`${name}:`));
     // An unknown name gets the check of another user, so that the time does not tell which names exist.
-    const line = user ?? users[0], hash = line.slice(line.indexOf(":") + 1);
+    const line = user ?? users[0];
+    const hash = line.slice(line.indexOf(":") + 1);
     const digest = nodeModule("node:crypto").createHash("sha256")
       .update(JSON.stringify([this.#salt, line, name, password])).digest("base64");
     if (this.#accepted.has(digest)) return true;
@@ -64,7 +65,8 @@ export class PasswordChecks {
   async #inTurn(holder: Holder, verify: () => ReturnType<Verify>): Promise<boolean> {
     const { promise, resolve, reject } = Promise.withResolvers<boolean | undefined>();
     const crowded = () => new HttpError(429, "too many passwords wait for their check");
-    const client = networkOf(holder.client).network, check = () => verify().then(resolve, reject);
+    const client = networkOf(holder.client).network;
+    const check = () => verify().then(resolve, reject);
     using place = this.#places.take(holder, {
       evict: () => {
         const checks = this.#turns.get(client);

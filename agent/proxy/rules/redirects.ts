@@ -56,14 +56,16 @@ async function replaced(
     const { compileRegExp } = await import("../../../gossip/regexp.ts");
     expressions.set(redirect, compileRegExp(redirect.pattern));
   }
-  const expression = expressions.get(redirect)!, matcher = expression.matcher(url);
+  const expression = expressions.get(redirect)!;
+  const matcher = expression.matcher(url);
   const maxBytes = Math.floor(MAX_MATCH_STEPS / expression.programSize());
   if (url.length > maxBytes) throw new HttpError(414, `the URL is longer than ${maxBytes} bytes`);
   const group = (name: string) => {
     const index = /^\d+$/.test(name) ? Number(name) : expression.namedGroups()[name];
     return index <= expression.groupCount() ? matcher.group(index) ?? "" : "";
   };
-  let location = "", end = -1;
+  let location = "";
+  let end = -1;
   for (let count = 0; count < MAX_REPLACEMENTS && matcher.find(); count++) {
     if (matcher.end() === end) continue; // an empty match directly after another
     location += url.slice(Math.max(0, end), matcher.start()) +

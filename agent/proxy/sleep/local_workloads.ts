@@ -200,7 +200,8 @@ export class LocalWorkloads {
   }
 
   #starts(workload: LocalWorkload, timeoutMs: number, { isWoken = false } = {}): void {
-    const next = { untilMs: this.options.now() + timeoutMs, isWoken }, { starting = next } = workload;
+    const next = { untilMs: this.options.now() + timeoutMs, isWoken };
+    const { starting = next } = workload;
     const { untilMs } = workload.starting = {
       ...starting.untilMs > next.untilMs ? starting : next,
       ports: new Set<number>(),

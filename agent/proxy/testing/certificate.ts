@@ -3,7 +3,8 @@ export async function writeCertificate(
   dir: string,
   name: string,
 ): Promise<{ certFile: string; keyFile: string }> {
-  const certFile = `${dir}/cert.pem`, keyFile = `${dir}/key.pem`;
+  const certFile = `${dir}/cert.pem`;
+  const keyFile = `${dir}/key.pem`;
   const { success, stderr } = await new Deno.Command("openssl", {
     args: [
       ...[

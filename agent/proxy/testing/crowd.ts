@@ -4,7 +4,8 @@ import { RawConnection } from "./support.ts";
 
 const [port, count] = Deno.args.map(Number), answers: Promise<string>[] = [];
 for (let i = 0; i < count; i++) {
-  const client = await RawConnection.open(port), start = new Uint8Array("HTTP/1.1 200".length);
+  const client = await RawConnection.open(port);
+  const start = new Uint8Array("HTTP/1.1 200".length);
   await client.send(`POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 1000\r\n\r\n${"x".repeat(1000)}`);
   answers.push(client.conn.read(start).then(() => new TextDecoder().decode(start)));
 }

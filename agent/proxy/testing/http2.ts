@@ -54,7 +54,8 @@ export async function curl(port: number, path: string, ...args: string[]): Promi
       ...[...args, `http://127.0.0.1:${port}${path}`],
     ],
   }).output();
-  const text = new TextDecoder("latin1").decode(stdout), at = text.lastIndexOf("\n");
+  const text = new TextDecoder("latin1").decode(stdout);
+  const at = text.lastIndexOf("\n");
   return `${code} ${text.slice(at + 1)} ${text.slice(0, at)}`;
 }
 

@@ -165,7 +165,8 @@ export async function exchangeRaw(port: number, text: string): Promise<string> {
  */
 export function socketsOf(port: number): { accepted: number[]; opened: number[] } {
   const suffix = `:${port.toString(16).toUpperCase().padStart(4, "0")}`;
-  const local = new Set<string>(), remote = new Set<string>();
+  const local = new Set<string>();
+  const remote = new Set<string>();
   for (const file of ["/proc/self/net/tcp", "/proc/self/net/tcp6"]) {
     for (const line of Deno.readTextFileSync(file).split("\n").slice(1)) {
       const [, own, peer, state, , , , , , inode] = line.trim().split(/\s+/);
@@ -174,7 +175,8 @@ export function socketsOf(port: number): { accepted: number[]; opened: number[] 
       if (peer?.endsWith(suffix)) remote.add(inode);
     }
   }
-  const accepted: number[] = [], opened: number[] = [];
+  const accepted: number[] = [];
+  const opened: number[] = [];
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
     const inode = inodeOf(name);
     if (inode !== undefined && local.has(inode)) accepted.push(Number(name));

@@ -135,7 +135,8 @@ export class Exchange {
     for (;;) {
       if (this.#clientError !== undefined) throw this.#clientError;
       const requestHead = this.options.requestHead(this.upstream, this.route);
-      let connection: UpstreamConnection | undefined, error: unknown;
+      let connection: UpstreamConnection | undefined;
+      let error: unknown;
       try {
         connection = this.#takeIdle() ?? await this.#connect();
         this.#begin(connection, requestHead);
@@ -283,7 +284,8 @@ export class Exchange {
 
   /** Takes the final response head, and returns `headEnd`. Throws {@linkcode Undelivered} if it is another node's refusal. */
   #accept(connection: UpstreamConnection, headEnd: number): number {
-    const { context, response } = this.options, { replica } = this.route;
+    const { context, response } = this.options;
+    const { replica } = this.route;
     if (this.upstream.kind === "peer") {
       const refusal = latin1(connection.source.buffer, response.hopStart, response.hopEnd);
       if (refusal !== "") {
@@ -299,7 +301,8 @@ export class Exchange {
 
   /** Discards the response. Keeps the connection for other requests if the response has arrived completely. */
   #skipResponse(connection: UpstreamConnection, headEnd: number): void {
-    const { source } = connection, framing = this.framing();
+    const { source } = connection;
+    const framing = this.framing();
     const bytes = framing.kind === "length" ? framing.bytes : 0;
     source.start = headEnd;
     if (this.sent && framing.kind !== "until-close" && bytes <= source.buffered) {
@@ -364,7 +367,8 @@ export class Exchange {
    */
   #failOver(error: HttpError): void {
     const failover = this.#failover ??= { fallback: 0, replicas: new Set() };
-    const { upstream, route } = this, reason = retryReason(error, upstream);
+    const { upstream, route } = this;
+    const reason = retryReason(error, upstream);
     if (upstream.kind === "peer" && reason && !error.retry && error.hop !== "busy") {
       this.#reportStale(upstream, error);
     }
@@ -422,7 +426,8 @@ export class Exchange {
 
   /** Reports whether the upstream must get no new request. A workload of this node that wakes may change its address. */
   #isWithdrawn(): boolean {
-    const { routes, workloads } = this.options.context, { upstream, route: { id, hostPort } } = this;
+    const { routes, workloads } = this.options.context;
+    const { upstream, route: { id, hostPort } } = this;
     if (upstream.kind === "tcp") {
       return !routes.lookupLocal(hostPort, id) && !workloads.of(upstream.hostname).held;
     }
@@ -432,7 +437,8 @@ export class Exchange {
 
   /** Reports whether the upstream's node is lost, or another one serves the request by now. */
   #isElsewhere(): boolean {
-    const { context: { routes }, currentRoute } = this.options, { id, hostPort, replica } = this.route;
+    const { context: { routes }, currentRoute } = this.options;
+    const { id, hostPort, replica } = this.route;
     // A replica that its service no longer uses still completes requests in flight, as long as there is a route to it.
     const route = (replica && routes.byId(hostPort, id)) ?? currentRoute?.();
     return route === undefined ? routes.isLost(hostPort, id) : !leadsTo(route, this.upstream);
@@ -570,7 +576,8 @@ const CONTENT_TYPE = "content-type", EVENT_STREAM = "text/event-stream";
 function isEventStream(response: ResponseHead, buffer: Uint8Array): boolean {
   for (let i = 0; i < response.count; i++) {
     if (!equalsIgnoreCase(buffer, response.nameStart(i), response.nameEnd(i), CONTENT_TYPE)) continue;
-    const start = response.valueStart(i), end = start + EVENT_STREAM.length;
+    const start = response.valueStart(i);
+    const end = start + EVENT_STREAM.length;
     return end <= response.valueEnd(i) && equalsIgnoreCase(buffer, start, end, EVENT_STREAM);
   }
   return false;

@@ -240,7 +240,8 @@ export class UpstreamPool {
    * after the current request.
    */
   retain(upstreams: Iterable<Upstream>): void {
-    const kept = new Set<Target>(), peers: PeerUpstream[] = [];
+    const kept = new Set<Target>();
+    const peers: PeerUpstream[] = [];
     for (const upstream of upstreams) {
       kept.add(this.#target(upstream));
       if (upstream.kind === "peer") peers.push(upstream);

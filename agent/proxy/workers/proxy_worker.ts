@@ -185,7 +185,8 @@ export class ProxyWorker {
   }
 
   update({ changes, ports }: WorkerRoutes): Promise<PortFailure[]> {
-    const context = this.#context, removedIds: string[] = [];
+    const context = this.#context;
+    const removedIds: string[] = [];
     context.routes.update(changes);
     let hasOtherUpstreams = false;
     for (const [key, { routes }] of changes) {

@@ -268,7 +268,9 @@ export class AppChanges {
     options: ChangeOptions & Restoring & { choices?: MountChoice[] } = {},
   ): Promise<Change> {
     const action = `roll back "${name}"`;
-    let before: Current | undefined, changesFiles = false, notes: string[] = [];
+    let before: Current | undefined;
+    let changesFiles = false;
+    let notes: string[] = [];
     const change = await this.#change(name, { action, ...options }, (current) => {
       before = required(current, name);
       const earlier = this.#earlier(before, { name, number, action });
@@ -499,7 +501,8 @@ export class AppChanges {
           `the limit of ${MAX_APPLICATIONS} applications is reached; remove unused ones`,
         );
       }
-      const asked = next(current), before = current === undefined ? [] : servicesOf(current);
+      const asked = next(current);
+      const before = current === undefined ? [] : servicesOf(current);
       const { services, folders: moved, warnings: dataWarnings } = await this.#guard(name, asked, options);
       const wanted = { ...asked, services };
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
@@ -599,7 +602,8 @@ export class AppChanges {
     { key, project }: { key: string; project: Content },
     options: ChangeOptions & { action: string },
   ): Promise<void> {
-    const { store, garbage } = this.#options, value = store.revision(name, key)!;
+    const { store, garbage } = this.#options;
+    const value = store.revision(name, key)!;
     // During a rollout, its controller writes the revision too.
     if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
     const { added } = store.growthOf(name, { key, value }, [project]);
@@ -671,8 +675,10 @@ export class AppChanges {
     const project = typeof next.project === "object" ? projectContent(next.project, contentKey) : undefined;
     const earlierProject = typeof next.project === "string" ? next.project : baseOf(current)?.project;
     const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? baseOf(current)?.backup;
-    const asked = next.copies ?? baseOf(current)?.copies, copies = asked === 1 ? 0 : asked;
-    const bases = current?.bases ?? [], earlier = bases.flatMap((base) => base.services);
+    const asked = next.copies ?? baseOf(current)?.copies;
+    const copies = asked === 1 ? 0 : asked;
+    const bases = current?.bases ?? [];
+    const earlier = bases.flatMap((base) => base.services);
     const services = new AppCopies(name, this.#options).apply(withBackups(named, backup), {
       copies: asked ?? 0,
       earlier: [...earlier, ...current?.survivors ?? []],
@@ -697,7 +703,8 @@ export class AppChanges {
       newId,
     });
     for (const release of releases) {
-      const template = release.service!.template!, isStarted = startsReplicas(release, earlier);
+      const template = release.service!.template!;
+      const isStarted = startsReplicas(release, earlier);
       if (isStarted || changesTemplate(release, earlier)) checkHostRole(template, client);
       // The placer would refuse it too, but only after the rollout has stopped other replicas.
       if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
@@ -763,7 +770,8 @@ export class AppChanges {
     { key: desired, rollout }: Current,
     { name, number, action }: { name: string; number: number; action: string },
   ): AppRevision {
-    const { store } = this.#options, revisions = store.revisions(name);
+    const { store } = this.#options;
+    const revisions = store.revisions(name);
     const found = number > 0
       ? revisions.find(({ key }) => numberOf(key) === number && !isPartial(key))?.value
       : earlierRevision(revisions, { desired, rollout });

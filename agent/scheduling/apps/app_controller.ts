@@ -317,7 +317,8 @@ export class LiveAppsView implements AppsView {
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
     const { core, enrolled, volumeRecords } = this.#options;
     const registers = volumes.flatMap((name) => volumeRecords.registers(name));
-    const holders = this.holdersOf(volumes), mirrored = registers.filter(isMirrored);
+    const holders = this.holdersOf(volumes);
+    const mirrored = registers.filter(isMirrored);
     const ailing = mirrored.length < registers.length
       ? undefined
       : mirrored.find(({ holder }) => startsNothing(core.reads.conditions(holder)))?.holder;

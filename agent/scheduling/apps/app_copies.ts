@@ -37,7 +37,8 @@ export class AppCopies {
 
   /** Returns the `--copies` that a deployment without that flag has after the revision `before`; zero for none. */
   remembered(before: AppRevision | undefined, { services, volumes }: Undeclared): number {
-    const application = this.#application, { volumeRecords } = this.#options;
+    const application = this.#application;
+    const { volumeRecords } = this.#options;
     return before?.copies ?? copiesOfVolumes(
       this.#registers([
         ...volumes.filter((name) => ownerByName(name) === application),
@@ -74,10 +75,13 @@ export class AppCopies {
     revision: AppRevision,
     { before, given }: { before: AppRevision | undefined; given: number | undefined },
   ): { details: string[]; warnings: string[]; lastingWarnings: string[] } {
-    const { copies = 0 } = revision, application = this.#application;
-    const overridden = new Set<string>(), reduced = new Set<string>();
+    const { copies = 0 } = revision;
+    const application = this.#application;
+    const overridden = new Set<string>();
+    const reduced = new Set<string>();
     for (const replica of desiredReplicas(revision)) {
-      const service = replica.release.service!, template = service.template!;
+      const service = replica.release.service!;
+      const template = service.template!;
       const declared = this.#options.volumeRecords.declaredBy(slotIdOf(application, replica));
       const registers = this.#registers([...requestedVolumes(template), ...declared]);
       const volumeCopies = declaredCopies(service) || given || copies;
@@ -109,7 +113,8 @@ export class AppCopies {
 
   /** Returns the requests of a revision's new replicas for which volumes in use must be copied: into a disk image, or to a needed mirror. */
   conversions(revision: AppRevision): EarlyConversion[] {
-    const { core, volumeRecords } = this.#options, instances = core.replicas(this.#application);
+    const { core, volumeRecords } = this.#options;
+    const instances = core.replicas(this.#application);
     const used = instances.filter(({ isLive }) => isLive).flatMap(({ workload }) =>
       requestedVolumes(workload.sourceRequest!)
     );
@@ -117,8 +122,8 @@ export class AppCopies {
       !instances.some(({ workload }) => workload.id === id)
     );
     return added.flatMap((replica) => {
-      const template = replica.release.service!.template!,
-        { volumeCopies: copies, volumeMinCopies: minCopies } = template;
+      const template = replica.release.service!.template!;
+      const { volumeCopies: copies, volumeMinCopies: minCopies } = template;
       const snapshots = template.mounts.some((mount) => mount.snapshots);
       const names = [
         ...requestedVolumes(template),

@@ -75,7 +75,8 @@ export class AppEdits {
     application: string,
     { folders, by }: OnBehalf & { folders: readonly FolderVersion[] },
   ): Promise<void> {
-    const { store } = this.#options, failures: unknown[] = [];
+    const { store } = this.#options;
+    const failures: unknown[] = [];
     for (const folder of folders) {
       const notes = await this.#restore(application, { folder, by }).catch((error) =>
         void failures.push(error)
@@ -93,7 +94,8 @@ export class AppEdits {
 
   /** See `AppService.CancelEdits`. Returns a sentence for each folder that had such edits. */
   async cancel(application: string, { sent, by }: OnBehalf & { sent: FolderVersions }): Promise<string[]> {
-    const { locks, signal } = this.#options, notes: string[] = [];
+    const { locks, signal } = this.#options;
+    const notes: string[] = [];
     const lock = await locks.take(application, { action: `undo the edits of "${application}"`, by, signal });
     try {
       for (const folder of this.#wanted(application)) {
@@ -120,7 +122,8 @@ export class AppEdits {
   async #cancelAbandoned(application: string, nowMs: number): Promise<void> {
     const { history } = this.#options.updates;
     for (const folder of this.#wanted(application)) {
-      const part = this.#withId(folder), ageMs = nowMs - history.changedAtMs(part);
+      const part = this.#withId(folder);
+      const ageMs = nowMs - history.changedAtMs(part);
       if (ageMs < ABANDONED_MS || ageMs > ACCEPTED_MS) continue;
       const { version, isProvisional } = history.summary(part);
       if (isProvisional && version !== folder.version) {
@@ -132,7 +135,8 @@ export class AppEdits {
   /** Returns the application's own folders in the revision that is to run. */
   #wanted(application: string): FolderVersion[] {
     const { store } = this.#options;
-    const desired = store.record(application)?.revision ?? "", rollout = store.rollout(application)?.value;
+    const desired = store.record(application)?.revision ?? "";
+    const rollout = store.rollout(application)?.value;
     const hasFailed = rollout?.revision === desired && rollout.phase === "failed";
     const revision = store.revision(application, hasFailed ? rollout.serving : desired);
     return (revision ? foldersOf(revision) : []).filter(({ volume }) => ownerByName(volume) === application);
@@ -143,7 +147,8 @@ export class AppEdits {
     { folder, onlyFrom, by }: OnBehalf & { folder: FolderVersion; onlyFrom?: string },
   ): Promise<string[]> {
     const { nodeId, nodeName, store, updates, volumeRecords, network, events } = this.#options;
-    const [holder] = volumeRecords.holders(folder.volume), request = { ...folder, onlyFrom };
+    const [holder] = volumeRecords.holders(folder.volume);
+    const request = { ...folder, onlyFrom };
     if (holder === undefined) return [];
     const live = volumeRecords.homes.of(application)?.folders.find((each) => isSamePart(each, folder));
     if (live !== undefined) {

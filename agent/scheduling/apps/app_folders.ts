@@ -34,7 +34,9 @@ export class AppFolders {
 
   /** Returns the record as it counts now: with the mounts of the present services, and without what concerns removed volumes. */
   of(application: string): Folders {
-    const { store, volumeRecords } = this.#options, stored = this.ofNodes(application), { volumes } = stored;
+    const { store, volumeRecords } = this.#options;
+    const stored = this.ofNodes(application);
+    const { volumes } = stored;
     const services = store.releases(application).map(({ service }) => withFolderVolumes(service!, volumes))
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));

@@ -123,7 +123,8 @@ export class AppGarbage {
   ): Promise<Reservation> {
     const { store } = this.#options;
     const check = (quota: keyof Growth["added"], freedBytes = 0) => {
-      const level = store.level(quota), used = { ...level.used, bytes: level.used.bytes - freedBytes };
+      const level = store.level(quota);
+      const used = { ...level.used, bytes: level.used.bytes - freedBytes };
       const reason = overflowOf({ ...level, used }, added[quota]);
       if (reason !== undefined) throw refusal(action, "exhausted", reason);
     };
@@ -133,7 +134,8 @@ export class AppGarbage {
     check("applications");
     // Removals free no records until their tombstones are evicted.
     const lack = roomOf((quota) => {
-      const { used, limit } = store.level(quota), { bytes } = added[quota];
+      const { used, limit } = store.level(quota);
+      const { bytes } = added[quota];
       return { size: 0, bytes: bytes > 0 ? used.bytes + bytes - limit.bytes : 0 };
     });
     const search = { passes: SPARED, locked: name, sparesOthers: client?.scope !== undefined };
@@ -168,7 +170,9 @@ export class AppGarbage {
     before: Evicted,
     { locked, sparesOthers, isDryRun, spared: least }: Search & { spared: number },
   ): Promise<Evicted> {
-    const { store } = this.#options, result = { ...before }, { lack } = before;
+    const { store } = this.#options;
+    const result = { ...before };
+    const { lack } = before;
     const quotas = EVICTED_QUOTAS.filter((quota) => lack[quota].size > 0 || lack[quota].bytes > 0);
     for (const name of store.largestHolders(quotas)) {
       if (!isLacking(result.lack)) break;

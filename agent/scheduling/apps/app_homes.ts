@@ -31,7 +31,8 @@ export class AppHomes {
 
   /** Returns undefined for an application without folders in place. */
   of(application: string): AppHome | undefined {
-    const { volumeRecords } = this.#options, home = volumeRecords.homes.of(application);
+    const { volumeRecords } = this.#options;
+    const home = volumeRecords.homes.of(application);
     if (home === undefined) return undefined;
     const { node, nodeId, isLost } = home;
     const folders = home.folders.map((folder) => ({
@@ -79,7 +80,8 @@ export class AppHomes {
 
   /** See `HomeFolderState.absence`. */
   #absence({ volume, problem }: HomeFolder, home: Home): string {
-    const { core, volumeRecords } = this.#options, holder = volumeRecords.holders(volume).at(0);
+    const { core, volumeRecords } = this.#options;
+    const holder = volumeRecords.holders(volume).at(0);
     if (holder === undefined) return `its volume ${volume} no longer exists`;
     const place = `its files are on ${holder.nodeName}`;
     if (home.isLost) {

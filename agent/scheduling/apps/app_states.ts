@@ -75,7 +75,8 @@ export class AppStates {
 
   /** Returns the services that are down for longer than an update explains. Must be called after each change of an application. */
   trackDowntimes(name: string): Trouble[] {
-    const { store, core } = this.#options, rollout = store.rollout(name)?.value;
+    const { store, core } = this.#options;
+    const rollout = store.rollout(name)?.value;
     return this.#downtimes.observe(name, {
       services: store.revision(name, rollout?.serving ?? "")?.services ?? [],
       observed: observe(core.replicas(name), rollout),
@@ -115,7 +116,8 @@ export class AppStates {
     { service, replicaIds }: ServiceRelease,
     { observed, reach }: { observed: Observed; reach: NodeReach },
   ): ServiceState {
-    const template = service!.template!, { instances } = observed;
+    const template = service!.template!;
+    const { instances } = observed;
     // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
     const requests = replicaIds.map((id) => instances.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));

@@ -290,7 +290,8 @@ export class AppStore
   rulesOf(name: string): ApplicationRules {
     const known = this.#rules.get(name);
     if (known !== undefined) return known;
-    const record = this.record(name), rollout = this.rollout(name)?.value;
+    const record = this.record(name);
+    const rollout = this.rollout(name)?.value;
     if (record === undefined) return { revisions: [] };
     const keys = new Set([rollout?.serving || record.revision, record.revision]);
     const current = [...keys].map((key) => this.revision(name, key));
@@ -508,7 +509,8 @@ export class AppStore
 
   /** Stores an application's folders if they have changed. */
   async putFolders(name: string, folders: AppFolders): Promise<void> {
-    const key = `${FOLDERS}${name}`, value = toBinary(AppFoldersSchema, folders);
+    const key = `${FOLDERS}${name}`;
+    const value = toBinary(AppFoldersSchema, folders);
     if (value.toHex() === (this.#records.get(key)?.value?.toHex() ?? "")) return;
     await (value.length === 0 ? this.#records.remove(key) : this.#records.put(key, value));
   }
@@ -572,7 +574,8 @@ export class AppStore
     const record = this.record(name);
     if (record === undefined || record.isRemoving) return false;
     return [record.revision, this.rollout(name)?.value.serving].some((revision) => {
-      const own = `${REVISION}${name}/${revision}`, stored = this.#records.get(own);
+      const own = `${REVISION}${name}/${revision}`;
+      const stored = this.#records.get(own);
       return own === key || (stored !== undefined && this.#summary(stored)?.contents.includes(key) === true);
     });
   }

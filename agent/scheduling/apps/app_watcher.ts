@@ -88,7 +88,8 @@ export class AppWatcher {
   /** Sends the application's requests to the replicas that its rollout names, by the rules in its revisions. */
   #route(application: string): void {
     const { store, core, driver } = this.#options;
-    const rollout = store.rollout(application)?.value, isRemoving = store.record(application)?.isRemoving;
+    const rollout = store.rollout(application)?.value;
+    const isRemoving = store.record(application)?.isRemoving;
     driver.input((nowMs) => core.serve(nowMs, application, rollout && { ...rollout, isRemoving }));
     const hadRules = this.#ruled.delete(application);
     const { revisions, isIncomplete } = store.rulesOf(application);

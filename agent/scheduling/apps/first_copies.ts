@@ -39,8 +39,8 @@ export async function awaitFirstCopies(
   await catchUp();
   const lacking = () =>
     appVolumes.used(application).filter(({ id, nodeId }) => {
-      const register = volumeRecords.get(id)!,
-        nodeIds = [nodeId, ...copiesOf(register).map((copy) => copy.nodeId)];
+      const register = volumeRecords.get(id)!;
+      const nodeIds = [nodeId, ...copiesOf(register).map((copy) => copy.nodeId)];
       return (register.mirroring?.wanted ?? 1) > 1 && mirrorsInSync(register).length === 0 &&
         core.unreachable(nodeIds).length === 0 && !nodeIds.some((each) =>
           core.reads.conditions(each).includes("disk")

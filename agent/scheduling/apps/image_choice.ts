@@ -58,7 +58,8 @@ export class ImageChoice {
    * a missing image whose policy is `never`.
    */
   async choose(application: string, request: ChoiceRequest): Promise<ChosenImages> {
-    const { versions, images, imageRecords } = this.#options, { before, policyOf, signal } = request;
+    const { versions, images, imageRecords } = this.#options;
+    const { before, policyOf, signal } = request;
     const nowMs = this.#options.nowMs();
     const known = (service: Service) => versions.get(application, service.template!.imageRef);
     const due = request.services.filter((service) =>
@@ -73,7 +74,9 @@ export class ImageChoice {
       }
     }
     const services = await Promise.all(request.services.map(async (service) => {
-      const template = service.template!, { imageRef } = template, policy = policyOf?.(service);
+      const template = service.template!;
+      const { imageRef } = template;
+      const policy = policyOf?.(service);
       if (policy === undefined || imageRef.includes("@")) return service;
       const imageDigest = this.isRegistryTag(imageRef)
         ? template.imageDigest || (due.includes(service) && digests.get(imageRef)) ||
@@ -117,7 +120,8 @@ export class ImageChoice {
     services: readonly Service[],
     signal?: AbortSignal,
   ): Promise<Record<"digests" | "failures", Map<string, string>>> {
-    const digests = new Map<string, string>(), failures = new Map<string, string>();
+    const digests = new Map<string, string>();
+    const failures = new Map<string, string>();
     const tags = new Set(
       services.map(({ template }) => template!.imageRef).filter((ref) => this.isRegistryTag(ref)),
     );
@@ -149,7 +153,8 @@ export class ImageChoice {
 
   /** Returns the digest of an image that was loaded or built; empty if there is none yet. */
   #loadedDigest({ name, template }: Service, { keepsBuilds, before, action }: ChoiceRequest): string {
-    const { imageRef } = template!, latest = this.#options.imageRecords.resolve(imageRef) ?? "";
+    const { imageRef } = template!;
+    const latest = this.#options.imageRecords.resolve(imageRef) ?? "";
     if (!keepsBuilds || ownerOfImage(parseReference(imageRef)) === undefined) return latest;
     const users = before.filter((each) => each.template!.imageRef === imageRef);
     const digest = (users.find((each) => each.name === name) ?? users.at(0))?.template?.imageDigest || latest;

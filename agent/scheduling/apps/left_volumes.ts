@@ -39,7 +39,8 @@ export class LeftVolumes {
 
   /** Returns what must move for a revision. Throws `precondition` if a replica still has it. */
   find(application: string, revision: AppRevision, action: string): LeftGroup[] {
-    const { core, volumeRecords } = this.options, all = revision.services.map(({ service }) => service!);
+    const { core, volumeRecords } = this.options;
+    const all = revision.services.map(({ service }) => service!);
     const volumesOf = ({ name: service, template }: Service) => [
       ...requestedVolumes(template!),
       ...volumeRecords.declaredBy(slotId({ application, service, slot: 1 })),

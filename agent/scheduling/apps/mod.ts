@@ -152,7 +152,10 @@ export function openApps(options: AppsOptions): Apps {
   const { core, view, driver, states, events, recordSync, signal } = cluster;
   const { local, placer, locks, uniqueness, folders, requests } = options.placement;
   const { backups, inPlace, repositories, backupRecords } = options.backups;
-  const { nodeId } = identity, { nodeName } = config, volumeRecords = registers.records, nowMs = Date.now;
+  const { nodeId } = identity;
+  const { nodeName } = config;
+  const volumeRecords = registers.records;
+  const nowMs = Date.now;
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
   const appLocks = new AppLocks({ store, locks, recordSync });
   const urls = new AppUrls({ store, manager, settings: options.settings });

@@ -110,8 +110,10 @@ export class Preflight {
     );
     // Nodes that get no replica still open the host ports.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
-    const rooms = new Map<string, Room>(), warned: { name: string; text: string }[] = [];
-    const takeOver = subject.isDryRun ? subject.takeOver : undefined, nameOf = (id: string) => names.get(id)!;
+    const rooms = new Map<string, Room>();
+    const warned: { name: string; text: string }[] = [];
+    const takeOver = subject.isDryRun ? subject.takeOver : undefined;
+    const nameOf = (id: string) => names.get(id)!;
     for (;;) {
       await Promise.all(
         unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
@@ -171,8 +173,10 @@ export class Preflight {
   async #turnover(application: string, { key, value, action, left, signal }: Subject): Promise<Turnover> {
     const { store, core, placer, view } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
-    const instances = core.replicas(application), desired = desiredReplicas(value);
-    const served = store.revision(application, serving), earlier = desiredReplicas(served);
+    const instances = core.replicas(application);
+    const desired = desiredReplicas(value);
+    const served = store.revision(application, serving);
+    const earlier = desiredReplicas(served);
     const templates = new Map(earlier.map(({ id, release }) => [id, release.service!.template!]));
     const known = new Set([...servingIds, ...completedIds, ...instances.map(({ workload }) => workload.id)]);
     const replaced = instances.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
@@ -180,11 +184,13 @@ export class Preflight {
       replaced.filter(({ workload }) => !templates.has(workload.id) && !isServing(workload)),
     );
     const wanted = desired.map(({ release }) => release.service!.template!);
-    const starts: Start[] = [], yielding: ListedInstance[] = [];
+    const starts: Start[] = [];
+    const yielding: ListedInstance[] = [];
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
       const service = replica.release.service!;
       const request = replicaRequest(replica, { application, revision: key, services: value.services });
-      const lanes = laneCount(service.name, [served, value]), pace = paceOf(service, { lanes });
+      const lanes = laneCount(service.name, [served, value]);
+      const pace = paceOf(service, { lanes });
       for (
         const instance of inTheWay(replica, {
           application,
@@ -222,7 +228,8 @@ export class Preflight {
 
   /** Keeps the replicas of a `TakeOver` that have pinned folders on this node, where their data is. Returns its id by their ids. */
   #pinHere(starts: readonly Start[]): Record<string, string> {
-    const { nodeId, core } = this.#options, others = core.nodes().filter(({ id }) => id !== nodeId);
+    const { nodeId, core } = this.#options;
+    const others = core.nodes().filter(({ id }) => id !== nodeId);
     const pinned = starts.filter(({ service: { isGlobal, template }, slot }) =>
       !isGlobal && pinnedFolders(template!).length > 0 && (slot === 1 || !template!.onePerNode)
     );
@@ -234,8 +241,8 @@ export class Preflight {
 
   /** Returns the replaced replicas whose room the nodes do not report as free. */
   #predecessors(application: string, { replaced, ending }: Turnover): Predecessor[] {
-    const { store } = this.#options,
-      releases = store.revisions(application).flatMap(({ value }) => value.services);
+    const { store } = this.#options;
+    const releases = store.revisions(application).flatMap(({ value }) => value.services);
     return replaced.filter((instance) => !ending.includes(instance)).flatMap(({ nodeId, workload }) => {
       const release = releases.find(({ replicaIds }) => replicaIds.includes(workload.id));
       if (
@@ -267,7 +274,8 @@ export class Preflight {
       const answer = await this.#ask(nodeId, { ...options, requests });
       const warnings: string[] = [];
       for (const [at, replicas] of services.entries()) {
-        const { refusal, portRefusal } = answer.verdicts[at], reason = refusal || portRefusal;
+        const { refusal, portRefusal } = answer.verdicts[at];
+        const reason = refusal || portRefusal;
         if (reason !== "") replicas.forEach(({ eligibility }) => eligibility.refuse(nodeId, reason));
         if (portRefusal !== "") {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);

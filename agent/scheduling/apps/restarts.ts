@@ -76,8 +76,10 @@ export class Restarts {
   }
 
   #plan(run: Run): RestartStep[] {
-    const { store, volumeRecords } = this.#options, { services, action } = run;
-    const releases = this.#serving(run), observed = this.#observe(run);
+    const { store, volumeRecords } = this.#options;
+    const { services, action } = run;
+    const releases = this.#serving(run);
+    const observed = this.#observe(run);
     for (const name of services) findService(releases.map(({ service }) => service!), name, action);
     const otherMembers = ({ id }: DesiredReplica) =>
       store.otherMembers(observed.instances.get(id)!.workload.sourceRequest!.replica!, volumeRecords).map((
@@ -96,7 +98,8 @@ export class Restarts {
 
   /** Returns the services of the serving revision. Throws if there is none, or if a rollout is about to replace it. */
   #serving({ application, action }: Run) {
-    const { store } = this.#options, record = store.record(application);
+    const { store } = this.#options;
+    const record = store.record(application);
     if (record === undefined) throw notFound(application);
     if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
     if (outcomeOf(application, record.revision, store) === undefined) {
@@ -117,7 +120,8 @@ export class Restarts {
 
   /** Returns the problem if the rollout of the new containers fails. */
   async *#rerun(ids: readonly string[], run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
-    const { changes, suspensions } = this.#options, { application, by, client, signal } = run;
+    const { changes, suspensions } = this.#options;
+    const { application, by, client, signal } = run;
     const services = this.#serving(run).filter(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))
       .map(({ service }) => service!.name);
     // An earlier rollout has replaced all failed replicas.
@@ -134,7 +138,8 @@ export class Restarts {
 
   /** Returns the problem if the replica does not get ready. */
   async *#perform(step: ReplicaStep, run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
-    const { kind, replica } = step, { id, slot, release } = replica;
+    const { kind, replica } = step;
+    const { id, slot, release } = replica;
     // A rollout has replaced it since the plan was made.
     if (!this.#serving(run).some(({ replicaIds }) => replicaIds.includes(id))) return undefined;
     const progress = (state: string): RolloutMessage => {
@@ -149,7 +154,8 @@ export class Restarts {
 
   /** Performs a step while no other restart, and no move of a stateful set's member, stops a replica of the application. */
   async #takeTurn(step: ReplicaStep, run: Run): Promise<string | undefined> {
-    const { locks } = this.#options, { application, signal } = run;
+    const { locks } = this.#options;
+    const { application, signal } = run;
     const lock = await patiently(
       () => locks.take(setsLockKey(application), "a replica is being restarted"),
       signal,

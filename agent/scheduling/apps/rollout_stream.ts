@@ -127,7 +127,8 @@ async function settle(
   };
   const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {
-    const observed = observe(core.replicas(name), store.rollout(name)?.value), { instances } = observed;
+    const observed = observe(core.replicas(name), store.rollout(name)?.value);
+    const { instances } = observed;
     const troubles = troublesOf(services, observed);
     const texts = troubles.map(({ text }) => text);
     const isDown = isNoChange(plan.changes) && troubles.some(({ isTotal }) => isTotal);

@@ -68,15 +68,18 @@ export class ServiceJobs {
     { isTemporary, ...options }: ChangeOptions & { isTemporary: boolean },
   ): Promise<VmSpawnResponse> {
     const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
-    const { name } = application, action = `run a service of "${name.slice(0, 64)}"`;
+    const { name } = application;
+    const action = `run a service of "${name.slice(0, 64)}"`;
     if (application.services.length !== 1) {
       throw refusal(action, "invalid", "exactly one service must be given");
     }
     const record = store.record(name);
     if (record === undefined || record.isRemoving) throw notFound(name);
-    const key = store.rollout(name)?.value.serving || record.revision, revision = store.revision(name, key);
+    const key = store.rollout(name)?.value.serving || record.revision;
+    const revision = store.revision(name, key);
     if (revision === undefined) throw notReceived(action, key);
-    const [given] = application.services, releases = revision.services;
+    const [given] = application.services;
+    const releases = revision.services;
     const before = releases.map(({ service }) => service!);
     // Only the job can have a time to live.
     const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
@@ -121,7 +124,8 @@ export class ServiceJobs {
     { name: application, services: given, sources = create(MountSourcesSchema) }: Application,
     options: ChangeOptions & { action: string },
   ): Promise<Guarded> {
-    const { store, locks, dataGuard, nodeId } = this.#options, { action, scope, signal } = options;
+    const { store, locks, dataGuard, nodeId } = this.#options;
+    const { action, scope, signal } = options;
     const lock = await locks.take(application, options);
     try {
       const folders = new AppFolders(this.#options).of(application);

@@ -41,7 +41,8 @@ export class Suspensions {
     { services, graceMs, ...call }: Call & { services: readonly string[]; graceMs?: number },
   ): AsyncGenerator<RolloutMessage> {
     const { store, core } = this.#options;
-    const action = `stop "${name}"`, record = store.record(name);
+    const action = `stop "${name}"`;
+    const record = store.record(name);
     if (record === undefined) throw notFound(name);
     if (outcomeOf(name, record.revision, store) === undefined) {
       throw refusal(action, "precondition", "it is rolling out; wait until the rollout ends, or remove it");
@@ -115,7 +116,8 @@ export class Suspensions {
     const release = store.revision(name, revision)?.services.find((each) => each.service!.name === service);
     const endMs = performance.now() + READY_MS;
     for (;;) {
-      const observed = this.#observe(name), outcome = outcomeOf(name, revision, store);
+      const observed = this.#observe(name);
+      const outcome = outcomeOf(name, revision, store);
       const unmet = release?.replicaIds.find((id) => !meets(id, { ...observed, condition }));
       if (unmet === undefined) return true;
       if (outcome?.problem !== undefined) return false;

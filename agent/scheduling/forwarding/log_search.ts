@@ -124,7 +124,8 @@ export class LogSearch {
    */
   async #search(idOrName: string): Promise<LogLocation | undefined> {
     const { engine, membership } = this.#options;
-    const own = await engine.findLog(idOrName), found: (FoundLog & Location)[] = own ? [own] : [];
+    const own = await engine.findLog(idOrName);
+    const found: (FoundLog & Location)[] = own ? [own] : [];
     const agents = membership.members().values().filter((each) =>
       each.status === "alive" && !isForeign(each)
     );

@@ -174,7 +174,8 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     scheduleStates,
     states,
   });
-  const copies = fileCopies(), awake = awakeFiles(engine.files, manager);
+  const copies = fileCopies();
+  const awake = awakeFiles(engine.files, manager);
   const files = localFiles({ engine: { files: awake }, copies });
   const singleFiles = new SingleFiles({ files: awake, copies, view, network });
   const stats = localStats({ nodeName, manager, engine });

@@ -36,7 +36,8 @@ export class SingleFiles {
 
   /** Yields at least one part. */
   async *get(call: FileCall): AsyncGenerator<FilePart> {
-    const { view, network } = this.#options, { path, signal, by } = call;
+    const { view, network } = this.#options;
+    const { path, signal, by } = call;
     const { id, nodeId } = view.locate(call.id);
     if (nodeId === undefined) return yield* this.#getHere({ ...call, id });
     const parts = network.client(SingleFileService, nodeId).get({ id, path }, {
@@ -49,7 +50,8 @@ export class SingleFiles {
   }
 
   async put(call: FileCall & FileUpload): Promise<void> {
-    const { view, network } = this.#options, { path, signal, by } = call;
+    const { view, network } = this.#options;
+    const { path, signal, by } = call;
     const { id, nodeId } = view.locate(call.id);
     if (nodeId === undefined) return await this.#putHere({ ...call, id });
     async function* requests() {
@@ -79,7 +81,8 @@ export class SingleFiles {
         if (first.done || first.value.request.case !== "start") {
           throw new RuntimeError("invalid", "Cannot write a file: the first message must be a start message");
         }
-        const { id, path, size } = first.value.request.value, by = clientOfCall(requestHeader);
+        const { id, path, size } = first.value.request.value;
+        const by = clientOfCall(requestHeader);
         await this.#putHere({ id, path, sizeBytes: Number(size), data: dataOf(rest), signal, by });
         return {};
       },

@@ -177,7 +177,8 @@ export class WorkloadApi {
 
   async #execSync(request: ExecSyncRequest, context: HandlerContext) {
     using _slot = this.#sessions.take(slotHolder(context));
-    const { signal } = context, { stdin } = request;
+    const { signal } = context;
+    const { stdin } = request;
     const { engine, manager } = this.#options;
     const options = { ...commandOf(request), stdin: stdin !== "", endsGroup: true, signal };
     const timeoutMs = commandTimeoutMs(request.timeoutMs);

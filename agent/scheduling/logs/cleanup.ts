@@ -9,7 +9,8 @@ type Options = Pick<LogsOptions, "apps" | "engine" | "manager" | "log">;
  * down learns of the removal first, and stops its replicas later.
  */
 export function removeLogsWithApplications(options: Options): AsyncDisposable {
-  const { apps, engine, manager, log } = options, closed = new AbortController();
+  const { apps, engine, manager, log } = options;
+  const closed = new AbortController();
   apps.watch((name) => void removeLogsOfEarlier(name, options));
   const watching = (async () => {
     for await (const { type, id } of manager.watch(closed.signal)) {

@@ -124,7 +124,8 @@ class Following implements AsyncDisposable {
 
   /** Returns where a log begins that was not found at the start of the call. */
   #startOf({ id, nodeId }: LogSource): LogRange {
-    const { sinceMs, resume } = this.#options.request, after = offsetOn(nodeId, resume?.positions[id] ?? "");
+    const { sinceMs, resume } = this.#options.request;
+    const after = offsetOn(nodeId, resume?.positions[id] ?? "");
     return after === undefined ? { sinceMs: resume?.followingMs ?? sinceMs } : { after };
   }
 
@@ -160,7 +161,8 @@ class Following implements AsyncDisposable {
 
   /** Sends the lines of a log until it ends or its connection breaks. Never rejects. */
   async #read(follower: Follower): Promise<void> {
-    const { reader, request: { untilMs } } = this.#options, { source } = follower;
+    const { reader, request: { untilMs } } = this.#options;
+    const { source } = follower;
     const calledMs = BigInt(Date.now());
     try {
       const wanted = { ...follower.range, untilMs, follow: true, signal: this.#closed.signal };

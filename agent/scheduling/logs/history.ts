@@ -120,7 +120,8 @@ export class History {
   /** Yields the lines of a log. If that fails, notes it and ends. Throws only if the client has left. */
   async *#lines(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
     if (this.#failed.has(log)) return;
-    const node = this.#nodes.get(log.nodeId) ?? new AbortController(), { signal } = node;
+    const node = this.#nodes.get(log.nodeId) ?? new AbortController();
+    const { signal } = node;
     this.#nodes.set(log.nodeId, node);
     const startTimer = () =>
       setTimeout(() => node.abort(new RuntimeError("timeout", "Cannot read a log in time")), NEXT_LINES_MS);
@@ -148,7 +149,8 @@ export class History {
 
 /** Returns the parts of the logs that the client of a resumed call has not received. */
 function resumedRanges(logs: readonly ListedLog[], request: ReadLogsRequest): Map<ListedLog, LogRange> {
-  const { followingMs, positions } = request.resume!, { sinceMs = 0n, untilMs } = request;
+  const { followingMs, positions } = request.resume!;
+  const { sinceMs = 0n, untilMs } = request;
   const ranges = new Map<ListedLog, LogRange>();
   const recent = logs.filter(({ removedMs = Infinity }) => removedMs >= followingMs);
   for (const [id, group] of Map.groupBy(recent, ({ id }) => id)) {

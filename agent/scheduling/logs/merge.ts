@@ -30,7 +30,8 @@ export async function* mergeByTime<Item extends { writtenMs: bigint }>(
       for (const [items, item] of heads) {
         if (!first || item!.writtenMs < first[1].writtenMs) first = [items, item!];
       }
-      const nowMs = first?.[1].writtenMs ?? sources[opened].startMs, due = [];
+      const nowMs = first?.[1].writtenMs ?? sources[opened].startMs;
+      const due = [];
       while (opened < sources.length && sources[opened].startMs <= nowMs && due.length < MAX_OPENED_AT_ONCE) {
         due.push(sources[opened++].open());
       }

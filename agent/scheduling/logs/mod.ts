@@ -62,7 +62,8 @@ async function* readLogs(
   context: HandlerContext,
   options: LogsOptions,
 ): AsyncGenerator<LogEvent> {
-  const atMs = BigInt(Date.now()), { signal } = context;
+  const atMs = BigInt(Date.now());
+  const { signal } = context;
   const selection = await Selection.resolve(request.names, { ...options, scope: scopeOf(context) });
   const { logs, missing } = await surveyLogs(selection, { ...options, signal });
   const found = new Set(logs.map(({ name }) => name));

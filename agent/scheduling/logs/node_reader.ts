@@ -47,7 +47,8 @@ export class NodeReader {
 
   /** Yields the lines of one log. With `follow`, the first result has no data. Throws the errors of the call. */
   async *read({ id, nodeId, name }: LogSource, options: ReadOptions): AsyncGenerator<Lines> {
-    const { network, local } = this.#options, { removedMs = 0, signal, ...range } = options;
+    const { network, local } = this.#options;
+    const { removedMs = 0, signal, ...range } = options;
     const request = create(StreamLogsRequestSchema, {
       ...range,
       id,

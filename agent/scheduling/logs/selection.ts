@@ -55,7 +55,8 @@ export class Selection {
   /** Throws `not-found` for a name that is unknown or outside the scope, and `invalid` for too many names or none. */
   static async resolve(names: readonly string[], options: Options): Promise<Selection> {
     checkCount(names);
-    const selection = new Selection(options), { apps, scope, search } = options;
+    const selection = new Selection(options);
+    const { apps, scope, search } = options;
     for (const name of names) {
       const application = applicationIn(name, options);
       if (application === undefined) {
@@ -106,7 +107,8 @@ export class Selection {
     );
     const listed = [...new Set([...this.#workloads.keys(), ...replicas])].flatMap((id) =>
       this.#instancesOf(id).flatMap(({ workload, nodeId }, rank) => {
-        const request = workload.sourceRequest, applicationId = request?.replica?.applicationId ?? "";
+        const request = workload.sourceRequest;
+        const applicationId = request?.replica?.applicationId ?? "";
         const name = this.nameOf({
           id,
           name: listedName(request ?? {}) ?? "",
@@ -128,8 +130,10 @@ export class Selection {
 
   /** Returns the name under which the lines of a log are sent; undefined if it is not selected, or not for this client. */
   nameOf(log: OwnedLog): string | undefined {
-    const { apps, scope } = this.#options, { id, name, applicationId, isRemoved } = log;
-    const application = applicationOf(log), workload = this.#workloads.get(id);
+    const { apps, scope } = this.#options;
+    const { id, name, applicationId, isRemoved } = log;
+    const application = applicationOf(log);
+    const workload = this.#workloads.get(id);
     if (workload !== undefined) {
       const isOthers = isRemoved && name !== "" && scope?.coversWorkload(name) === false;
       return isOthers ? undefined : workload.name;

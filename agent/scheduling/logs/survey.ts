@@ -45,7 +45,8 @@ export function listLocalLogs(wanted: Wanted, engine: LogsOptions["engine"]): Om
 /** Lists the selected logs on the nodes that may have any. Rejects only if `signal` aborts. */
 export async function surveyLogs(selection: Selection, options: Options): Promise<Survey> {
   const sources = Map.groupBy(selection.sources(), ({ nodeId }) => nodeId);
-  const { keys, hasPast } = selection, { signal } = options;
+  const { keys, hasPast } = selection;
+  const { signal } = options;
   const nodes = allNodes([...sources.keys()], options).filter(({ id, kind, header }) => {
     const tag = header?.tags[TAG.logs];
     return sources.has(id) ||

@@ -82,7 +82,8 @@ export class Failback implements AsyncDisposable {
 
   async #reviewAll(): Promise<void> {
     const { nodeId, volumeRecords, volumeRecords: { homes } } = this.#options;
-    const own = homes.all().filter((home) => home.nodeId === nodeId), keys = new Set<string>();
+    const own = homes.all().filter((home) => home.nodeId === nodeId);
+    const keys = new Set<string>();
     const registers = own.length === 0 ? [] : volumeRecords.registers().filter(({ holder }) => holder !== "");
     for (const home of own) {
       const groups: HomeGroup[] = [];
@@ -100,7 +101,8 @@ export class Failback implements AsyncDisposable {
 
   /** Returns the groups with folders in place. Volumes that no service has any more stay in their last group, as the next `up` needs. */
   #groupsOf(home: Home, registers: readonly Register[]): HomeGroup[] {
-    const groups: HomeGroup[] = [], names = registers.map(({ name }) => name);
+    const groups: HomeGroup[] = [];
+    const names = registers.map(({ name }) => name);
     for (const { volume } of home.folders) {
       const hasIt = ({ volumes }: HomeGroup) => volumes.includes(volume);
       if (groups.some(hasIt) || !names.includes(volume)) continue;
@@ -116,11 +118,13 @@ export class Failback implements AsyncDisposable {
 
   /** Returns the present state of a group, and begins its move if that is due. */
   #review(before: HomeGroup, { home, registers }: { home: Home; registers: readonly Register[] }): HomeGroup {
-    const key = keyOf(before, home), { failed, move } = this.#returns.get(key) ?? {};
+    const key = keyOf(before, home);
+    const { failed, move } = this.#returns.get(key) ?? {};
     const away = registers.filter(({ name, holder }) =>
       before.volumes.includes(name) && holder !== home.nodeId
     );
-    const seen = this.#whereabouts(away, home), group = observed(failed ?? before, seen, Date.now());
+    const seen = this.#whereabouts(away, home);
+    const group = observed(failed ?? before, seen, Date.now());
     if (move !== undefined) return group;
     const awaited = seen.isHome ? "" : awaitedBy(group, seen);
     if (failed !== undefined || awaited !== undefined) this.#returns.delete(key);
@@ -159,7 +163,8 @@ export class Failback implements AsyncDisposable {
 
   /** Has the holder move a volume's group here. Returns `SendHomeResponse.awaited`. */
   async #fetch({ name: volume, holder }: Register): Promise<string> {
-    const { network, recordSync } = this.#options, { signal } = this.#closing;
+    const { network, recordSync } = this.#options;
+    const { signal } = this.#closing;
     const { awaited } = await network.client(HomeService, holder).sendHome({ volume }, {
       signal,
       timeoutMs: NO_TIMEOUT,

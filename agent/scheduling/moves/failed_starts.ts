@@ -92,7 +92,8 @@ export class FailedStarts implements AsyncDisposable {
       const failures = startFailures.list();
       if (failures.length === 0) this.#failedMoves.clear();
       for (const failure of failures) {
-        const { request } = failure, volumes = this.#isWanted(request) ? this.#heldVolumes(request) : [];
+        const { request } = failure;
+        const volumes = this.#isWanted(request) ? this.#heldVolumes(request) : [];
         if (volumes.length === 0 || this.#runsHere(request, volumes)) {
           startFailures.forget(request.workloadId);
         } else if (this.#isDue(volumes, failure)) {
@@ -123,7 +124,8 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   #isDue(volumes: readonly Register[], { request, count, takeover, atMs }: StartFailure): boolean {
-    const users = this.#usersOf(volumes.map(({ name }) => name)), [self] = this.#options.core.nodes();
+    const users = this.#usersOf(volumes.map(({ name }) => name));
+    const [self] = this.#options.core.nodes();
     const isUrgent = users.length === 0
       ? takeover !== undefined
       : users.some(({ id }) => id === request.workloadId);
@@ -149,7 +151,9 @@ export class FailedStarts implements AsyncDisposable {
     { request, reason, takeover }: StartFailure,
   ): Promise<void> {
     const { nodeId, manager: { startFailures }, registers, placer, apps, note } = this.#options;
-    const [first] = volumes, { workloadId } = request, earlier = first.mirroring!.failedStart;
+    const [first] = volumes;
+    const { workloadId } = request;
+    const earlier = first.mirroring!.failedStart;
     // The replicas of a group can be of different revisions, and must not reset each other's list.
     const revision = (request.replica && apps.rollout(request.replica.application)?.value.serving) ??
       workloadId;
@@ -164,7 +168,8 @@ export class FailedStarts implements AsyncDisposable {
       await this.#move(volumes, target.id);
       startFailures.forget(workloadId);
     } catch (error) {
-      const key = `${first.id} ${target.id}`, count = this.#failedMoves.get(key)?.count ?? 0;
+      const key = `${first.id} ${target.id}`;
+      const count = this.#failedMoves.get(key)?.count ?? 0;
       this.#failedMoves.set(key, {
         count: count + 1,
         untilMs: performance.now() + backoffMs(count, AFTER_FAILED_MOVE),
@@ -190,7 +195,8 @@ export class FailedStarts implements AsyncDisposable {
     volumes: readonly Register[],
     { request, without }: { request: VmSpawnRequest; without: readonly string[] },
   ): Promise<PlacementCandidate | undefined> {
-    const { core, fitness } = this.#options, { signal } = this.#closing;
+    const { core, fitness } = this.#options;
+    const { signal } = this.#closing;
     const others = this.#usersOf(volumes.map(({ name }) => name)).filter(({ id }) =>
       id !== request.workloadId
     );
@@ -212,7 +218,8 @@ export class FailedStarts implements AsyncDisposable {
 
   async #move(volumes: readonly Register[], to: string): Promise<void> {
     const { mover, sendUnused } = this.#options;
-    const names = volumes.map(({ name }) => name), [user] = this.#usersOf(names);
+    const names = volumes.map(({ name }) => name);
+    const [user] = this.#usersOf(names);
     using scope = new AbortScope([this.#closing.signal], { timeoutMs: MOVE_MS });
     if (user === undefined) await sendUnused(names, { to, signal: scope.signal });
     else await Array.fromAsync(mover.move(user.id, { to, signal: scope.signal }));
@@ -229,7 +236,8 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   #hasRecovered({ id, name }: Register): boolean {
-    const { groups, manager } = this.#options, users = this.#usersOf(groups.around([name]));
+    const { groups, manager } = this.#options;
+    const users = this.#usersOf(groups.around([name]));
     const staysUp = (each: Workload) =>
       isUp(each) && Math.abs(Date.now() - each.record.startedAtMs) >= RECOVERED_MS;
     return users.length > 0 && users.every(staysUp) &&

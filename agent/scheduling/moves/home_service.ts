@@ -33,7 +33,8 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
   const { nodeId, manager, mover, volumeRecords, note } = options;
   return {
     async sendHome({ volume }, context) {
-      const { signal } = context, to = callerOf(context).nodeId;
+      const { signal } = context;
+      const to = callerOf(context).nodeId;
       const { home, group } = volumeRecords.homes.groupWith([volume]) ?? {};
       const names = volumeRecords.holders().filter((each) => each.nodeId === nodeId)
         .map(({ name }) => name).filter((name) => group?.volumes.includes(name));
@@ -66,7 +67,8 @@ async function changeOf(
     if (lock.kind === "held") return "its deploy or restore has ended";
     await lock.release(lock.changedOn);
   }
-  const record = apps.record(application), rollout = apps.rollout(application)?.value;
+  const record = apps.record(application);
+  const rollout = apps.rollout(application)?.value;
   if (record === undefined) return undefined;
   const isChanging = record.isRemoving || rollout?.revision !== record.revision ||
     rollout.phase === "rolling";
@@ -75,7 +77,8 @@ async function changeOf(
 
 /** Like {@linkcode changeOf}, for this node's work with some volumes. */
 function workOn(names: readonly string[], options: HomeServiceOptions): string | undefined {
-  const { volumes: { operations, copies }, apps } = options, users = usersOf(names, options);
+  const { volumes: { operations, copies }, apps } = options;
+  const users = usersOf(names, options);
   const work = operations.list().find(({ volume, kind }) =>
     names.includes(volume) && !BACKGROUND_WORK.includes(kind)
   );

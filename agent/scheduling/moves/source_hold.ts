@@ -92,7 +92,8 @@ export class SourceHold implements SourceLease {
   async #renew(): Promise<void> {
     const { signal } = this.#lost;
     const lose = () => this.#lost.abort(silence(this.#options.id));
-    let renewedMs = performance.now(), deadline = setTimeout(lose, SILENCE_MS);
+    let renewedMs = performance.now();
+    let deadline = setTimeout(lose, SILENCE_MS);
     while (await sleep(RENEW_MS, signal).then(() => true, () => false)) {
       const sentMs = performance.now();
       this.#source.renew(this.#lease(LEASE_MS), { signal, timeoutMs: SILENCE_MS }).then(() => {

@@ -60,7 +60,8 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   async #run(): Promise<void> {
-    const { manager, apps, log } = this.#options, { signal } = this.#closing;
+    const { manager, apps, log } = this.#options;
+    const { signal } = this.#closing;
     while (await nextTick(POLL_MS, signal)) {
       this.#endAbandonedHolds();
       const groups = Map.groupBy(
@@ -102,7 +103,8 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   #isStranded(workload: Workload): boolean {
-    const { manager, core, takeovers } = this.#options, { id, hold, record } = workload;
+    const { manager, core, takeovers } = this.#options;
+    const { id, hold, record } = workload;
     return awaitsSuccessor(workload) && hold === undefined && manager.find(id) === workload &&
       !core.isStopped(id) && takeovers.heldElsewhere(record.request).length > 0;
   }
@@ -119,7 +121,8 @@ export class StrandedWorkloads implements AsyncDisposable {
     const { nodeId, manager, takeovers, placer, local, log } = this.#options;
     const { id, record: { request, generation, createdAtMs, restarts } } = workload;
     let volumes = takeovers.heldElsewhere(request);
-    const [{ holder, holderName }] = volumes, state = await this.#stateOf(holder, workload);
+    const [{ holder, holderName }] = volumes;
+    const state = await this.#stateOf(holder, workload);
     if (state === "failed") {
       // It may have failed before it announced its latest change, or in the middle of a joint step.
       await takeovers.readRegisters(request);
@@ -172,7 +175,8 @@ export class StrandedWorkloads implements AsyncDisposable {
   /** Returns the states of the holder's instance of a workload, and of the other users of its volumes there. */
   #progressOn(holder: string, { id, record }: Workload): Pick<Stranding, "successor" | "group"> {
     const { core, apps } = this.#options;
-    const key = groupKey(id, record.request.replica, apps), found = core.find(id);
+    const key = groupKey(id, record.request.replica, apps);
+    const found = core.find(id);
     const there = (instances: readonly ListedInstance[]) =>
       instances.filter(({ nodeId }) => nodeId === holder).map(({ workload }) => workload).filter((
         { status },

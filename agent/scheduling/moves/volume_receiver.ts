@@ -191,7 +191,8 @@ export class VolumeReceiver implements IncomingVolumes {
     { id, companions, from, source }: ReceiveOptions & { source: Client<typeof TransferService> },
   ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
     const { network, volumes: { taken, operations } } = this.#options;
-    let onProgress: OnProgress, totalBytes = Number(sizeBytes);
+    let onProgress: OnProgress;
+    let totalBytes = Number(sizeBytes);
     const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
       const request = { id, companionIds: idsOf(companions), volume: name, sinceMs: BigInt(sinceMs) };
       for await (const { startedAtMs, ...ticket } of source.read(request, { signal, timeoutMs: 0 })) {

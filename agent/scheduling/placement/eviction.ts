@@ -141,7 +141,8 @@ export class Evictions {
         return this.#noAnswer([nodeId], error);
       }
     }
-    const found = core.find(id), instances = found.kind === "found" ? found.instances : [];
+    const found = core.find(id);
+    const instances = found.kind === "found" ? found.instances : [];
     return presenceOf(instances.find((each) => each.nodeId === nodeId && each.isLive)?.workload);
   }
 

@@ -76,7 +76,8 @@ export class Fitness implements GroupFitness {
     requests: readonly VmSpawnRequest[],
     { nodeId, signal }: Asked,
   ): Promise<string | undefined> {
-    const { manager, network } = this.#options, application = owningApplication(requests[0]);
+    const { manager, network } = this.#options;
+    const application = owningApplication(requests[0]);
     const mounted = [...new Set(requests.flatMap(creatableSources))];
     if (mounted.length === 0) return undefined;
     const paths = await manager.findSources(mounted, application);

@@ -296,7 +296,8 @@ export class LocalNode {
     request: VmSpawnRequest,
     { signal, onPull: onProgress }: LocalStart,
   ): Promise<void> {
-    const { manager, images } = this.#options, { imageRef, imageDigest } = request;
+    const { manager, images } = this.#options;
+    const { imageRef, imageDigest } = request;
     if (requestedVolumes(request).length === 0) return;
     const signatures = await manager.requiredSignatures(withoutVolumes(request));
     await images.ensure(imageRef, { digest: imageDigest || undefined, signatures, signal, onProgress });
@@ -334,7 +335,8 @@ export class LocalNode {
   /** Returns the published state of this node. */
   state(): LocalState {
     const { manager, config, policyContext, beacon } = this.#options;
-    const { capacity, usage } = manager, settings = String(new URLSearchParams(this.#options.settingDigests));
+    const { capacity, usage } = manager;
+    const settings = String(new URLSearchParams(this.#options.settingDigests));
     return {
       // A container that this node cannot remove must hold up no update.
       workloads: manager.list().filter(({ phase, givenUp }) => phase !== "stopping" || !givenUp?.hasEnded)
@@ -410,7 +412,8 @@ export class LocalNode {
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#options;
     const present = await images.names().catch(() => []); // the offer is valid without this field
-    const { capacity, usage } = manager, active = [...this.#active().values()];
+    const { capacity, usage } = manager;
+    const active = [...this.#active().values()];
     return create(OfferSchema, {
       nodeId,
       freeMilliCpus: Math.max(0, capacity.milliCpus - usage.milliCpus),

@@ -94,7 +94,9 @@ export function openPlacement(options: PlacementOptions): Placement {
   const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, takeovers, log } = options;
   const { membership, core, driver, view, states, events, recordSync } = options.cluster;
   const { gate, context: policyContext } = options.policies;
-  const { nodeId } = identity, { nodeName } = config, { locks, settings } = options;
+  const { nodeId } = identity;
+  const { nodeName } = config;
+  const { locks, settings } = options;
   const local = new LocalNode({
     nodeId,
     nodeName,

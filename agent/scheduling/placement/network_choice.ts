@@ -21,7 +21,8 @@ export function chooseByNetwork<N extends { id: string }>(
   request: VmSpawnRequest,
   { candidates, core, apps, folders }: Sources & { candidates: readonly N[] },
 ): readonly N[] {
-  const { replica } = request, owner = networkOwner(request, core);
+  const { replica } = request;
+  const owner = networkOwner(request, core);
   const group = replica && namedNode(request) === undefined ? apps.groupOf(replica).services : [];
   const homes = owner ? [owner] : group
     .filter(({ template }) =>

@@ -366,7 +366,8 @@ export class OfferRanking {
     candidates: readonly PlacementCandidate[],
     loadOf: (candidate: PlacementCandidate) => Load,
   ): Standing[] {
-    const siblings = this.#options.siblings?.(), loads = candidates.map(loadOf);
+    const siblings = this.#options.siblings?.();
+    const loads = candidates.map(loadOf);
     return this.#scores(candidates, loads).map((score, at) => {
       const { id } = candidates[at];
       return {
@@ -387,7 +388,8 @@ export class OfferRanking {
   }
 
   #requiredPoints(nodeId: string): number {
-    const candidate = this.#byId.get(nodeId)!, offered = this.#offers.get(nodeId);
+    const candidate = this.#byId.get(nodeId)!;
+    const offered = this.#offers.get(nodeId);
     const points = offered === undefined
       ? this.#expectedPoints(candidate)
       : policyPoints(offered.policyScore);
@@ -433,9 +435,10 @@ export class OfferRanking {
   }
 
   #loadOf(candidate: PlacementCandidate): Load {
-    const offer = this.#offers.get(candidate.id)?.offer, workloads = this.workloadsOf(candidate.id);
-    const added = workloads - (offer ?? candidate).workloads,
-      sameImage = (offer ?? candidate).sameImage + added;
+    const offer = this.#offers.get(candidate.id)?.offer;
+    const workloads = this.workloadsOf(candidate.id);
+    const added = workloads - (offer ?? candidate).workloads;
+    const sameImage = (offer ?? candidate).sameImage + added;
     const { memoryBytes = 0n, usedMemoryBytes = 0n } = candidate.capacity ?? {};
     return {
       workloads,
@@ -495,7 +498,8 @@ export function placementCandidates(
     VmSpawnRequestSchema.fields.some((field) =>
       field.number >= FIRST_NEW_FIELD && isFieldSet(request, field)
     );
-  const sameImage = new Map<string, number>(), workloads = new Map<string, number>();
+  const sameImage = new Map<string, number>();
+  const workloads = new Map<string, number>();
   for (const { nodeId, isLive, workload } of core.list()) {
     if (!isLive || hasEnded(workload)) continue;
     workloads.set(nodeId, (workloads.get(nodeId) ?? 0) + 1);

@@ -346,7 +346,8 @@ export class Placer {
     request: VmSpawnRequest,
     options: RoundOptions & { nodes: readonly PlacementCandidate[] },
   ): Promise<readonly PlacementCandidate[]> {
-    const { nodes, to, signal } = options, paths = creatableSources(request);
+    const { nodes, to, signal } = options;
+    const paths = creatableSources(request);
     if (paths.length === 0 || nodes.length < 2 || to !== undefined || request.onePerNode) return nodes;
     const nodeIds = (await this.#round(request, options)).eligible();
     const best = await nodesWithSources(this.#options, {

@@ -152,7 +152,8 @@ export class Backups implements AsyncDisposable {
   /** Does this node's part of a backup. */
   async takePart(task: BackupTask, participant: Participant): Promise<Report> {
     const { manager } = this.#options;
-    const names = Object.keys(task.copies), part = { names, canceled: new AbortController() };
+    const names = Object.keys(task.copies);
+    const part = { names, canceled: new AbortController() };
     using scope = new AbortScope([participant.signal, part.canceled.signal, this.#closing.signal]);
     const { signal } = scope;
     const barrier = (report?: Report) => untilAborted(participant.barrier(report), signal);

@@ -80,7 +80,8 @@ export async function backUpConsistently(
 ): Promise<ConsistentBackup> {
   const { volumes, volumes: { operations }, volumeRecords, signal } = options;
   const mounts = requests.map(({ volume }) => mountOf(volume, volumeRecords));
-  const images: VolumeSource[] = [], folders: VolumeSource[] = [];
+  const images: VolumeSource[] = [];
+  const folders: VolumeSource[] = [];
   for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
     // A crash can keep a synced write and lose its timestamp, so timestamps show changes only within one mount.
     const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
@@ -130,7 +131,8 @@ class Capture {
   /** `written` has the id of restic's snapshot by the name of each volume. */
   async run(): Promise<Omit<ConsistentBackup, "backups"> & { written: Map<string, string> }> {
     const { restic, destination, isAlone, nowMs, signal } = this.#options;
-    const images = this.#images, folders = this.#folders;
+    const images = this.#images;
+    const folders = this.#folders;
     await using stack = new AsyncDisposableStack();
     stack.defer(() => this.#snapshots?.[Symbol.asyncDispose]());
     const onDrafted = () => this.#barrier().then(() => this.#prepareSnapshots());
@@ -164,7 +166,8 @@ class Capture {
 
   /** Replaces the snapshots of an earlier attempt. */
   async #prepareSnapshots(): Promise<void> {
-    const { volumes, signal } = this.#options, names = this.#images.map(({ volume }) => volume);
+    const { volumes, signal } = this.#options;
+    const names = this.#images.map(({ volume }) => volume);
     await this.#snapshots?.[Symbol.asyncDispose]();
     if (names.length > 0) this.#snapshots = await volumes.copies.mirrors!.prepareSnapshots(names, signal);
   }
@@ -244,7 +247,8 @@ class Capture {
   }
 
   async #readSnapshot(image: VolumeSource): Promise<string> {
-    const { restic } = this.#options, snapshots = this.#snapshots!;
+    const { restic } = this.#options;
+    const snapshots = this.#snapshots!;
     using scope = new AbortScope([this.#options.signal, snapshots.broken]);
     const dir = await snapshots.open(image.volume);
     // restic can read a broken snapshot without an error, and its errors do not name the cause.

@@ -111,7 +111,8 @@ async function draftAll(
   sources: readonly VolumeSource[],
   { restic, nowMs, signal }: FolderBackupOptions,
 ): Promise<Draft[]> {
-  const beganMs = nowMs(), drafts: Draft[] = [];
+  const beganMs = nowMs();
+  const drafts: Draft[] = [];
   // Flushes dirty pages of memory-mapped files. Writes to a page that is already dirty do not update the file's timestamps, so
   // restic would miss them.
   for (const { dir } of sources) await syncFileSystem(`${dir}/data`, signal);

@@ -123,7 +123,8 @@ export class InPlaceRestores implements AsyncDisposable {
     using scope = new AbortScope([participant.signal, this.#closing.signal]);
     const { signal } = scope;
     await untilAborted(this.#loaded.promise, signal);
-    const { id, holders } = task, atMs = Number(task.atMs);
+    const { id, holders } = task;
+    const atMs = Number(task.atMs);
     const registers = Object.keys(holders).filter((each) => holders[each] === nodeId).map((each) => {
       const register = volumeRecords.get(each);
       if (register !== undefined) return register;
@@ -197,7 +198,8 @@ export class InPlaceRestores implements AsyncDisposable {
     replacement: Replacement,
     onStall?: (error: unknown) => void,
   ): Promise<RestoredInPlace> {
-    const { replacements, manager, backups } = this.#options, keptAs: Record<string, string> = {};
+    const { replacements, manager, backups } = this.#options;
+    const keptAs: Record<string, string> = {};
     await this.#retry(async () => {
       await replacements.finish(replacement, keptAs);
       await replacements.drop(replacement.id);

@@ -97,7 +97,8 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
   } = options;
   const { restic, repositoryStore } = options.storage;
   const { core, view } = options.cluster;
-  const volumeRecords = registers.records, nowMs = Date.now;
+  const volumeRecords = registers.records;
+  const nowMs = Date.now;
   const beginCopy = (repository: string) => {
     const id = volumeOf(repository);
     return volumes.operations.begin(volumeRecords.get(id)?.name ?? id, { kind: "backup-copy" });

@@ -94,7 +94,8 @@ export class Restic {
 
   /** Restores the directory `data` of a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
   async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
-    const data = await makeDataDirectory(target), access = { writable: [data] };
+    const data = await makeDataDirectory(target);
+    const access = { writable: [data] };
     // Without a lock, because a stale lock of a failed node would block the restore.
     await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], {
       ...options,

@@ -230,7 +230,8 @@ export class VolumeRepositories {
    */
   async moveOff(volume: string, { from, signal }: { from: string; signal: AbortSignal }): Promise<void> {
     const { core, nodeId: selfId, repositoryNodes, backupRecords } = this.#options;
-    const place = { volume, nodeId: from }, repository = backupRecords.key(volume)?.repository;
+    const place = { volume, nodeId: from };
+    const repository = backupRecords.key(volume)?.repository;
     if (repository === undefined) return await backupRecords.removePlace(place);
     const backupsOn = async (id: string) => {
       const catalogs = await repositoryNodes.catalogs(id, { volume, signal });

@@ -31,7 +31,8 @@ export async function awaitImages(
   instances: readonly ListedInstance[],
   options: AwaitImagesOptions & Pick<SpareImagesOptions, "apps"> & { signal: AbortSignal },
 ): Promise<string[]> {
-  const { core, imageRecords, volumeRecords } = options, nodes = core.nodes();
+  const { core, imageRecords, volumeRecords } = options;
+  const nodes = core.nodes();
   const downloads = new Map<string, Promise<string | undefined>>();
   const problems = await Promise.all(instances.map(async ({ nodeId, isLive, workload }) => {
     const request = workload.sourceRequest;

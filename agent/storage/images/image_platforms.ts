@@ -42,7 +42,8 @@ export class ImagePlatforms {
   async check(image: { imageRef: string; imageDigest: string }): Promise<void> {
     const architectures = this.#options.core.nodes().flatMap(({ member }) => member?.tags[TAG.arch] ?? []);
     if (new Set(architectures).size < 2) return;
-    const key = `${image.imageRef} ${image.imageDigest}`, result = this.#results.get(key) ?? { untilMs: 0 };
+    const key = `${image.imageRef} ${image.imageDigest}`;
+    const result = this.#results.get(key) ?? { untilMs: 0 };
     this.#results.set(key, result);
     if (this.#results.size > MAX_RESULTS) this.#results.delete(this.#results.keys().next().value!);
     if (performance.now() >= result.untilMs) result.ready = briefly(this.#lookUp(image, result));
@@ -51,7 +52,8 @@ export class ImagePlatforms {
   }
 
   async #lookUp(image: { imageRef: string; imageDigest: string }, result: Result): Promise<void> {
-    const { images, signal } = this.#options, digest = image.imageDigest || undefined;
+    const { images, signal } = this.#options;
+    const digest = image.imageDigest || undefined;
     using scope = new AbortScope([signal], { timeoutMs: LOOKUP_MS });
     let isFinal = digest !== undefined;
     result.untilMs = Infinity;

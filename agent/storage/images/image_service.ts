@@ -26,7 +26,8 @@ export function imageService(
     { name, digest }: { name: string; digest: string },
     { values, method }: HandlerContext,
   ) => {
-    const client = values.get(CLIENT), who = client?.principal.name ?? NOBODY;
+    const client = values.get(CLIENT);
+    const who = client?.principal.name ?? NOBODY;
     // The digest stands first, because a long text is truncated.
     audit.record({
       who,
@@ -57,7 +58,8 @@ export function imageService(
       const messages = requests[Symbol.asyncIterator]();
       const first = await messages.next();
       const name = first.done || first.value.name === "" ? undefined : parseImage(first.value.name);
-      const data = archive(first, messages), scope = scopeOf(context);
+      const data = archive(first, messages);
+      const scope = scopeOf(context);
       const options = {
         name,
         signal,
@@ -67,7 +69,8 @@ export function imageService(
       return { images: loaded.map(imageMessage) };
     },
     async findBlobs({ digests }, context) {
-      const { signal } = context, scope = scopeOf(context);
+      const { signal } = context;
+      const scope = scopeOf(context);
       return {
         digests:
           await (scope ? scoped.findBlobs(digests, { scope, signal }) : images.findBlobs(digests, signal)),

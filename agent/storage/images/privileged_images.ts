@@ -22,7 +22,8 @@ export async function pinIfPrivileged(
   { images, imageRecords, signal }: ImageNames & { signal?: AbortSignal },
 ): Promise<VmSpawnRequest> {
   if (!lacksPinnedImage(request)) return request;
-  const { imageRef } = request, { name } = parseReference(imageRef);
+  const { imageRef } = request;
+  const { name } = parseReference(imageRef);
   const known = imageRecords.resolve(imageRef) ??
     (await images.names()).find((image) => image.name === name)?.digest;
   try {

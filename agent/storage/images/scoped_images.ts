@@ -87,7 +87,8 @@ export class ScopedImages {
 
   /** A name beyond the cluster's limit would evict that of another application. */
   #requireRoomForName(name: string, scope: ImageScope): void {
-    const all = this.#options.imageRecords.list(), own = ownNames(all, scope);
+    const all = this.#options.imageRecords.list();
+    const own = ownNames(all, scope);
     if (own.includes(name) || (own.length < MAX_SCOPE_IMAGES && all.length < MAX_LOADED_IMAGES)) return;
     const reason = own.length >= MAX_SCOPE_IMAGES
       ? `the scope "${scope.name}" has ${MAX_SCOPE_IMAGES} built images already`

@@ -43,7 +43,8 @@ export class Conversions {
 
   /** Reports whether the volume must be converted or resized. */
   async isDue(): Promise<boolean> {
-    const mount = this.#mount, { value } = mount;
+    const mount = this.#mount;
+    const { value } = mount;
     const { sizeBytes = 0 } = value.mirroring ?? {};
     if (hasImage(value) !== wantsImage(value.mirroring)) return true;
     if (!mount.isOpen) return false;
@@ -100,7 +101,8 @@ export class Conversions {
   }
 
   async #grow(pause: Pause): Promise<void> {
-    const mount = this.#mount, { sizeBytes } = mount.value.mirroring!;
+    const mount = this.#mount;
+    const { sizeBytes } = mount.value.mirroring!;
     const failure = (reason: string) => refusal(mount.name, { action: "resize", reason });
     const isGrown = await mount.grow().catch((error) => {
       throw failure(`${reasonOf(error)}; its node keeps trying`);
@@ -115,7 +117,8 @@ export class Conversions {
 
   async #toCopy(pause: Pause): Promise<void> {
     const { files, store, directories, operations, signal } = this.#context;
-    const mount = this.#mount, { name, directory, primary } = mount;
+    const mount = this.#mount;
+    const { name, directory, primary } = mount;
     const { register } = await directories.require(name);
     const dir = directory.data;
     // Remove the leftovers of an interrupted conversion.
@@ -162,7 +165,8 @@ export class Conversions {
 
   /** Runs a pass into the new image, and leaves that unmounted. */
   async #fillImage(pass: (signal: AbortSignal) => Promise<void>): Promise<void> {
-    const { store, signal } = this.#context, { name, directory, copy: { holder } } = this.#mount;
+    const { store, signal } = this.#context;
+    const { name, directory, copy: { holder } } = this.#mount;
     const failure = (reason: string) => refusal(name, { action: "convert", reason });
     if (!await exists(directory.data)) {
       if ((await store.get(name))?.workload !== "") throw failure("its data is missing");
@@ -186,7 +190,8 @@ export class Conversions {
   }
 
   async #toDirectory(pause: Pause): Promise<void> {
-    const mount = this.#mount, { directory, primary } = mount;
+    const mount = this.#mount;
+    const { directory, primary } = mount;
     using scope = mount.whileOpen();
     const pass = { checks: [this.#roomCheck], signal: scope.signal };
     const totalBytes = (await imageUsage(directory.data))?.bytes;

@@ -43,7 +43,8 @@ export class CopyFiles {
 
   /** Finds the files on the disk, and unmounts the images that an earlier agent was filling. */
   static async open(options: CopyFilesOptions): Promise<CopyFiles> {
-    const files = new CopyFiles(options), { blocks } = options;
+    const files = new CopyFiles(options);
+    const { blocks } = options;
     for (const id of await blocks.active()) if (id.startsWith(DRAFT)) await blocks.abort(id);
     for (const name of await exists(files.#dir) ? await readdir(files.#dir) : []) {
       const [, volumeId, id, generation, epoch] = FILE.exec(name) ?? [];
@@ -110,7 +111,8 @@ export class CopyFiles {
     const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
     const takenBytes = await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
-    const { free, total } = await diskLevelOf(store.dir), reserveBytes = diskReserve * total.bytes;
+    const { free, total } = await diskLevelOf(store.dir);
+    const reserveBytes = diskReserve * total.bytes;
     return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes, takenBytes };
   }
 
@@ -127,7 +129,8 @@ export class CopyFiles {
 
   /** Returns the image in a volume's directory, which need not exist. Disposal ends its mount and daemons. */
   openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
-    const { blocks } = this.#options, id = DRAFT + randomId().slice(DRAFT.length);
+    const { blocks } = this.#options;
+    const id = DRAFT + randomId().slice(DRAFT.length);
     // restic fills the holes of files, and not every data path frees that space again.
     const copy = blocks.copy(id, imageIn(dir), { skipsZeros: true });
     return { copy, [Symbol.asyncDispose]: () => blocks.abort(id) };

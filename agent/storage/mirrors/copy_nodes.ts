@@ -61,8 +61,10 @@ export class CopyNodes {
 
   /** Reports whether a node's agent answers a call, and a message of full size, before `signal` aborts. */
   async isResponsive(nodeId: string, signal: AbortSignal): Promise<boolean> {
-    const { core, membership, network } = this.#options, address = membership.locate(nodeId);
-    const [self] = core.nodes(), sizes = conditionsOf(self).includes("network") ? SMALL_SIZES : FULL_SIZES;
+    const { core, membership, network } = this.#options;
+    const address = membership.locate(nodeId);
+    const [self] = core.nodes();
+    const sizes = conditionsOf(self).includes("network") ? SMALL_SIZES : FULL_SIZES;
     const answers = await Promise.all([
       network.peer(nodeId).checkNodes({}, { signal }).then(() => true, () => false),
       address !== undefined && echoes(address, { sizes, signal }),
@@ -114,7 +116,8 @@ export class CopyNodes {
     candidates: readonly Candidate[],
     { count, neededBytes }: { count: number; neededBytes: number },
   ): Promise<Candidate[]> {
-    const chosen: Candidate[] = [], reasons: string[] = [];
+    const chosen: Candidate[] = [];
+    const reasons: string[] = [];
     for (const candidate of candidates) {
       if (chosen.length >= count) break;
       const reason = await this.refusal(candidate.id, neededBytes);
@@ -173,7 +176,8 @@ export class CopyNodes {
       },
       listData: async (range, signal) => (await client().listData({ copy, ...range }, until(signal))).blocks,
       checksums: async (blocks, signal) => {
-        const ranges = rangesOf(blocks), request = ranges.length === 1 ? ranges[0] : { blocks };
+        const ranges = rangesOf(blocks);
+        const request = ranges.length === 1 ? ranges[0] : { blocks };
         return (await client().checksums({ copy, ...request }, until(signal))).checksums;
       },
       track: async (request, signal) => void await client().track({ copy, ...request }, until(signal)),

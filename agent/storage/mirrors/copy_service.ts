@@ -75,7 +75,8 @@ export function copyService(
     names: readonly string[],
     { call, role }: { call: HandlerContext; role: "destination" | "successor" },
   ) => {
-    const movePeer = callerOf(call).nodeId, { signal } = call;
+    const movePeer = callerOf(call).nodeId;
+    const { signal } = call;
     // The first volume may be ready hours before the last.
     using pins = new DisposableStack();
     await Promise.all(

@@ -105,7 +105,8 @@ export class FitNodes {
 
   /** Returns a candidate with its answer applied. One without a mirror counts as eligible whenever it {@linkcode isDue}. */
   judge(group: MirroredGroup, candidate: Candidate): Candidate {
-    const { id } = candidate, answer = group.answers.get(id);
+    const { id } = candidate;
+    const answer = group.answers.get(id);
     if (answer === undefined || (this.isDue(group, id) && !group.nodeIds.includes(id))) return candidate;
     const { fit, askedMs, unfitMs = Infinity, formerRoom } = answer;
     if (fit !== undefined && this.#refusal(group, { nodeId: id, fit }) === undefined) return candidate;
@@ -116,14 +117,16 @@ export class FitNodes {
   }
 
   async #ask(group: MirroredGroup, nodeId: string): Promise<void> {
-    const { fitness, signal, log } = this.#options, { key, members, answers } = group;
+    const { fitness, signal, log } = this.#options;
+    const { key, members, answers } = group;
     const fit = await fitness.ofGroup(members, { nodeId, signal }).catch((error) =>
       void log.debug("a node does not say whether it could take over", {
         node: nodeId,
         reason: reasonOf(error),
       })
     );
-    const askedMs = performance.now(), reason = fit && this.#refusal(group, { nodeId, fit });
+    const askedMs = performance.now();
+    const reason = fit && this.#refusal(group, { nodeId, fit });
     const unfitMs = reason === undefined ? undefined : answers.get(nodeId)?.unfitMs ?? askedMs;
     if (unfitMs === askedMs) {
       log.info("a node could not take over mirrored volumes", { node: nodeId, of: key, reason });

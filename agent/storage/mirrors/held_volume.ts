@@ -197,7 +197,8 @@ export class HeldVolume {
 
   /** Whether a conversion would disturb a start or a move. */
   get #isBusy(): boolean {
-    const { directories, manager } = this.#context, { name } = this.mount;
+    const { directories, manager } = this.#context;
+    const { name } = this.mount;
     return this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
       manager.usersOf(name).some(({ phase, record }) =>
         phase === "starting" || record.takenFrom !== undefined
@@ -290,7 +291,8 @@ export class HeldVolume {
 
   async #reopen(): Promise<void> {
     const { directories, files, nodes, nodeId } = this.#context;
-    const { mount, mount: { name } } = this, failed = this.#failedMount;
+    const { mount, mount: { name } } = this;
+    const failed = this.#failedMount;
     if (directories.reserved.has(name)) return;
     if (failed && performance.now() < failed.retryAtMs && !nodes.canStore(nodeId)) throw failed.error;
     this.#failedMount = undefined;
@@ -312,7 +314,9 @@ export class HeldVolume {
 
   /** Lets a mirror try if this node keeps failing to get `min_copies`, and the others have that many without it. */
   async #leaveIfShort(error: unknown): Promise<void> {
-    const { value } = this.mount, minCopies = minCopiesOf(value), nowMs = performance.now();
+    const { value } = this.mount;
+    const minCopies = minCopiesOf(value);
+    const nowMs = performance.now();
     const others = copiesOf(value).filter(({ id, nodeId }) =>
       id !== value.copyId && this.#context.nodes.isLive(nodeId)
     );

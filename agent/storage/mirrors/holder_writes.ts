@@ -29,7 +29,8 @@ export async function askMirrors(
   const times = new Map<string, IdleTime>();
   await Promise.all(Array.from(Map.groupBy(mirrors, ({ nodeId }) => nodeId), async ([nodeId, copies]) => {
     if (!isLive(nodeId)) return;
-    const ids = copies.map(({ id }) => id), answers = await askNode(context, { nodeId, ids });
+    const ids = copies.map(({ id }) => id);
+    const answers = await askNode(context, { nodeId, ids });
     ids.forEach((id, index) => times.set(id, answers[index]));
   }));
   const idleTimesOf = (value: Register): IdleTime[] => {

@@ -27,7 +27,8 @@ export class MirrorSpread {
       const byNode = Map.groupBy(some.flatMap(nodesOf), (nodeId) => nodeId);
       return ({ id }: N) => byNode.get(id)?.length ?? 0;
     };
-    const own = count(registers.filter(({ holder }) => holder === this.#nodeId)), all = count(registers);
+    const own = count(registers.filter(({ holder }) => holder === this.#nodeId));
+    const all = count(registers);
     return nodes.toSorted((a, b) => own(a) - own(b) || all(a) - all(b));
   }
 

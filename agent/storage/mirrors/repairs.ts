@@ -179,7 +179,8 @@ export class Repairs {
 
   /** Returns the nodes that would get the mirrors of a volume that is still plain; none if there are too few. */
   async plannedNodes(neededBytes: number): Promise<Candidate[]> {
-    const { primary, value, name } = this.#mount, { nodes, log } = this.#context;
+    const { primary, value, name } = this.#mount;
+    const { nodes, log } = this.#context;
     const plan = () => this.#plan(beginMirroring(primary, 0)(value) ?? value);
     await this.#askCandidates(plan);
     const { change } = plan();
@@ -197,7 +198,8 @@ export class Repairs {
 
   /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
   async compare(signal?: AbortSignal): Promise<Record<string, number>> {
-    const mount = this.#mount, { name, primary } = mount;
+    const mount = this.#mount;
+    const { name, primary } = mount;
     const mirrors = mirrorsInSync(mount.value);
     if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
     using scope = mount.whileOpen(signal);
@@ -252,7 +254,8 @@ export class Repairs {
 
   /** Whether exactly the wanted copies exist and are in sync, and no move or failed repair needs attention. */
   get #isComplete(): boolean {
-    const { value } = this.#mount, copies = copiesOf(value);
+    const { value } = this.#mount;
+    const copies = copiesOf(value);
     return copies.length === value.mirroring?.wanted && copies.every(({ isInSync }) => isInSync) &&
       this.#failures.size === 0 && performance.now() >= (this.#movePeer?.untilMs ?? 0);
   }
@@ -262,7 +265,8 @@ export class Repairs {
    * because writes would then wait for a majority if its node failed.
    */
   #awaitsStop(id: string): boolean {
-    const mount = this.#mount, role = this.#movePeer?.role ?? "destination";
+    const mount = this.#mount;
+    const role = this.#movePeer?.role ?? "destination";
     return role === "destination" && isSingleImage(mount.value) && mount.copy.holder.hasCaughtUp(id);
   }
 
@@ -289,7 +293,8 @@ export class Repairs {
   }
 
   async #changeCopies(known: Partial<PlacementView> = {}): Promise<void> {
-    const { fit, signal } = this.#context, plan = () => this.#plan(this.#mount.value, known);
+    const { fit, signal } = this.#context;
+    const plan = () => this.#plan(this.#mount.value, known);
     const { change, group, isChoice } = plan();
     // A slow mirror must hold up no repair, but the answers decide which copy is one too many.
     const answers = fit.ask(group, group.nodeIds);
@@ -338,13 +343,15 @@ export class Repairs {
 
   #plan(value: Register, known: Partial<PlacementView> = {}): Plan {
     const { group, candidates } = this.#candidates();
-    const view = { ...this.#placementView(), candidates, ...known }, change = nextChange(value, view);
+    const view = { ...this.#placementView(), candidates, ...known };
+    const change = nextChange(value, view);
     const best = change?.kind === "add" ? change.candidates.at(0) : undefined;
     return { change, group, isChoice: best !== undefined && !best.hasGroup && best.id !== view.movePeer };
   }
 
   #candidates(): { group: MirroredGroup; candidates: Candidate[] } {
-    const { nodes, fit, spread, groups, nodeId: selfId } = this.#context, { name, value } = this.#mount;
+    const { nodes, fit, spread, groups, nodeId: selfId } = this.#context;
+    const { name, value } = this.#mount;
     const { key, volumes, members } = groups.of(name);
     const nodesOf = (each: Register) =>
       copiesOf(each).map(({ nodeId }) => nodeId).filter((id) => id !== selfId);
@@ -367,7 +374,8 @@ export class Repairs {
 
   /** Returns the id of the volume's home, if that is another node which can have a mirror now. */
   #homeId(): string | undefined {
-    const { registers, nodes, nodeId } = this.#context, { name, value } = this.#mount;
+    const { registers, nodes, nodeId } = this.#context;
+    const { name, value } = this.#mount;
     if (value.mirroring!.wanted < 2) return undefined;
     const id = registers.records.homes.groupWith([name])?.home.nodeId;
     return id !== undefined && id !== nodeId && nodes.canStore(id) ? id : undefined;
@@ -417,7 +425,8 @@ export class Repairs {
   }
 
   async #catchUp(copy: MirrorCopy): Promise<void> {
-    const mount = this.#mount, ended = new AbortController();
+    const mount = this.#mount;
+    const ended = new AbortController();
     using scope = mount.whileOpen(ended.signal);
     // Each return of such a mirror would stall the writes again. A move may be the way off a bad machine.
     if (copy.nodeId !== this.#placementView().movePeer) {

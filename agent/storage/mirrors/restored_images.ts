@@ -45,7 +45,8 @@ export class RestoredImages implements ImageRestores {
     dir: string,
     { name, content, mirroring }: { name: string; content: VolumeContent; mirroring: Mirroring },
   ): Promise<DiskImage> {
-    const { files } = this.#context, dataBytes = content.sizeBytes ?? 0;
+    const { files } = this.#context;
+    const dataBytes = content.sizeBytes ?? 0;
     // A volume that this node holds keeps its size, and thus its inodes. Any other must fit this disk.
     const sizeBytes = growsByItself({ mirroring }) && this.#held.find(name) === undefined
       ? firstSize(dataBytes, [await files.freeBytes(), mirroring.sizeBytes || Infinity])
@@ -95,7 +96,8 @@ export class RestoredImages implements ImageRestores {
     dir: string,
     { name, kept, signal }: { name: string; kept: DisposableStack; signal: AbortSignal },
   ): Promise<MirrorCopy[]> {
-    const { files, nodes, operations, log } = this.#context, mount = this.#mountOf(name);
+    const { files, nodes, operations, log } = this.#context;
+    const mount = this.#mountOf(name);
     await using draft = files.openDraft(dir);
     const { allocatedBytes: dataBytes } = await draft.copy.usage();
     const chosen = await this.#chooseMirrors(mount.value, { dataBytes });
@@ -105,7 +107,8 @@ export class RestoredImages implements ImageRestores {
       kept.defer(() => this.#needed.delete(id));
     }
     const register = await mount.change(setStaged(mount.primary, () => chosen));
-    const equal: MirrorCopy[] = [], reasons: string[] = [];
+    const equal: MirrorCopy[] = [];
+    const reasons: string[] = [];
     for (const mirror of chosen) {
       using operation = operations.begin(name, {
         kind: "catch-up",
@@ -132,7 +135,9 @@ export class RestoredImages implements ImageRestores {
   }
 
   async confirmMirrors(name: string, { mirrors, stamp }: DiskImage): Promise<MirrorCopy[]> {
-    const { value } = this.#mountOf(name), equal: MirrorCopy[] = [], reasons: string[] = [];
+    const { value } = this.#mountOf(name);
+    const equal: MirrorCopy[] = [];
+    const reasons: string[] = [];
     for (const mirror of mirrors) {
       const age = await askAge(this.#context, { mirror, value, shouldRetry: false });
       const reason = age === "silent" ? "it does not answer" : "it has lost its copy";
@@ -156,7 +161,8 @@ export class RestoredImages implements ImageRestores {
   }
 
   async retire({ name, copy }: StoredVolume): Promise<boolean> {
-    const { files, store } = this.#context, directory = new VolumeDirectory(name, this.#context);
+    const { files, store } = this.#context;
+    const directory = new VolumeDirectory(name, this.#context);
     if (copy !== undefined) await files.moveTo(copy.id, store.path(name));
     await directory.dropMountPoint();
     if (await exists(imageIn(store.path(name)))) return true;
@@ -192,11 +198,13 @@ export class RestoredImages implements ImageRestores {
     register: Register,
     { dataBytes, takenBytes }: { dataBytes: number; takenBytes?: ReadonlyMap<string, number> },
   ): Promise<MirrorCopy[]> {
-    const { nodes, groups, nodeId: selfId } = this.#context, { key, members } = groups.of(register.name);
+    const { nodes, groups, nodeId: selfId } = this.#context;
+    const { key, members } = groups.of(register.name);
     const groupNodes = copiesOf(register).map(({ nodeId }) => nodeId);
     const candidates = nodes.candidates(key, { members, groupNodes }).filter(({ id }) => id !== selfId)
       .sort((a, b) => Number(b.hasGroup) - Number(a.hasGroup) || Number(b.isEligible) - Number(a.isEligible));
-    const chosen: MirrorCopy[] = [], reasons: string[] = [];
+    const chosen: MirrorCopy[] = [];
+    const reasons: string[] = [];
     for (const { id: nodeId, name: nodeName, hasGroup } of candidates) {
       if (chosen.length + 1 >= (hasGroup ? register.mirroring!.wanted : minCopiesOf(register))) break;
       const reason = await nodes.refusal(nodeId, dataBytes + (takenBytes?.get(nodeId) ?? 0));
@@ -229,7 +237,9 @@ function requireEnough(
   mirrors: MirrorCopy[],
   { register, reasons }: { register: Register; reasons: readonly string[] },
 ): MirrorCopy[] {
-  const { name } = register, count = mirrors.length + 1, minCopies = minCopiesOf(register);
+  const { name } = register;
+  const count = mirrors.length + 1;
+  const minCopies = minCopiesOf(register);
   if (count >= minCopies) return mirrors;
   const why = reasons.join("; ") || "no other node is reachable";
   throw refusal(name, {

@@ -87,7 +87,8 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.convertEarly`. */
   async convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void> {
-    const { groups, manager } = this.#context, names = groups.around(volumeNames(request.mounts));
+    const { groups, manager } = this.#context;
+    const names = groups.around(volumeNames(request.mounts));
     for (const name of names) await this.#held.find(name)?.conversions.idle(signal);
     if (await this.#areSmall(names, signal)) return;
     const { changes, minimums } = await this.#changesFor(request);
@@ -110,7 +111,8 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
-    const { manager, groups, store, log } = this.#context, { filling } = request;
+    const { manager, groups, store, log } = this.#context;
+    const { filling } = request;
     const recovered = volumeNames(request.mounts).filter((name) => mayHaveLostSettings(groups.own(name)));
     const { changes, minimums } = await this.#changesFor(request);
     await this.#apply(changes, async () => {
@@ -257,7 +259,8 @@ export class SettingsManager {
 
   /** Stores a minimum, once that many copies are in sync. Throws `precondition` if they cannot be. */
   async #setMinimum(name: string, { signal, ...minimum }: Minimum & { signal?: AbortSignal }): Promise<void> {
-    const volume = this.#held.find(name), { minCopies } = minimum;
+    const volume = this.#held.find(name);
+    const { minCopies } = minimum;
     if (volume === undefined && minCopies === 1) return;
     const failure = (reason: string) => refusal(name, { action: "set min_copies of", reason });
     if (
@@ -383,7 +386,8 @@ export class SettingsManager {
     name: string,
     { sizeBytes, isStart, ...settings }: MirrorSettings & { isStart: boolean },
   ): Promise<number> {
-    const { groups, files } = this.#context, value = groups.own(name);
+    const { groups, files } = this.#context;
+    const value = groups.own(name);
     if (!wantsImage(settings) || sizeBytes === 0) return 0;
     if (!hasImage(value) || !growsByItself(value!)) return sizeBytes;
     const { level, allocatedBytes } = await files.get(value!.copyId).usage();

@@ -31,12 +31,15 @@ export class Sizing {
 
   /** Stores a larger size if that is due. Throws `unavailable` without a majority. */
   async review({ sizeBytes, level }: CopyUsage): Promise<void> {
-    const { files, note } = this.#context, mount = this.#mount, { value } = mount;
+    const { files, note } = this.#context;
+    const mount = this.#mount;
+    const { value } = mount;
     if (!growsByItself(value) || level === undefined) return;
     // The image that a restore has replaced stays as it is until a workload uses it.
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
     // The disk of a missing copy may be full, and a growth would void its dirty bitmap.
-    const mirrors = mirrorsInSync(value), state = await mount.copy.holder.fileSystem();
+    const mirrors = mirrorsInSync(value);
+    const state = await mount.copy.holder.fileSystem();
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);
     if (!isComplete || state === undefined || state.isDamaged) return;
     if (state.filledBytes < value.mirroring!.sizeBytes) return;

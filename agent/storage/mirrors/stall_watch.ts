@@ -47,7 +47,8 @@ export class StallWatch implements Disposable {
 
   /** Returns for how long writes have been waiting at most, milliseconds. */
   async #measure(): Promise<number> {
-    const mount = this.#mount, nowMs = performance.now();
+    const mount = this.#mount;
+    const nowMs = performance.now();
     const isUsed = mount.isOpen && this.#running().length > 0;
     const unansweredMs = isUsed ? await mount.copy.holder.unansweredMs() : 0;
     if (unansweredMs < Infinity) this.#wellMs = Math.max(this.#wellMs ?? -Infinity, nowMs - unansweredMs);

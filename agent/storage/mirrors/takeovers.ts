@@ -107,7 +107,8 @@ export class Takeovers {
     for (const [id, { epoch }] of this.#deferred) {
       if (this.#context.registers.records.get(id)?.epoch !== epoch) this.#deferred.delete(id);
     }
-    const { id, name, epoch } = value, nowMs = performance.now();
+    const { id, name, epoch } = value;
+    const nowMs = performance.now();
     if (nowMs >= this.#deferred.getOrInsert(id, { epoch, untilMs: nowMs + DEFER_MS }).untilMs) return;
     throw refusal(name, {
       action: "take over",

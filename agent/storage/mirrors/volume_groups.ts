@@ -43,7 +43,8 @@ export class VolumeGroups {
    * `key` stays the same while the volumes of the group are being created.
    */
   of(name: string): { key: string; volumes: Register[]; members: VmSpawnRequest[] } {
-    const { manager, apps, records, nodeId } = this.#options, names = this.around([name]);
+    const { manager, apps, records, nodeId } = this.#options;
+    const names = this.around([name]);
     const users = [...new Set(names.flatMap((each) => manager.usersOf(each)))].filter(({ spec }) =>
       !spec.job
     );

@@ -259,7 +259,8 @@ export class VolumeMount {
 
   /** Removes a copy from the register, and at once from the data path, where writes would wait for its closed export. */
   async remove(id: string): Promise<void> {
-    const update = removeCopy(this.primary, id), inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
+    const update = removeCopy(this.primary, id);
+    const inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
     // A mount under way calls this with the lock.
     if (!this.isOpen || !inSync().includes(id)) return void await this.change(update);
     await this.#turn.runExclusive(async () => {
@@ -284,10 +285,12 @@ export class VolumeMount {
   /** Enlarges the copies to the size in the register. Returns false if the file system follows only at the next mount. */
   async grow(): Promise<boolean> {
     // Each mirror gets a new export. If only some have got theirs, writes wait until the rest has one too, or is dropped.
-    const { nodes, signal } = this.#context, asked = mirrorsInSync(this.value);
+    const { nodes, signal } = this.#context;
+    const asked = mirrorsInSync(this.value);
     if (asked.length > 1) await allDone(asked.map((each) => nodes.room(each, signal)));
     return await this.#turn.runExclusive(async () => {
-      const { value } = this, mirrors = mirrorsInSync(value);
+      const { value } = this;
+      const mirrors = mirrorsInSync(value);
       try {
         return await this.copy.holder.grow(
           value.mirroring!.sizeBytes,
@@ -304,9 +307,9 @@ export class VolumeMount {
 
   /** Applies the settings in the register that need no conversion. */
   async applySettings(): Promise<void> {
-    const { store } = this.#context,
-      isSingle = isSingleImage(this.value),
-      stored = await store.get(this.name);
+    const { store } = this.#context;
+    const isSingle = isSingleImage(this.value);
+    const stored = await store.get(this.name);
     await this.#applyLimit();
     if (stored && isSingle !== Boolean(stored.isSingle)) await store.mark(this.name, "single", isSingle);
   }
@@ -400,9 +403,11 @@ export class VolumeMount {
   }
 
   async #mount(): Promise<void> {
-    const { nodes, note } = this.#context, { restoredAtMs } = this.value;
+    const { nodes, note } = this.#context;
+    const { restoredAtMs } = this.value;
     // Each attempt changes the register, and may compare whole copies.
-    const refused = this.#refused, minCopies = minCopiesOf(this.value);
+    const refused = this.#refused;
+    const minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
     if (await this.#hasUnrecordedError()) await this.#recordError();
     // A mirror that is needed cannot be dropped later, so one behind a bad link is the last resort.
@@ -427,7 +432,8 @@ export class VolumeMount {
 
   /** Returns the ids of the volume's live nodes whose links lose packets; none if all do, because the cause may be this node. */
   async #lossyNodes(): Promise<string[]> {
-    const { nodes, signal } = this.#context, { value } = this;
+    const { nodes, signal } = this.#context;
+    const { value } = this;
     const others = [...new Set([...copiesOf(value), ...value.voters].map(({ nodeId }) => nodeId))]
       .filter((id) => id !== value.holder && nodes.isLive(id));
     const checks = await Promise.allSettled(others.map((id) => nodes.requireGoodLink(id, signal)));
@@ -456,7 +462,8 @@ export class VolumeMount {
 
   /** Makes a mirror equal if that is quick. Otherwise it throws {@linkcode PeerError}, and the mirror catches up after the mount. */
   async #equalizeBriefly(mirror: MirrorCopy): Promise<void> {
-    const { nodes, nodeId, ballast } = this.#context, peer = this.peer(mirror);
+    const { nodes, nodeId, ballast } = this.#context;
+    const peer = this.peer(mirror);
     using scope = new AbortScope([], { timeoutMs: SLOW_MIRROR_MS });
     const { signal } = scope;
     try {
@@ -477,7 +484,8 @@ export class VolumeMount {
 
   /** Makes a mirror equal, however long that takes. A change of `min_copies` ends it. */
   async #fill(mirror: MirrorCopy): Promise<void> {
-    const minCopies = minCopiesOf(this.value), canceled = new AbortController();
+    const minCopies = minCopiesOf(this.value);
+    const canceled = new AbortController();
     using operation = this.#context.operations.begin(this.name, { kind: "catch-up", node: mirror.nodeName });
     const filling = this.filling = { mirror, ratio: 0, canceled };
     using scope = new AbortScope([this.#context.signal, canceled.signal]);
@@ -515,7 +523,8 @@ export class VolumeMount {
 
   /** Completes a restore or a {@linkcode Fetch} whose agent has ended while it replaced the image. */
   async #adoptImage(): Promise<void> {
-    const { store, files } = this.#context, copy = (await store.get(this.name))?.copy;
+    const { store, files } = this.#context;
+    const copy = (await store.get(this.name))?.copy;
     if (copy?.id === this.primary.copyId) await files.adopt(copy, store.path(this.name));
     const wasSetAside = mirrorsInSync(this.value).some(({ id }) => isDisputed(this.value, id));
     if (wasSetAside && !await files.has(this.primary.copyId)) await makeBlank(this.#context, this);
@@ -604,7 +613,8 @@ export class VolumeMount {
     const found = await this.copy.holder.dataPath();
     if (found === undefined) return;
     const node = copiesOf(this.value).find(({ id }) => id === found.peerId)?.nodeName;
-    const { kind } = found, reason = node === undefined ? found.reason : `${found.reason}: node "${node}"`;
+    const { kind } = found;
+    const reason = node === undefined ? found.reason : `${found.reason}: node "${node}"`;
     if (reason !== this.dataPath?.reason) {
       this.#context.log.info("the data path of a volume is chosen", { volume: this.name, kind, reason });
     }

@@ -64,7 +64,8 @@ export class Witness {
 
   /** Judges a volume's holder and its mirrors in sync. Tells the mirrors to take over even if the holder never gets the answer. */
   async judge(value: Register): Promise<Verdict> {
-    const mirrors = mirrorsInSync(value), nodeIds = mirrors.map(({ nodeId }) => nodeId).sort();
+    const mirrors = mirrorsInSync(value);
+    const nodeIds = mirrors.map(({ nodeId }) => nodeId).sort();
     if (nodeIds.join() === this.#context.nodeId && await this.#hasFailed(mirrors[0].id)) return "mirror";
     const key = [value.holder, ...nodeIds].join();
     return await this.#judgements.join(key, () => this.#judge(value, { key, nodeIds }), {});
@@ -72,7 +73,8 @@ export class Witness {
 
   async #judge(value: Register, { key, nodeIds }: { key: string; nodeIds: string[] }): Promise<Verdict> {
     const { nodeId: selfId, nodes, note } = this.#context;
-    const others = nodeIds.filter((id) => id !== selfId), probed = [value.holder, ...others];
+    const others = nodeIds.filter((id) => id !== selfId);
+    const probed = [value.holder, ...others];
     for (const [each, { successors, untilMs }] of this.#kept) {
       if (performance.now() > untilMs || !successors.every((id) => nodes.isLive(id))) this.#kept.delete(each);
     }
@@ -80,7 +82,8 @@ export class Witness {
     if (successors === undefined) {
       const early = judgeBriefly(await this.#measure(probed, BRIEF_PROBES));
       if (early !== undefined) return early;
-      const evidence = await this.#measure(probed, LONG_PROBES), verdict = judge(evidence);
+      const evidence = await this.#measure(probed, LONG_PROBES);
+      const verdict = judge(evidence);
       if (verdict !== "holder") return verdict;
       successors = nodeIds.filter((id) => id === selfId || isWell(evidence.mirrors[others.indexOf(id)]));
       this.#kept.set(key, { successors, untilMs: performance.now() + KEEP_VERDICT_MS });

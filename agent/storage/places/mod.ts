@@ -58,8 +58,8 @@ export class Places implements Feature, PlacedVolumes {
 
   constructor(options: PlacesOptions) {
     this.#options = options;
-    const store = this.#store = new PlaceStore(options.dataDir),
-      mounts = this.#mounts = new PlaceMounts(options.dataDir);
+    const store = this.#store = new PlaceStore(options.dataDir);
+    const mounts = this.#mounts = new PlaceMounts(options.dataDir);
     this.#reconciler = new Reconciler({ ...options, store, mounts, signal: this.#closing.signal });
   }
 
@@ -166,7 +166,8 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   async #status(place: Place) {
-    const { cover } = mountsOfPlace(place), state = !place.isPlaced ? "pending" : cover ? "live" : "away";
+    const { cover } = mountsOfPlace(place);
+    const state = !place.isPlaced ? "pending" : cover ? "live" : "away";
     const folder = await this.#describe(place);
     const warnings = [
       folder.original !== "" && await originalWarning(folder),
@@ -198,10 +199,11 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   async #publish(): Promise<void> {
-    const { homes, nodeName: node } = this.#options, { leased } = this.#reconciler;
-    const leasedIds = [...leased.keys()],
-      all = await this.#read(),
-      placed = all.filter(({ isPlaced }) => isPlaced);
+    const { homes, nodeName: node } = this.#options;
+    const { leased } = this.#reconciler;
+    const leasedIds = [...leased.keys()];
+    const all = await this.#read();
+    const placed = all.filter(({ isPlaced }) => isPlaced);
     for (const id of leasedIds) if (!placed.some((each) => each.id === id)) leased.delete(id);
     await homes.setConsented(all.map(({ volume }) => volume));
     const byApplication = Map.groupBy(placed, ({ application }) => application);
@@ -224,8 +226,8 @@ export class Places implements Feature, PlacedVolumes {
   }
 
   async #describe(place: Place) {
-    const { id, volume, subpath, original = "" } = place,
-      hasOriginal = original !== "" && await exists(original);
+    const { id, volume, subpath, original = "" } = place;
+    const hasOriginal = original !== "" && await exists(original);
     return {
       path: locationOf(place),
       volume,

@@ -76,7 +76,8 @@ export class Reconciler {
     const volume = await this.#heldVolume(place);
     const source = volume &&
       join(await Deno.realPath(mounts.volumes.path(volume.name)), "data", place.subpath);
-    const table = readMountTable(), { failing, cover } = mountsOfPlace(place, table);
+    const table = readMountTable();
+    const { failing, cover } = mountsOfPlace(place, table);
     if (failing === undefined) mounts.block(place);
     else if (failing.path !== locationOf(place)) place = await store.put({ ...place, movedTo: failing.path });
     if (cover && source && isCurrent(cover, { source, table })) {
@@ -89,7 +90,8 @@ export class Reconciler {
 
   /** Does what visits all files of a new place. That follows its cover, for which other applications may wait. */
   async inspect(id: string): Promise<void> {
-    const { store, volumes, signal } = this.#options, place = await store.get(id);
+    const { store, volumes, signal } = this.#options;
+    const place = await store.get(id);
     if (place === undefined || place.lateChanges !== undefined || mountsOfPlace(place).cover === undefined) {
       return;
     }
@@ -115,7 +117,8 @@ export class Reconciler {
   }
 
   async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {
-    const { mounts, volumes, signal } = this.#options, banCount = this.#banCount;
+    const { mounts, volumes, signal } = this.#options;
+    const banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
     if (problem !== undefined) {
       throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
@@ -131,7 +134,8 @@ export class Reconciler {
 
   /** Returns the volume of a place if this node is its home, and has its current copy. */
   async #heldVolume({ application, volume: name }: Place): Promise<StoredVolume | undefined> {
-    const { nodeId, homes, volumes: { store, copies } } = this.#options, volume = await store.get(name);
+    const { nodeId, homes, volumes: { store, copies } } = this.#options;
+    const volume = await store.get(name);
     if (volume === undefined || volume.takenFrom !== undefined) return undefined;
     const isHome = (homes.of(application)?.nodeId ?? nodeId) === nodeId;
     return isHome && copies.stateOf(volume) === "current" ? volume : undefined;
@@ -153,7 +157,8 @@ export class Reconciler {
 
   /** Gives a volume the setuid filter, and removes what it would have prevented. */
   async #disarm(place: Place): Promise<void> {
-    const { store, manager, volumes, signal } = this.#options, name = place.volume;
+    const { store, manager, volumes, signal } = this.#options;
+    const name = place.volume;
     if (!(await volumes.store.get(name))?.isInPlace) await volumes.store.mark(name, "in-place", true);
     const markedMs = (await Deno.stat(`${volumes.store.path(name)}/in-place`)).mtime!.getTime();
     const needsStop = place.wasUnfiltered ||

@@ -37,7 +37,8 @@ export class FolderCopies {
     request: PrecopyRequest,
     { onPrepared, signal }: { onPrepared: () => void; signal: AbortSignal },
   ): Promise<void> {
-    const { volumes } = this.#options, name = request.volume;
+    const { volumes } = this.#options;
+    const name = request.volume;
     using stack = new DisposableStack();
     const copies = await this.#begin(request, { stack, signal });
     signal.throwIfAborted();
@@ -73,8 +74,11 @@ export class FolderCopies {
     request: PrecopyRequest,
     { stack, signal }: { stack: DisposableStack; signal: AbortSignal },
   ): Promise<StagedCopy[]> {
-    const { sources, volumes } = this.#options, { volume: name, parts, application } = request;
-    const root = volumes.store.dataPath(name), copies: StagedCopy[] = [], done = parts.map(() => 0);
+    const { sources, volumes } = this.#options;
+    const { volume: name, parts, application } = request;
+    const root = volumes.store.dataPath(name);
+    const copies: StagedCopy[] = [];
+    const done = parts.map(() => 0);
     using operation = volumes.operations.begin(name, {
       kind: "import",
       totalBytes: Number(request.sizeBytes),
@@ -97,7 +101,8 @@ export class FolderCopies {
     { volume: name, sizeBytes, copies, minCopies, snapshots }: PrecopyRequest,
     signal: AbortSignal,
   ): Promise<void> {
-    const { volumes } = this.#options, dataBytes = Number(sizeBytes);
+    const { volumes } = this.#options;
+    const dataBytes = Number(sizeBytes);
     checkCopies(copies, minCopies);
     await volumes.create(name, {
       workload: "",

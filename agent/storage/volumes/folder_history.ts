@@ -73,7 +73,8 @@ export class FolderHistory {
 
   /** Returns the versions through which deltas lead from the present one to `version`, which is the last; undefined if they do not. */
   async route(part: KnownPart, version: string): Promise<string[] | undefined> {
-    const present = this.summary(part).version, route: string[] = [];
+    const present = this.summary(part).version;
+    const route: string[] = [];
     while (version !== present) {
       const delta = await this.delta(part, version);
       if (delta === undefined || route.includes(version)) return undefined;
@@ -85,7 +86,8 @@ export class FolderHistory {
 
   /** Throws an Error with the reason if it cannot be kept. */
   async putDelta(part: KnownPart, delta: FolderDelta): Promise<void> {
-    const plain = toBinary(FolderDeltaSchema, delta), data = await promisify(gzip)(plain);
+    const plain = toBinary(FolderDeltaSchema, delta);
+    const data = await promisify(gzip)(plain);
     if (plain.length > MAX_DELTA.plainBytes || data.length > MAX_DELTA.bytes) throw new Error(TOO_LARGE);
     const { version } = delta.summary!;
     await this.removeDelta(part, version);

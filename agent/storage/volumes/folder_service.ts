@@ -57,14 +57,16 @@ export function localFolders(options: FoldersOptions): Folders {
     },
     async update(requests, context) {
       using _slot = slots.take(slotHolder(context));
-      const { start, rest } = await takeStart(requests), { signal } = context;
+      const { start, rest } = await takeStart(requests);
+      const { signal } = context;
       return await folderUpdates.update(start, { rest, signal });
     },
   };
 }
 
 async function takeStart(requests: AsyncIterable<UpdateFolderRequest>) {
-  const rest = requests[Symbol.asyncIterator](), first = await rest.next();
+  const rest = requests[Symbol.asyncIterator]();
+  const first = await rest.next();
   if (!first.done && first.value.request.case === "start") {
     return { first: first.value, start: first.value.request.value, rest };
   }

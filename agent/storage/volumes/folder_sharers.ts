@@ -45,7 +45,8 @@ export class FolderSharers implements Disposable {
 
   /** Resolves once no workload runs with files that its path no longer shows. Also called before a start, which is then spared. */
   async refresh(): Promise<void> {
-    const before = this.#shown, now = this.#shown = shownNow();
+    const before = this.#shown;
+    const now = this.#shown = shownNow();
     const paths = [...before.keys(), ...now.keys()].filter((path) =>
       now.get(path) === AWAY || now.get(path) !== before.get(path)
     );
@@ -68,10 +69,12 @@ export class FolderSharers implements Disposable {
   }
 
   async #interruptIfIn({ id, spec }: Workload, paths: readonly string[]): Promise<void> {
-    const { manager, log } = this.#options, sources = await realPaths(boundPaths(spec.mounts));
+    const { manager, log } = this.#options;
+    const sources = await realPaths(boundPaths(spec.mounts));
     const path = paths.find((path) => sources.some((source) => needsPlace(source, { path })));
     if (path === undefined) return;
-    const reason = `the files at ${path} have moved`, graceMs = Math.min(GRACE_MS, spec.stopGraceMs);
+    const reason = `the files at ${path} have moved`;
+    const graceMs = Math.min(GRACE_MS, spec.stopGraceMs);
     // A job must not run twice.
     const ended = spec.job
       ? manager.stop(id, { graceMs })

@@ -93,7 +93,8 @@ export class FolderUpdates {
     const { paths, baseVersion, summary = create(FolderSummarySchema) } = start;
     paths.forEach(checkPath);
     return this.#change({ ...start, signal }, async (part) => {
-      const before = this.history.summary(part), hasEdits = paths.length > 0;
+      const before = this.history.summary(part);
+      const hasEdits = paths.length > 0;
       if (baseVersion !== undefined && baseVersion !== before.version) {
         throw new Error("another deploy or a rollback has just changed its files; deploy again");
       }
@@ -156,8 +157,12 @@ export class FolderUpdates {
     part: OpenPart,
     { start, rest, version }: { start: UpdateFolderStart; rest: Messages; version: string },
   ): Promise<Updated> {
-    const { volumes } = this.#options, { dir } = part, { paths, stamp } = start;
-    let hasBegun = false, keptVolume: string | undefined, undoProblem: string | undefined;
+    const { volumes } = this.#options;
+    const { dir } = part;
+    const { paths, stamp } = start;
+    let hasBegun = false;
+    let keptVolume: string | undefined;
+    let undoProblem: string | undefined;
     try {
       const { kept, ...edits } = await this.#receive(part, rest);
       if (kept.length > 0) keptVolume = await this.#keepFiles(part, kept);
@@ -183,7 +188,9 @@ export class FolderUpdates {
   }
 
   async #receive({ dir, signal }: OpenPart, rest: Messages): Promise<Edits & { kept: string[] }> {
-    const removed: string[] = [], kept = new Set<string>(), modes: Edits["modes"] = [];
+    const removed: string[] = [];
+    const kept = new Set<string>();
+    const modes: Edits["modes"] = [];
     let isComplete = false;
     async function* data() {
       for (let next = await rest.next(); !next.done; next = await rest.next()) {
@@ -205,8 +212,10 @@ export class FolderUpdates {
 
   /** Makes the changes of a delta to the files that are still as it expects, and replaces it by its reverse. */
   async #applyDelta(part: OpenPart, { changes, archive, summary: earlier }: FolderDelta) {
-    const { dir, signal } = part, { version } = earlier!;
-    const paths = pathsOf(changes).map(checkPath), trees = pathsOf(changes.filter(replacesDirectory));
+    const { dir, signal } = part;
+    const { version } = earlier!;
+    const paths = pathsOf(changes).map(checkPath);
+    const trees = pathsOf(changes.filter(replacesDirectory));
     const present = await listExactly(part, { paths, trees });
     await addDigests(
       part,
@@ -248,7 +257,8 @@ export class FolderUpdates {
 
   /** Stores the delta that leads back from `version`, which the received files and these edits are about to make. */
   async #keepDelta(part: OpenPart, { removed, modes, version }: Edits & { version: string }): Promise<void> {
-    const { dir, signal } = part, stage = { dir: receivedFolder(dir), signal };
+    const { dir, signal } = part;
+    const stage = { dir: receivedFolder(dir), signal };
     const received = await listFiles(stage.dir, { paths: ["."], signal });
     const paths = [...new Set([...pathsOf(received), ...removed])];
     const before = await listExactly(part, { paths: [...paths, ...pathsOf(modes)] });
@@ -260,7 +270,8 @@ export class FolderUpdates {
     for (const path of removed) after.delete(path);
     for (const file of received) after.set(file.path, file);
     for (const { path, mode } of modes) after.set(path, { ...after.get(path)!, mode });
-    const changes = changesBetween(after, before), summary = this.history.summary(part);
+    const changes = changesBetween(after, before);
+    const summary = this.history.summary(part);
     const archive = await archiveFiles(dir, {
       paths: pathsOf(changes.filter(needsContent)),
       maxBytes: MAX_DELTA.plainBytes,
@@ -278,7 +289,8 @@ export class FolderUpdates {
     part: OpenPart,
     { removed, modes, check }: Edits & { check: (signal: AbortSignal) => Promise<void> },
   ): Promise<void> {
-    const { manager, volumes } = this.#options, { volume, dir, signal } = part;
+    const { manager, volumes } = this.#options;
+    const { volume, dir, signal } = part;
     const apply = async (signal: AbortSignal) => {
       await check(signal);
       await applyReceived(dir, { paths: removed, signal });

@@ -116,7 +116,8 @@ export class HomeRecords {
 
   /** Publishes the volumes for which this node has root's consent. Writes only if they have changed. */
   async setConsented(volumes: readonly string[]): Promise<void> {
-    const { nodeId, records } = this.#options, key = CONSENT_PREFIX + nodeId;
+    const { nodeId, records } = this.#options;
+    const key = CONSENT_PREFIX + nodeId;
     const text = [...new Set(volumes)].sort().join("\n");
     if (text === new TextDecoder().decode(records.get(key)?.value)) return;
     await (text === "" ? records.remove(key) : records.put(key, new TextEncoder().encode(text)));
@@ -152,8 +153,10 @@ export class HomeRecords {
     next: (own: HomeRecord | undefined, others: Home[]) => HomeRecord | undefined,
   ): Promise<void> {
     using _turn = await this.#writing.acquire();
-    const { nodeId, records } = this.#options, key = `${PREFIX}${application}@${nodeId}`;
-    const all = this.#ranked(`${application}@`), own = all.find((each) => each.nodeId === nodeId);
+    const { nodeId, records } = this.#options;
+    const key = `${PREFIX}${application}@${nodeId}`;
+    const all = this.#ranked(`${application}@`);
+    const own = all.find((each) => each.nodeId === nodeId);
     const value = next(own, all.filter((each) => each !== own));
     if (value === undefined) return await records.remove(key);
     if (own !== undefined && equals(HomeRecordSchema, own, value)) return;
@@ -167,8 +170,8 @@ export class HomeRecords {
       if (!this.#decoded.has(record)) {
         this.#decoded.set(record, records.read(record, (bytes) => fromBinary(HomeRecordSchema, bytes)));
       }
-      const value = this.#decoded.get(record),
-        [application, nodeId] = record.key.slice(PREFIX.length).split("@");
+      const value = this.#decoded.get(record);
+      const [application, nodeId] = record.key.slice(PREFIX.length).split("@");
       const isLost = records.get(DENIED_PREFIX + nodeId) !== undefined;
       return value === undefined ? [] : { ...value, application, nodeId, isLost };
     }).sort((a, b) => b.rank - a.rank);

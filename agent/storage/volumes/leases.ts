@@ -241,7 +241,9 @@ export class Leases implements AsyncDisposable {
   }
 
   #deadline(lease: Lease, atMs: number): Deadline {
-    const { nodeId: holder, leaseMs } = this.#options, value = this.#valueOf(lease), copyId = lease.copy.id;
+    const { nodeId: holder, leaseMs } = this.#options;
+    const value = this.#valueOf(lease);
+    const copyId = lease.copy.id;
     return value !== undefined && isRenewedByWrites(value, { holder, copyId })
       ? { atMs, heartbeat: { copyId, leaseMs } }
       : { atMs };
@@ -360,7 +362,8 @@ export class Leases implements AsyncDisposable {
 
   /** Explains to the operator which nodes must answer before a leased volume can be used. */
   #whyUnconfirmed(value: Register): string {
-    const { cluster } = this.#copies, { nodeId } = this.#options;
+    const { cluster } = this.#copies;
+    const { nodeId } = this.#options;
     const others = value.voters.filter(({ id }) => id !== cluster.registers.voter.id);
     const needed = majorityOf(value) - (value.voters.length - others.length);
     const failure = `${cluster.nodeName(nodeId)} cannot renew its lease`;

@@ -108,8 +108,10 @@ export function serveVolumes(
   const { nodeId, nodeName, manager, volumes, volumeRecords, core, view } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const all = clusterVolumes(local, options);
-  const folders = localFolders(options), nodeFolders = localNodeFolders(options, all);
-  const fill = { fields: ["volume", "parts"] }, precopy = { ...fill, isSession: true } as const;
+  const folders = localFolders(options);
+  const nodeFolders = localNodeFolders(options, all);
+  const fill = { fields: ["volume", "parts"] };
+  const precopy = { ...fill, isSession: true } as const;
   const edit = { fields: ["volume"], isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {

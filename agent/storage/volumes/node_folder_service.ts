@@ -89,14 +89,16 @@ export function localNodeFolders(
 ): NodeFolders {
   const { nodeId, nodeName, sources } = options;
   const slots = new Slots("readers of folders", MAX_ARCHIVES);
-  const precopies = new Slots("watched folders", MAX_FOLDERS), copies = new FolderCopies(options);
+  const precopies = new Slots("watched folders", MAX_FOLDERS);
+  const copies = new FolderCopies(options);
   return {
     async survey(request, context) {
       if (request.sources.length > MAX_FOLDERS) {
         throw new RuntimeError("invalid", `Cannot look at more than ${MAX_FOLDERS} folders`);
       }
       using _slot = request.measuringNode === "" ? undefined : slots.take(slotHolder(context));
-      const found: SourceFacts[] = [], { application } = request;
+      const found: SourceFacts[] = [];
+      const { application } = request;
       for (const source of request.sources) {
         const facts = await sources.inspect(source.path, application);
         if (request.measuringNode !== "" && ["folder", "file"].includes(facts.kind)) {

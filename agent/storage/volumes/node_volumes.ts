@@ -284,7 +284,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { store, nowMs } = this.#options;
     await this.#requireUnused(name);
     await this.#requireFree(sizeBytes, `create volume "${name}"`);
-    const volume = { workload, target, name, createdAtMs: nowMs() }, { copies } = this;
+    const volume = { workload, target, name, createdAtMs: nowMs() };
+    const { copies } = this;
     const write = async (copy: VolumeCopy) => {
       await createCopy({ ...volume, copy }, {
         store,

@@ -105,7 +105,8 @@ export class ReadFolders implements AsyncDisposable {
     return paths.map((path) => {
       // Services with other constraints may mean other folders by the same path.
       const hash = createHash("sha256").update([path, ...request.constraints].join("\n")).digest("hex");
-      const key = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`, value = records.get(key)?.value;
+      const key = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
+      const value = records.get(key)?.value;
       return { path, key, hasFiles: filled.includes(path), seenOn: value && new TextDecoder().decode(value) };
     });
   }

@@ -281,7 +281,8 @@ export class Registers {
   async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
     if (conflicts > 0) await sleep(Math.random() * conflicts * CONFLICT_MS);
     const votes: Vote[] = [];
-    const enough = Promise.withResolvers<void>(), majority = Promise.withResolvers<void>();
+    const enough = Promise.withResolvers<void>();
+    const majority = Promise.withResolvers<void>();
     const hasMajority = () => votes.length >= majorityOf(request.base);
     const ask = async (voter: Voter) => {
       const vote = await this.#ask(voter, request);

@@ -57,7 +57,8 @@ export class Replacements {
     const found = [];
     for (const name of await directories(this.#options.store.dir)) {
       if (!name.startsWith(PREFIX)) continue;
-      const id = name.slice(PREFIX.length), staged = this.#staged(id);
+      const id = name.slice(PREFIX.length);
+      const staged = this.#staged(id);
       const text = await readIfExists(this.#path(id));
       if (text === undefined || (await staged.list()).length === 0) await this.drop(id);
       else found.push(JSON.parse(text));
@@ -70,7 +71,8 @@ export class Replacements {
    * of a volume cannot store a change.
    */
   async check(restores: readonly Restore[]): Promise<void> {
-    const { copies, requireFree } = this.#options, images = copies.mirrors?.images;
+    const { copies, requireFree } = this.#options;
+    const images = copies.mirrors?.images;
     const volumes = await allDone(restores.map(async ({ register, content }) => ({
       register: await this.#confirm({ ...register, oldCopyId: register.copyId }),
       dataBytes: content.sizeBytes ?? 0,
@@ -98,12 +100,14 @@ export class Replacements {
     restores: readonly Restore[],
     { id, kept, signal }: { id: string; kept: DisposableStack; signal: AbortSignal },
   ): Promise<ReplacedVolume[]> {
-    const { copies, requireFree, nowMs } = this.#options, store = this.#staged(id);
+    const { copies, requireFree, nowMs } = this.#options;
+    const store = this.#staged(id);
     const volumes = [];
     for (
       const { register, newestMs = 0, content, content: { sizeBytes = 0, workload, target } } of restores
     ) {
-      const { name, copyId: oldCopyId, mirroring } = register, copy = nextCopy(register, randomId());
+      const { name, copyId: oldCopyId, mirroring } = register;
+      const copy = nextCopy(register, randomId());
       await requireFree(sizeBytes, `restore volume "${name}"`);
       const volume = { workload, target, name, copy, createdAtMs: nowMs() };
       const image = await createCopy(volume, { store, copies, content, mirroring });
@@ -154,10 +158,12 @@ export class Replacements {
    * makes the volumes usable again, also for the next agent. Throws like {@linkcode check}.
    */
   async offer(replacement: Replacement): Promise<Offer[]> {
-    const { store, copies, nowMs } = this.#options, { id, atMs, volumes } = replacement;
+    const { store, copies, nowMs } = this.#options;
+    const { id, atMs, volumes } = replacement;
     using _sealed = await copies.places?.sealPlain(volumes.map(({ name }) => name));
     const offers = await allDone(volumes.map(async (volume) => {
-      const { name, copyId, image } = volume, untilMs = Math.max(volume.untilMs, nowMs());
+      const { name, copyId, image } = volume;
+      const untilMs = Math.max(volume.untilMs, nowMs());
       await copies.mirrors?.images.unmount(name);
       return { register: await this.#confirm(volume), copyId, atMs, untilMs, image };
     }));
@@ -179,11 +185,13 @@ export class Replacements {
    */
   async finish(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
     const { store, copies, copies: { cluster, cluster: { registers } } } = this.#options;
-    const staged = this.#staged(replacement.id), images = copies.mirrors?.images;
+    const staged = this.#staged(replacement.id);
+    const images = copies.mirrors?.images;
     await allDone(replacement.volumes.map((volume) =>
       copies.lock.run(volume.name, async () => {
         const { id, name, oldCopyId } = volume;
-        const restored = await staged.get(name), known = registers.records.get(id);
+        const restored = await staged.get(name);
+        const known = registers.records.get(id);
         if (restored === undefined || known === undefined) return;
         if (
           !isAccepted(volume, await registers.change(known, takeBack(copies.holding({ id: oldCopyId }))))
@@ -239,8 +247,8 @@ export class Replacements {
     { id, name, oldCopyId }: Pick<ReplacedVolume, "id" | "name" | "oldCopyId">,
   ): Promise<Register> {
     const { store, copies, copies: { cluster: { registers } } } = this.#options;
-    const known = registers.records.get(id),
-      value = known && await registers.change(known, (current) => current);
+    const known = registers.records.get(id);
+    const value = known && await registers.change(known, (current) => current);
     if (value?.copyId !== oldCopyId || value.holder !== copies.holding({ id: oldCopyId }).holder) {
       throw refusal(name, "it no longer belongs to this node");
     }

@@ -145,7 +145,8 @@ export class Restores {
     const names = restores.map(({ register }) => register.name);
     for (const name of names) await copies.settle(name);
     const work = async () => {
-      const volumes: StoredVolume[] = [], images: (DiskImage | undefined)[] = [];
+      const volumes: StoredVolume[] = [];
+      const images: (DiskImage | undefined)[] = [];
       for (const { register, content, content: { sizeBytes = 0, workload, target } } of restores) {
         const { name, mirroring } = register;
         await requireFree(sizeBytes, `create volume "${name}"`);

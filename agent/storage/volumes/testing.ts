@@ -124,7 +124,8 @@ export async function volumeScene() {
       hasBackups: () => true,
     });
     const store = new VolumeStore(`${dir}/${disk}`);
-    const evicted: string[] = [], notes: string[] = [];
+    const evicted: string[] = [];
+    const notes: string[] = [];
     const cluster: VolumeCluster = {
       registers,
       isBehind: false,

@@ -234,7 +234,8 @@ export class VolumeCopies implements AsyncDisposable {
     const voters = wantedVoters([], this.#member!.upkeep.electorate());
     this.#asked.set(copy.volumeId, Promise.resolve());
     const value = firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters);
-    const dir = this.#options.store.path(name), image = await this.mirrors?.images.inspect(dir);
+    const dir = this.#options.store.path(name);
+    const image = await this.mirrors?.images.inspect(dir);
     await registers.create(image === undefined ? value : withImage(value, image));
     if (image !== undefined) await this.mirrors?.images.adopt(dir, copy);
   }

@@ -69,7 +69,8 @@ export class VolumeMembers implements VolumeCluster {
 
   voters(): Voter[] {
     const { core, nodeId } = this.#options;
-    const ids = new Map<string, string>(), able: string[] = [];
+    const ids = new Map<string, string>();
+    const able: string[] = [];
     for (const { id, isSelf, life, member, header } of core.nodes()) {
       const voterId = member?.tags[TAG.voter];
       if (!isSelf && life === "live" && voterId !== undefined && !this.isRevoked(id)) ids.set(id, voterId);

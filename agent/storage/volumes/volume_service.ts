@@ -104,7 +104,8 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     listOperations: async () => ({ operations: await running() }),
     async list({ name, sizes }, { signal }) {
       const wanted = (await manager.volumes()).filter((volume) => name === "" || volume.name === name);
-      const volumes: Volume[] = [], nodes = options.core.nodes();
+      const volumes: Volume[] = [];
+      const nodes = options.core.nodes();
       for (const { createdAtMs, path, usedBy, mirror, ...volume } of wanted) {
         volumes.push(create(VolumeSchema, {
           ...volume,
@@ -192,7 +193,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   };
   const list: Volumes["list"] = async (request, context) => {
     const response = create(ListVolumesResponseSchema);
-    const answered = new Set<string>(), closedOn = new Map<string, string[] | undefined>();
+    const answered = new Set<string>();
+    const closedOn = new Map<string, string[] | undefined>();
     const holders = () => volumeRecords.holders(request.name || undefined);
     const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
     response.missing = await askNodes(core, {
@@ -268,7 +270,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     ...clusterArchives(options, { local, find }),
     list,
     async listOperations(request, context) {
-      const { signal } = context, operations: VolumeOperation[] = [];
+      const { signal } = context;
+      const operations: VolumeOperation[] = [];
       await askNodes(core, {
         async ask({ id, isSelf }) {
           const answer = isSelf

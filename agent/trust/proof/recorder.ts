@@ -101,7 +101,8 @@ export class ProofRecorder implements AsyncDisposable {
    * written in the background after `started`, because they would delay the start of a full node.
    */
   resume(started: Promise<void>): void {
-    const { workloads, logs, log } = this.#options, { signal } = this.#closing;
+    const { workloads, logs, log } = this.#options;
+    const { signal } = this.#closing;
     const after = untilAborted(started, signal);
     for (const workload of workloads.list()) {
       if (workload.phase === "running" && !this.#tracked.has(workload.id)) {

@@ -211,7 +211,8 @@ class HealthWatch implements AsyncDisposable {
    * deploy waits for its first check.
    */
   async #awaitShellTurn(): Promise<DisposableStack> {
-    const { shellStarts, setTimer } = this.#options, turn = new DisposableStack();
+    const { shellStarts, setTimer } = this.#options;
+    const turn = new DisposableStack();
     if (!this.#probe.needsShell || this.#schedule.status === "starting") return turn;
     turn.use(await shellStarts.acquire(this.#closing.signal));
     turn.defer(setTimer(() => turn.dispose(), SHELL_TURN_MS));

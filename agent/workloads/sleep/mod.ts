@@ -370,7 +370,8 @@ export class Sleeper implements WorkloadSleeper {
         return engine.setLabels(id, encodeState(record));
       });
     }
-    const record = { ...next, waitedMs }, labels = encodeState(record);
+    const record = { ...next, waitedMs };
+    const labels = encodeState(record);
     using _place = await this.#context.startsOf(workload.spec).acquire(signal);
     const created = await engine.restart(id, { signal, labels, ...secrets });
     signal.throwIfAborted();

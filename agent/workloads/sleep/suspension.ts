@@ -74,7 +74,8 @@ export async function discardVm(
 
 /** Publishes and stores how a virtual machine sleeps. Only logs a failure, because nothing depends on this text. */
 export async function noteSleep(context: WorkloadContext, workload: Workload, text: string): Promise<void> {
-  const { engine, log } = context.options, { id } = workload;
+  const { engine, log } = context.options;
+  const { id } = workload;
   if (workload.record.lastSleep === text) return;
   workload.setLastSleep(text);
   await engine.setLabels(id, encodeState(workload.record)).catch((error) =>

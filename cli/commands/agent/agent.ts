@@ -57,7 +57,8 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   stops.push(io.onSignal("SIGHUP", () => {
     for (const reload of reloads) reload();
   }));
-  let notifying = Promise.resolve(), warning: string | undefined;
+  let notifying = Promise.resolve();
+  let warning: string | undefined;
   const setStatus = (text: string | undefined) =>
     notifying = notifying.then(() => notifyStatus(notifySocket, text))
       .catch((error) => log.warn("cannot notify systemd", { error: reasonOf(error) }));

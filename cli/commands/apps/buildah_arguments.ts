@@ -13,7 +13,8 @@ const REPOSITORY = /^(?:type=registry,ref=)?((?:[\w.-]+:\d+\/)?[\w./-]+)$/;
  * difference.
  */
 export async function buildahArguments(build: ImageBuild): Promise<{ args: string[]; notes: Note[] }> {
-  const args: string[] = [], notes: Note[] = [];
+  const args: string[] = [];
+  const notes: Note[] = [];
   const note = (text: string) =>
     notes.push({ kind: "detail", text: printable(`${build.image}: ${text}`, Infinity) });
   for (const rest = [...build.arguments]; rest.length > 0;) {
@@ -23,7 +24,8 @@ export async function buildahArguments(build: ImageBuild): Promise<{ args: strin
       continue;
     }
     // The Compose specification requires that a builder ignores the caches that it does not support.
-    const cache = rest.shift()!, repository = REPOSITORY.exec(cache)?.[1];
+    const cache = rest.shift()!;
+    const repository = REPOSITORY.exec(cache)?.[1];
     if (repository !== undefined) args.push(flag, repository);
     else {note(
         `${flag} ${cache} is ignored: buildah and podman accept only a repository without a tag as a cache`,
@@ -48,7 +50,8 @@ async function whyUncached(build: ImageBuild): Promise<string | undefined> {
 /** Returns the texts of the Dockerfiles that the builder may use; none if they are remote, preprocessed or unreadable. */
 async function readDockerfiles({ arguments: args, dockerfile }: ImageBuild): Promise<string[]> {
   if (dockerfile !== undefined) return [dockerfile];
-  const context = args.at(-1)!, at = args.lastIndexOf("--file");
+  const context = args.at(-1)!;
+  const at = args.lastIndexOf("--file");
   const paths = at === -1 ? DEFAULT_FILES.map((name) => join(context, name)) : [args[at + 1]];
   if (!context.startsWith("/") || paths[0].endsWith(".in")) return [];
   // The builder reports a file that it needs and cannot read.

@@ -40,7 +40,8 @@ export async function checkout(
   options: ClientOptions,
   io: Io,
 ): Promise<number> {
-  const api = connectApi(options, io), action = `Cannot check out "${application}"`;
+  const api = connectApi(options, io);
+  const action = `Cannot check out "${application}"`;
   const folder = resolve(io.cwd(), given ?? application);
   using interrupt = untilInterrupted(io);
   const { signal } = interrupt;
@@ -81,8 +82,10 @@ async function createFolder(folder: string, fill: (folder: string) => Promise<vo
 
 /** Writes a file or folder. Returns what is still missing of it. */
 async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
-  const { path, data, service, uid, gid } = file, { application, folder, api, signal } = checkout;
-  const local = isAbsolute(path) ? OUTSIDE + path : path, target = join(folder, local);
+  const { path, data, service, uid, gid } = file;
+  const { application, folder, api, signal } = checkout;
+  const local = isAbsolute(path) ? OUTSIDE + path : path;
+  const target = join(folder, local);
   if (local.split("/").includes("..")) throw new Error(`its path "${path}" leaves the project`);
   await makeParents(local, folder);
   const missing = isAbsolute(path) ? [`${path}, outside the project; a copy is ${local}`] : [];

@@ -35,8 +35,8 @@ export class Consent {
 
   /** Compares what a project reaches with what the user has allowed before. Sends nothing of the project but its name and the paths of nodes. */
   static async of(deployment: Parameters<typeof withLinkTargets>[0]): Promise<Consent> {
-    const { api, io } = deployment,
-      project = { ...deployment.project, reaches: await withLinkTargets(deployment) };
+    const { api, io } = deployment;
+    const project = { ...deployment.project, reaches: await withLinkTargets(deployment) };
     const given = await readConsent(project, io);
     const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
     const reaches = [...await existing(project.ownIfNew.filter(isNew), api), ...project.reaches];
@@ -150,7 +150,8 @@ export function statePath(
   { folder, application }: ProjectKey,
   { kind, io }: { kind: "consent" | "notes"; io: Io },
 ): string | undefined {
-  const state = stateFolder(io), hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
+  const state = stateFolder(io);
+  const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
   return state && `${state}/${kind}/${application.name}.${hash}.json`;
 }
 

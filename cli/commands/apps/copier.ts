@@ -68,7 +68,8 @@ class Copier implements DeployTask {
   }
 
   async check({ room, ...filling }: Filling & { room: Room }): Promise<void> {
-    const { project, api, action } = this.#deployment, { interrupt } = filling;
+    const { project, api, action } = this.#deployment;
+    const { interrupt } = filling;
     for (const [node, all] of Map.groupBy(this.#transfers(filling), ({ to }) => to)) {
       const volumes = all.map((each) => ({
         sizeBytes: each.sizeBytes,
@@ -88,7 +89,8 @@ class Copier implements DeployTask {
   }
 
   async prepare(filling: Filling): Promise<void> {
-    const { api, action } = this.#deployment, { interrupt } = filling;
+    const { api, action } = this.#deployment;
+    const { interrupt } = filling;
     const signal = AbortSignal.any([this.#precopies.signal, interrupt.signal]);
     await this.#shiftOwners();
     await using _allowed = await this.#allowReading();
@@ -108,7 +110,8 @@ class Copier implements DeployTask {
   }
 
   async catchUp(filling: Filling): Promise<void> {
-    const { api, action } = this.#deployment, { interrupt } = filling;
+    const { api, action } = this.#deployment;
+    const { interrupt } = filling;
     // The largest first, so that few changes gather while the others are visited.
     for (
       const { volume, from } of this.#transfers(filling).filter(isDirect).sort((a, b) =>
@@ -122,7 +125,8 @@ class Copier implements DeployTask {
   }
 
   async fill(filling: Filling): Promise<void> {
-    const transfers = this.#transfers(filling), sent = transfers.filter((each) => !isDirect(each));
+    const transfers = this.#transfers(filling);
+    const sent = transfers.filter((each) => !isDirect(each));
     using _views = this.#views;
     await allDone(transfers.filter(isDirect).map((each) => this.#fill(each, filling)));
     await using _allowed = sent.length > 0 ? await this.#allowReading() : undefined;
@@ -139,9 +143,9 @@ class Copier implements DeployTask {
   }
 
   async #fill(transfer: Transfer, { interrupt }: Filling): Promise<void> {
-    const { api, action } = this.#deployment,
-      { volume, parts, from, to } = transfer,
-      isPrecopied = isDirect(transfer);
+    const { api, action } = this.#deployment;
+    const { volume, parts, from, to } = transfer;
+    const isPrecopied = isDirect(transfer);
     await this.#say(
       transfer,
       ({ label }) => isPrecopied ? `the last changes in ${label}` : `all of ${label}`,

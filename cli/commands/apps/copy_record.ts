@@ -21,7 +21,8 @@ export async function planCopyRecord(
   seeds: readonly VolumeSeed[],
   deployment: Deployment,
 ): Promise<DeployTask[]> {
-  const { project, options, api, action, io } = deployment, sources = project.application.sources!;
+  const { project, options, api, action, io } = deployment;
+  const sources = project.application.sources!;
   const incomplete = incompleteCopies(deployment);
   sources.copies.push(...await newFolders(seeds, deployment));
   sources.abandonsMove = options.fromDocker !== undefined && incomplete.some(({ kind }) => kind === "docker");
@@ -31,7 +32,8 @@ export async function planCopyRecord(
   ).map(({ volume }) =>
     `- deletes what an interrupted deployment has copied to the volume ${volume}, which no service has used`
   );
-  const client = api.client(AppService), request = { application: project.application.name, sources };
+  const client = api.client(AppService);
+  const request = { application: project.application.name, sources };
   const held = new AbortController();
   const end = () => {
     held.abort();

@@ -67,7 +67,8 @@ export async function deployProject(
 ): Promise<number> {
   if (options.with?.length && !options.fromDocker) throw new UsageError("--with: it needs --from-docker");
   await using journal = new CommandJournal({ project, options, io });
-  const { output } = journal, command = { services, recreated, journal, api: connectApi(options, output.io) };
+  const { output } = journal;
+  const command = { services, recreated, journal, api: connectApi(options, output.io) };
   try {
     const own = await deploymentOf(project, { ...command, options, io: output.io });
     const read = async ({ options, io }: ProjectSource) =>
@@ -92,7 +93,8 @@ async function deploymentOf(
   },
 ): Promise<Deployment> {
   const { options, journal, api, io } = command;
-  const { name } = project.application, isDryRun = options.dryRun === true;
+  const { name } = project.application;
+  const isDryRun = options.dryRun === true;
   const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
   const action = `Cannot deploy "${name}"`;
@@ -120,7 +122,8 @@ async function tryOut(plans: readonly Planned[]): Promise<number> {
 
 /** Takes all steps from the consent to the forecast. Returns the exit code. */
 async function carryOut(plans: readonly Planned[], journal: CommandJournal): Promise<number> {
-  const [{ options, api, io }] = plans, tasks = plans.flatMap(({ tasks }) => tasks);
+  const [{ options, api, io }] = plans;
+  const tasks = plans.flatMap(({ tasks }) => tasks);
   if (options.fromDocker || tasks.some(({ stopsServices }) => stopsServices)) await journal.begin(plans);
   const application = plans.length > 1 ? undefined : plans[0].project.application.name;
   await using _progress = showProgress(api, { io, application });
@@ -173,7 +176,8 @@ async function undo(
 
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
 async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTask[]> {
-  const { project, options, notes, io } = deployment, { application } = project;
+  const { project, options, notes, io } = deployment;
+  const { application } = project;
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }): Note => ({
     kind: "warning",
@@ -236,7 +240,9 @@ async function confirm(plans: readonly Planned[], deployment: Deployment): Promi
 
 /** Has the agent validate the applications, builds the images, stops what writes the data, and fills the volumes. */
 async function prepareData(plans: readonly Planned[]): Promise<void> {
-  const [{ api, io }] = plans, room = new Room(api), all = [];
+  const [{ api, io }] = plans;
+  const room = new Room(api);
+  const all = [];
   using interrupt = untilInterrupted(io);
   for (const each of plans) all.push(...await checkAndBuild(each, { interrupt, room }));
   const steps = all.flatMap(({ tasks, volumeNodes }) => tasks.map((task) => ({ task, volumeNodes })));

@@ -82,7 +82,8 @@ export function checkChoices(
 /** Returns the location of an absolute path of this machine. With `project`, it also has the path within that. */
 export function locationOf(path: string, project?: Pick<ComposeApplication, "folder" | "inPlace">): Location {
   const live = enteredFolder(path, project?.inPlace ?? []);
-  const real = live ? join(live.path, live.rest) : realPath(path), fileId = live ? "" : fileIdOf(real);
+  const real = live ? join(live.path, live.rest) : realPath(path);
+  const fileId = live ? "" : fileIdOf(real);
   const projectPath = project && (relative(project.folder, real) || ".");
   return create(LocationSchema, { path: real, host: Deno.hostname(), projectPath, fileId });
 }
@@ -98,7 +99,8 @@ function guardByPath(
     return depth < 0 || !each.projectPath ? [] : { ...each, depth };
   }).sort((a, b) => a.depth - b.depth);
   if (claim === undefined) return undefined;
-  const { volume, depth } = claim, names = location!.path.split("/");
+  const { volume, depth } = claim;
+  const names = location!.path.split("/");
   const isFileVolume = depth === 0 && !enteredFolder(location!.path, project.inPlace) &&
     statOf(location!.path)?.isFile;
   const inner = isFileVolume ? [basename(claim.path)] : names.slice(names.length - depth);
@@ -112,7 +114,8 @@ function redirectEdits(
   change: SourceChange,
   { project, folders }: { project: ComposeApplication; folders: AppFolders },
 ): void {
-  const local = entryFor(change, project.localMounts), kept = change.guard.mount!;
+  const local = entryFor(change, project.localMounts);
+  const kept = change.guard.mount!;
   if (local === undefined) return;
   const [seed, other] = [change.given, kept].map((mount) =>
     project.seeds.find((each) => isInPart(mount, each))
@@ -138,7 +141,8 @@ function fileIdOf(path: string): string {
     const outer = fileIdOf(dirname(path));
     return outer && `${outer}/${basename(path)}`;
   }
-  const { ino, birthtime } = Deno.statSync(path), createdAtMs = birthtime?.getTime();
+  const { ino, birthtime } = Deno.statSync(path);
+  const createdAtMs = birthtime?.getTime();
   return createdAtMs ? `${ino}@${createdAtMs}` : "";
 }
 

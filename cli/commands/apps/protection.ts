@@ -18,7 +18,8 @@ export async function protectionOf(
 ): Promise<Protection> {
   const known = await api.client(AppService).getProtection({ application: name, ...undeclaredOf(services) })
     .catch(api.failure(action));
-  const copies = options.copies ?? known.copies, backup = options.backup ?? known.backup;
+  const copies = options.copies ?? known.copies;
+  const backup = options.backup ?? known.backup;
   return {
     copies: copies > 1 ? copies : 0,
     hasBackup: backup !== undefined && backup.everySeconds !== 0,

@@ -21,7 +21,8 @@ export async function pull(names: readonly string[], options: DeployOptions, io:
   const project = await readProject({ ...options, services: names }, io);
   const application = project.application.name;
   const wanted = selectServices(project.application, names);
-  const api = connectApi(options, io), action = `Cannot pull the images of "${application}"`;
+  const api = connectApi(options, io);
+  const action = `Cannot pull the images of "${application}"`;
   await useDeployedFolders(project, { api, action, options, io });
   // The name of an image can carry a variable to a registry.
   const consent = await Consent.of({ project, options, api, action, io });

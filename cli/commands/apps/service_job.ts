@@ -45,7 +45,8 @@ export async function startServiceJob(
   const io = { ...streams, out: streams.err };
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
   const project = await readProject({ ...options, services: [name] }, io);
-  const { application } = project, action = `Cannot run "${application.name}/${name}"`;
+  const { application } = project;
+  const action = `Cannot run "${application.name}/${name}"`;
   checkChoices(
     application.services.map((each) =>
       each.name === name ? { ...each, template: withFlags(each.template!, flags) } : each

@@ -102,7 +102,8 @@ function planLayout(
     existing: readonly string[];
   },
 ): Layout {
-  const application = project.application.name, layout = new Map<string, VolumePart>();
+  const application = project.application.name;
+  const layout = new Map<string, VolumePart>();
   const taken = new Set(folders?.parts.map(({ volume }) => volume));
   const complete = existing.filter((name) =>
     !folders?.origins.some(({ volume, isIncomplete }) => volume === name && isIncomplete)
@@ -112,7 +113,8 @@ function planLayout(
     if (fresh.length < 2) continue;
     // A project uses a volume that was imported or restored under its name. Folders of nodes are always copied anew.
     const avoided = conversions.some(({ volume }) => fresh.includes(volume)) ? complete : [];
-    let volume: string, count = 0;
+    let volume: string;
+    let count = 0;
     do volume = sharedVolumeName({ application, service, count: ++count }); while (
       taken.has(volume) || avoided.includes(volume)
     );

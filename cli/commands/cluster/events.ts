@@ -36,7 +36,8 @@ export async function events(words: readonly string[], options: EventsOptions, i
     throw new UsageError("--until is before --since; a duration such as 1h means that long ago");
   }
   const given = words.length === 0 ? [] : await resolveNames(words, { options, io, isReadOnly: true });
-  const api = connectApi(options, io), reading = { given, options, api, names: new WorkloadNames(api), io };
+  const api = connectApi(options, io);
+  const reading = { given, options, api, names: new WorkloadNames(api), io };
   const follows = until === undefined ? since === undefined || follow : until > Date.now();
   if (follows) await followEvents(reading);
   else await print(await readPast(reading), reading);
@@ -46,7 +47,8 @@ export async function events(words: readonly string[], options: EventsOptions, i
 async function followEvents(reading: Reading): Promise<void> {
   const { given, options: { since, until = Infinity }, api, names, io } = reading;
   using interrupt = untilInterrupted(io);
-  const end = new AbortController(), signal = AbortSignal.any([interrupt.signal, end.signal]);
+  const end = new AbortController();
+  const signal = AbortSignal.any([interrupt.signal, end.signal]);
   const timer = until - Date.now() < LONGEST_TIMER_MS
     ? setTimeout(() => end.abort(), until - Date.now())
     : undefined;

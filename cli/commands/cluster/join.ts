@@ -64,7 +64,8 @@ export async function createJoinToken(
   const request = { ttlMs: BigInt(options.ttl), uses: options.uses };
   const created = await api.client(ClusterAdminService).createJoinToken(request)
     .catch(api.failure("Cannot create a join token"));
-  const { id } = created, join = joinText(created);
+  const { id } = created;
+  const join = joinText(created);
   // Shells take brackets for a pattern.
   const word = join.includes("[") ? `'${join}'` : join;
   await io.out(options.json ? `${JSON.stringify({ id, join })}\n` : `hypercore install --join ${word}\n`);

@@ -92,7 +92,8 @@ async function checkMachine({ login, options, signal }: Addition): Promise<void>
 async function installAndJoin(executable: Uint8Array, addition: Addition): Promise<Member> {
   const { cluster, login, options, io, signal } = addition;
   await using cleanup = new AsyncDisposableStack();
-  const created = await cluster.createJoinToken({ ttlMs: TOKEN_TTL_MS, uses: 1 }), { id, address } = created;
+  const created = await cluster.createJoinToken({ ttlMs: TOKEN_TTL_MS, uses: 1 });
+  const { id, address } = created;
   cleanup.defer(async () =>
     void await cluster.removeJoinToken({ id }).catch((error) =>
       io.err(`warning: the join token ${id} remains: ${reasonOf(error)}\n`)

@@ -81,10 +81,12 @@ export async function install(
   // A package must not contain the proxy of the machine that builds it.
   const proxy = given.root ? undefined : checkedProxy(io.environment());
   const read = reader(machine);
-  const settings = read(SETTINGS_PATH), agent = await readAgentSettings(read);
+  const settings = read(SETTINGS_PATH);
+  const agent = await readAgentSettings(read);
   const { join, advertiseAddr: address } = options;
   const advertiseAddr = address && formatHostPort({ port: agent.clusterPort, ...address });
-  const entry = entryConfig(options), { dataDir } = agent;
+  const entry = entryConfig(options);
+  const { dataDir } = agent;
   const flags = {
     join,
     advertiseAddr,

@@ -116,7 +116,8 @@ HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
 
 /** Returns the text of the settings with another value for a flag of the agent. */
 export function withSetting(settings: string, { flag, value }: { flag: string; value: string }): string {
-  const line = `${envName(flag)}=${value}`, present = new RegExp(`^${envName(flag)}=.*`, "gm");
+  const line = `${envName(flag)}=${value}`;
+  const present = new RegExp(`^${envName(flag)}=.*`, "gm");
   return present.test(settings) ? settings.replace(present, line) : `${settings.trimEnd()}\n${line}\n`;
 }
 

@@ -149,7 +149,8 @@ export function previousOf(executable: string): string {
  * it again, unless it has raised the format of the data, and then throws {@linkcode CommandError}.
  */
 export async function restartOrRestore(machine: Machine, restore: () => Promise<void>): Promise<void> {
-  const dataDir = await dataDirOf(machine), format = await readDataFormat(dataDir);
+  const dataDir = await dataDirOf(machine);
+  const format = await readDataFormat(dataDir);
   try {
     await machine.systemctl(RESTART);
   } catch (error) {

@@ -9,7 +9,8 @@ import { warnOfUnsentEdits } from "./unsent_edits.ts";
 /** Runs `hypercore restart`. Containers keep their files and images; the replicas of an application take turns. */
 export async function restart(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "restart", options, io });
-  const { api } = targets, timeoutMs = stopTimeoutMs(options) + MAX_BOOT_MS;
+  const { api } = targets;
+  const timeoutMs = stopTimeoutMs(options) + MAX_BOOT_MS;
   const code = await perform(targets, {
     onServices: ({ application, services: [service, ...furtherServices] }, call) =>
       api.client(AppService).restart({ application, service, furtherServices, graceMs: options.grace }, call),

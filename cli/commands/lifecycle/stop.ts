@@ -12,7 +12,8 @@ import { findTargets, perform, type TargetOptions, type Targets } from "./target
 /** Runs `hypercore stop`. Services and replicas keep everything; single workloads are removed. */
 export async function stop(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "stop", options, io });
-  const { api, selections, ids } = targets, graceMs = options.grace;
+  const { api, selections, ids } = targets;
+  const graceMs = options.grace;
   const isReplica = (id: string) => id.includes("/");
   if (options.volumes && (selections.length > 0 || ids.some(isReplica))) {
     throw new UsageError(

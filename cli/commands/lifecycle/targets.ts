@@ -41,7 +41,8 @@ export async function findTargets(
     : await resolveNames(given, { options, io });
   if (options.id !== undefined || names.length === 0) names.unshift(requireId(options.id));
   const api = connectApi(options, io);
-  const ids: string[] = [], parts: { application: string; service?: string }[] = [];
+  const ids: string[] = [];
+  const parts: { application: string; service?: string }[] = [];
   for (const text of names.map(requireId)) {
     const name = parseServiceName(text);
     if (name !== undefined && name.slot === undefined) parts.push(name);

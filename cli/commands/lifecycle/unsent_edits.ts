@@ -28,7 +28,8 @@ async function unsentEdits({ selections, api, io, options }: Targets): Promise<s
   const outline = selections.length === 0 ? undefined : await outlineOfFiles({ options, io });
   const { services } = selections.find(({ application }) => application === outline?.name) ?? {};
   if (services === undefined) return [];
-  const project = await readProject({ ...options, services }, io), { application } = project;
+  const project = await readProject({ ...options, services }, io);
+  const { application } = project;
   const action = "Cannot look for unsent edits";
   await useDeployedFolders(project, { api, action, options, io });
   if ((await Consent.of({ project, options, api, action, io })).isNeeded) return [];

@@ -11,7 +11,8 @@ import { clientCommand, jsonOption } from "../../options/mod.ts";
 
 /** Adds the commands for the cluster's settings. */
 export function addSettingsCommands(program: Command, io: Io, finish: Finish): void {
-  const commands = () => import("./settings.ts"), names = SETTING_NAMES.join(", ");
+  const commands = () => import("./settings.ts");
+  const names = SETTING_NAMES.join(", ");
   const settings = clientCommand(program, "settings").description("list the settings that hold on all nodes")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).settingsList(options, io)));

@@ -37,8 +37,10 @@ type PlannedNode = ReachedNode & { path: string; file: Candidate };
  * the other. The API is only read: the right to change a machine comes from ssh.
  */
 export async function upgradeAll(options: UpgradeAllOptions, io: Io): Promise<number> {
-  const release = await openRelease(options), api = connectApi(options, io);
-  const view = await readCluster(api).catch(api.failure(ACTION)), members = liveNodes(view.members);
+  const release = await openRelease(options);
+  const api = connectApi(options, io);
+  const view = await readCluster(api).catch(api.failure(ACTION));
+  const members = liveNodes(view.members);
   checkCluster(view);
   using stop = new StopRequest(io);
   await using stack = new AsyncDisposableStack();
@@ -103,7 +105,8 @@ async function withFiles(
   { release, sha256 }: { release: Release; sha256?: string },
 ): Promise<PlannedNode[]> {
   const needs = nodes.map(({ member, description }) => ({ ...description, name: printable(member.name) }));
-  const paths = chooseFiles(release, needs), files = new Map<string, Candidate>();
+  const paths = chooseFiles(release, needs);
+  const files = new Map<string, Candidate>();
   for (const path of new Set(paths)) files.set(path, await readVerified(path, sha256));
   return nodes.map((node, at) => ({ ...node, path: paths[at], file: files.get(paths[at])! }));
 }
@@ -120,9 +123,11 @@ async function prepareNodes(
   nodes: readonly PlannedNode[],
   io: Io,
 ): Promise<{ nodes: ReachedNode[]; version: string }> {
-  const due: ReachedNode[] = [], pathsByVersion = new Map<string, string>();
+  const due: ReachedNode[] = [];
+  const pathsByVersion = new Map<string, string>();
   for (const node of nodes) {
-    const { member, description, session, path, file } = node, name = printable(member.name);
+    const { member, description, session, path, file } = node;
+    const name = printable(member.name);
     let prepared = { version: description.version, isDone: file.sha256 === description.sha256 };
     if (!prepared.isDone) {
       await io.out(`copy ${path} to ${name}\n`);

@@ -41,7 +41,8 @@ export function nodeObstacles(
   { members, down, missing }: ClusterView,
   expected: readonly Member[] = [],
 ): Obstacle[] {
-  const live = liveNodes(members), found = new Map<string, string>();
+  const live = liveNodes(members);
+  const found = new Map<string, string>();
   const add = (name: string, text: string) => found.set(name, found.get(name) ?? text);
   for (const { name, isStopped } of down) add(name, isStopped ? "has a stopped agent" : "is unreachable");
   for (const { id, name } of expected) if (!live.some((each) => each.id === id)) add(name, "is unreachable");

@@ -20,7 +20,8 @@ export function addUpgradeCommands(program: Command, io: Io, finish: Finish): vo
   const command = program.command("upgrade").description(
     "upgrade this node or all nodes; returns to the old version if the agent fails",
   );
-  const layout = addLayoutOptions(command), client = addClientOptions(command);
+  const layout = addLayoutOptions(command);
+  const client = addClientOptions(command);
   addFileOptions(command)
     .addOption(onlyFlag(new Option("--all", "upgrade all nodes over ssh, one at a time").conflicts("root")))
     .addOption(

@@ -104,8 +104,8 @@ export class NodeSession implements AsyncDisposable {
 
   /** Installs the saved version, unless the node has it or it cannot read the data any more. Throws only if the outcome is unknown. */
   restore(): Promise<Outcome> {
-    const { path } = this.#upload!.folder,
-      saved = SAVED[this.#description!.isPackage ? "package" : "executable"];
+    const { path } = this.#upload!.folder;
+    const saved = SAVED[this.#description!.isPackage ? "package" : "executable"];
     return this.#runToEnd(
       "restore",
       this.#hypercore(`upgrade --binary ${path}/${saved}`, `${path}/${SAVED.executable}`),
@@ -124,7 +124,8 @@ export class NodeSession implements AsyncDisposable {
    * rollback. A further attempt only waits for the outcome of the first.
    */
   async #runToEnd(name: string, script: string): Promise<Outcome> {
-    const { label, io, signal } = this.options, job = `${this.#upload!.folder.path}/${name}`;
+    const { label, io, signal } = this.options;
+    const job = `${this.#upload!.folder.path}/${name}`;
     const once = `[ -e ${job}.code ] || { (${script}) >/dev/null 2>${job}.err; echo $? >${job}.code; }`;
     const waiting = `setsid --fork --wait flock ${job}.lock sh -c ${shellWord(once)} >/dev/null 2>&1; ` +
       `code=$(cat ${job}.code) && echo "$code $(tail -n 1 ${job}.err)"`;

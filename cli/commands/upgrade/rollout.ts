@@ -100,7 +100,9 @@ export function obstaclesText(obstacles: readonly Obstacle[]): string {
 
 /** Upgrades a node, and waits for the cluster. Returns the obstacles of which it is not the cause. Throws an Error for any other failure. */
 async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<readonly Obstacle[]> {
-  const { io } = options, { member, description, session } = node, name = printable(member.name);
+  const { io } = options;
+  const { member, description, session } = node;
+  const name = printable(member.name);
   await io.out(`upgrade ${name} from ${printable(description.version)}\n`);
   const { isOk, message } = await session.upgrade().catch((cause) => {
     throw new Error(`${reasonOf(cause)}; that node finishes by itself what it has begun`, { cause });
@@ -126,7 +128,9 @@ async function restore({ session, description }: ReachedNode): Promise<string> {
 
 /** Waits until the cluster has been well for `stableMs`. Returns the obstacles if that does not happen. */
 async function untilWell(stableMs: number, options: RolloutOptions): Promise<readonly Obstacle[]> {
-  const { io, stop, nowMs } = options, wait = new HealthWait(stableMs), startMs = nowMs();
+  const { io, stop, nowMs } = options;
+  const wait = new HealthWait(stableMs);
+  const startMs = nowMs();
   for (let count = 1;; count++) {
     const obstacles = await findObstacles(options);
     stop.signal.throwIfAborted();

@@ -67,7 +67,8 @@ export async function upgrade(
   machine = thisMachine(options),
 ): Promise<number> {
   checkRoot(machine, options);
-  const installation = await findInstallation(options, machine), { installed, isRunning } = installation;
+  const installation = await findInstallation(options, machine);
+  const { installed, isRunning } = installation;
   const file = await readNewFile(options, installation);
   if (options.dryRun) {
     const isInstalled = file.sha256 === (await readContent(installed)).sha256;
@@ -100,7 +101,8 @@ export async function describeInstallation(options: InstallOptions & ClientOptio
   const installation = await findInstallation(options, thisMachine(options));
   const { installed, isPackage, isRunning } = installation;
   if (!isRunning) throw new CommandError(`systemd does not run ${SERVICE} there`);
-  const api = connectApi(options, io), { version, commit, platform } = versionInfo();
+  const api = connectApi(options, io);
+  const { version, commit, platform } = versionInfo();
   const { nodeId, nodeName } = await api.client(NodeService).info({}).catch(
     api.failure("Cannot ask its agent"),
   );
@@ -126,10 +128,12 @@ export async function prepareUpgrade(
   machine = thisMachine(options),
 ): Promise<number> {
   const installation = await findInstallation(options, machine);
-  const file = await readNewFile(options, installation), folder = dirname(file.shown);
+  const file = await readNewFile(options, installation);
+  const folder = dirname(file.shown);
   using _lock = await lockUpgrades(machine);
   await using staged = await stageChecked(file, installation);
-  const { installed, isPackage } = installation, saved = isPackage ? SAVED.package : SAVED.executable;
+  const { installed, isPackage } = installation;
+  const saved = isPackage ? SAVED.package : SAVED.executable;
   const isResumed = staged.isInstalled && isUnfinished(installation);
   try {
     await Deno.copyFile(installed, `${folder}/${SAVED.executable}`);
@@ -146,7 +150,8 @@ export async function prepareUpgrade(
 }
 
 async function findInstallation(options: InstallOptions, machine: Machine): Promise<Installation> {
-  const isPackage = hasPackage(machine, options), to = executablePath(isPackage ? PACKAGE_LAYOUT : options);
+  const isPackage = hasPackage(machine, options);
+  const to = executablePath(isPackage ? PACKAGE_LAYOUT : options);
   if (!existsSync(machine.root + to)) {
     throw new CommandError(`Cannot upgrade "${to}": there is no such file; see "hypercore install"`);
   }
@@ -236,7 +241,8 @@ function isUnfinished({ installed }: Installation): boolean {
 
 /** Restarts the agent, and if that fails, installs the version that the killed upgrade has kept. */
 async function finishInterrupted(installation: Installation): Promise<void> {
-  const { machine, installed, isRunning } = installation, previous = previousOf(installed);
+  const { machine, installed, isRunning } = installation;
+  const previous = previousOf(installed);
   if (isRunning) {
     await restartOrRestore(machine, async () => {
       await using staged = await stageChecked(

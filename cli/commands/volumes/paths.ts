@@ -28,8 +28,8 @@ interface Lookup {
  */
 export async function findPart(text: string, lookup: Lookup): Promise<VolumePart & { others: string[] }> {
   if (!PATH.test(text)) return { volume: text, subpath: "", others: [] };
-  const api = connectApi(lookup.options, lookup.io),
-    action = `Cannot find the volume of "${printable(text)}"`;
+  const api = connectApi(lookup.options, lookup.io);
+  const action = `Cannot find the volume of "${printable(text)}"`;
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   // A name is listed again for the backups of a former volume.
   const all = [...new Map(volumes.map(({ name, paths }) => [name, paths])).values()].flat();

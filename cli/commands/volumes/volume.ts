@@ -70,7 +70,8 @@ export async function volumeRemove(
   options: ClientOptions & { node?: string; lost?: true; backups?: true; json?: true },
   io: Io,
 ): Promise<number> {
-  const { node, lost, backups } = options, verb = backups ? "delete the backups of" : "remove";
+  const { node, lost, backups } = options;
+  const verb = backups ? "delete the backups of" : "remove";
   const names = new Set<string>();
   for (const each of given) names.add(await wholeVolume(each, { verb, options, io }));
   const api = connectApi(options, io);
@@ -265,7 +266,8 @@ function copyLines(volumes: readonly Volume[]): string[] {
   return [
     ...likeGroups(images, (each) => `${each.wantedCopies} ${each.minCopies} ${statesOf(each)}`).map(
       (same) => {
-        const [{ name, copies, wantedCopies, minCopies }] = same, isOne = same.length === 1;
+        const [{ name, copies, wantedCopies, minCopies }] = same;
+        const isOne = same.length === 1;
         const sizes = new Set(
           same.map(({ grows, capacityBytes }) =>
             grows ? ", grows by itself" : ` of ${formatBytes(Number(capacityBytes))}`

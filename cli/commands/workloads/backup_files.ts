@@ -46,7 +46,8 @@ export async function listBackupFiles(
   options: ClientOptions & BackupChoice & { json?: true },
   io: Io,
 ): Promise<number> {
-  const request = await requestFor(from, options, io), api = connectApi(options, io);
+  const request = await requestFor(from, options, io);
+  const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   let selected: SelectedBackup | undefined;
   try {
@@ -80,10 +81,12 @@ export async function copyFromBackup(
   if (from === undefined) {
     throw new UsageError("--at and --offsite need a source in a service or volume, such as web:/data/file");
   }
-  const request = await requestFor(from, options, io), api = connectApi(options, io);
+  const request = await requestFor(from, options, io);
+  const api = connectApi(options, io);
   if (to !== undefined) [to.id] = await resolveNames([to.id], { options, io });
   using interrupt = untilInterrupted(io);
-  const ended = new AbortController(), signal = AbortSignal.any([interrupt.signal, ended.signal]);
+  const ended = new AbortController();
+  const signal = AbortSignal.any([interrupt.signal, ended.signal]);
   const copy = { api, io, keepsOwners: options.archive === true, signal };
   const action = `Cannot copy "${printable(source)}" to "${printable(target)}"`;
   try {
@@ -156,10 +159,12 @@ async function inWorkload(
   { id, path: target }: Place,
   { name, copy: { api, signal } }: { name: string; copy: Copy },
 ): Promise<Destination> {
-  const files = api.client(FileService), call = { signal, timeoutMs: 0 };
+  const files = api.client(FileService);
+  const call = { signal, timeoutMs: 0 };
   const typeOf = async (path: string) => (await files.stat({ id, path }, call)).type;
   const isInto = await typeOf(target) === "directory";
-  const path = posix.resolve(target, isInto ? name : "."), directory = posix.dirname(path);
+  const path = posix.resolve(target, isInto ? name : ".");
+  const directory = posix.dirname(path);
   if (await typeOf(path) !== "") throw taken(`${id}:${path}`);
   if (await typeOf(directory) !== "directory") throw new LocalError(`there is no directory "${directory}"`);
   return {

@@ -10,7 +10,8 @@ export async function extend(
   options: ClientOptions & { ttl?: number },
   io: Io,
 ): Promise<number> {
-  const id = requireId(given), api = connectApi(options, io);
+  const id = requireId(given);
+  const api = connectApi(options, io);
   const { expiresAtMs } = await api.client(WorkloadService).extend({ id, ttlSeconds: options.ttl })
     .catch(api.failure(`Cannot extend "${id}"`));
   await io.out(`${new Date(Number(expiresAtMs)).toISOString()}\n`);

@@ -45,7 +45,8 @@ export class LogPrinter {
   }
 
   async print({ name, workloadId, node, data, writtenMs }: PrintedLines): Promise<void> {
-    const { json, hasTimes } = this.#options, container = `${workloadId} ${node}`;
+    const { json, hasTimes } = this.#options;
+    const container = `${workloadId} ${node}`;
     const at = hasTimes ? new Date(Number(writtenMs)).toISOString() : undefined;
     if (!json) {
       const prefix = this.#prefix(name) + (at === undefined ? "" : `${at} `);
@@ -66,7 +67,8 @@ export class LogPrinter {
     if (!this.#options.hasNames) return "";
     if (!this.#prefixes.has(name)) {
       const hasColors = this.#io.stdoutIsTerminal && !this.#io.env("NO_COLOR");
-      const text = `${name.padEnd(this.#width)} |`, color = COLORS[this.#prefixes.size % COLORS.length];
+      const text = `${name.padEnd(this.#width)} |`;
+      const color = COLORS[this.#prefixes.size % COLORS.length];
       this.#prefixes.set(name, hasColors ? `\x1b[${color}m${text}\x1b[0m ` : `${text} `);
     }
     return this.#prefixes.get(name)!;

@@ -78,7 +78,8 @@ async function print(
   io: Io,
 ): Promise<number> {
   const { follow, logPrefix, json = false, timestamps: hasTimes = false } = options;
-  let printer: LogPrinter | undefined, isFollowing = false;
+  let printer: LogPrinter | undefined;
+  let isFollowing = false;
   const notes = new MissingNotes(io);
   for await (const { event } of responses) {
     if (event.case === "start" && printer === undefined) {
@@ -123,7 +124,8 @@ class MissingNotes {
     );
     const earlier = pending.filter(({ names }) => names.length === 0);
     for (const [reason, group] of Map.groupBy(earlier, ({ reason }) => reason)) {
-      const nodes = [...new Set(group.map(({ node }) => node))].sort(), more = nodes.length - MAX_NAMED_NODES;
+      const nodes = [...new Set(group.map(({ node }) => node))].sort();
+      const more = nodes.length - MAX_NAMED_NODES;
       const list = nodes.slice(0, MAX_NAMED_NODES).join(", ") + (more > 0 ? ` and ${more} more` : "");
       notes.add(`Earlier lines on ${list} may be missing: ${reason}`);
     }
@@ -159,7 +161,8 @@ async function* readLogs(
       }
       return;
     } catch (error) {
-      const nowMs = performance.now(), { code } = ConnectError.from(error);
+      const nowMs = performance.now();
+      const { code } = ConnectError.from(error);
       // A call that begins just before the agent is back has no token: see `connectApi`.
       const isEarly = failingSinceMs !== undefined && code === Code.Unauthenticated;
       failingSinceMs ??= nowMs;

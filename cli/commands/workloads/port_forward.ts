@@ -93,7 +93,8 @@ function listen(port: number): Deno.TcpListener {
 
 function parsePortPair(text: string): { local: number; port: number } {
   const [, first, second] = /^(?:([0-9]{0,5}):)?([0-9]{1,5})$/.exec(text) ?? [];
-  const local = Number(first ?? second), port = Number(second);
+  const local = Number(first ?? second);
+  const port = Number(second);
   if (port >= 1 && Math.max(local, port) <= 65_535) return { local, port };
   throw new UsageError(`"${printable(text)}" is not PORT or LOCAL:PORT, with ports from 1 to 65535`);
 }

@@ -27,7 +27,8 @@ export interface Settled {
 export function settleRoutes(given: readonly LabelRoute[]): Settled {
   const routes = given.filter((route) => !isDispensable(route, given));
   const placed = routes.flatMap((route) => onEachHost(route, routes));
-  const heirs = placed.flatMap((route) => heirsOf(route, placed)), rivals = [...placed, ...heirs];
+  const heirs = placed.flatMap((route) => heirsOf(route, placed));
+  const rivals = [...placed, ...heirs];
   const winners = [...Map.groupBy(rivals, ({ rule }) => claimOf(rule)).values()].map(winnerOf);
   const stronger = [...winners, ...rivals.filter(isGuarded)];
   const reached = winners.filter((route) => !stronger.some((other) => shadows(other, route)));
@@ -89,7 +90,8 @@ function isDispensable(route: LabelRoute, all: readonly LabelRoute[]): boolean {
  * services it does not apply if one of their routes takes all its requests.
  */
 function onEachHost(route: LabelRoute, all: readonly LabelRoute[]): LabelRoute[] {
-  const { rule, target } = route, own = rule.domain === "" ? [] : [route];
+  const { rule, target } = route;
+  const own = rule.domain === "" ? [] : [route];
   if (!isGuarded(route)) return own;
   const copies = [...Map.groupBy(all, (each) => each.rule.domain)].filter(([domain, others]) => {
     if (domain === "" || domain === rule.domain) return false;

@@ -122,7 +122,9 @@ function serve(
   routes: readonly LabelRoute[],
   { isRestricted, hasNamedPort, notes }: { isRestricted: boolean; hasNamedPort: boolean; notes: Notes },
 ): void {
-  const template = read.service.template!, [{ port, label }] = routes, rules = routes.map(({ rule }) => rule);
+  const template = read.service.template!;
+  const [{ port, label }] = routes;
+  const rules = routes.map(({ rule }) => rule);
   if (rules.length > MAX_ROUTES) throw invalid(label, `the service has more than ${MAX_ROUTES} routes`);
   const isPlain = rules.every((rule) => isDeepStrictEqual(rule, openRule(rule.domain)));
   if (isPlain && !isRestricted && rules.length <= MAX_DOMAINS) {
@@ -135,7 +137,8 @@ function serve(
   const target = `port ${port ?? DEFAULT_PORT}${ofImage}`;
   for (const [label, group] of Map.groupBy(routes, (route) => route.label)) {
     const places = group.map(({ rule }) => placeOf(rule)).join(", ");
-    const [{ rule }] = group, text = describe(rule, { target, places });
+    const [{ rule }] = group;
+    const text = describe(rule, { target, places });
     if (rule.isRefused) notes.detail(label, text);
     else {
       notes.exposure(label, {

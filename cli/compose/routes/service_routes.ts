@@ -42,7 +42,8 @@ const ROUTE_KEYS = ["domain", "path", "exact", "strip", "basic_auth", "allow", "
  * other paths stay open. Throws if a route is invalid, or would leave a protected service open under another name.
  */
 export function readRoutes(value: Value, draft: ServiceDraft): void {
-  const { template } = draft, given = itemsOf(value).map(ruleOf);
+  const { template } = draft;
+  const given = itemsOf(value).map(ruleOf);
   if (given.length === 0) throw invalid(value, "there is no route");
   const own = template.domains.length > 0 || given.every(({ domain }) => domain !== "")
     ? template.domains
@@ -218,7 +219,8 @@ function checkRedirects(services: readonly ReadService[]): void {
   const rules = services.flatMap((read) => rulesOf(read).map((rule) => ({ ...rule, read })))
     .sort(compareRules);
   for (const rule of rules) {
-    const { domain, read } = rule, location = rule.redirects.find(({ pattern }) => pattern === "")?.location;
+    const { domain, read } = rule;
+    const location = rule.redirects.find(({ pattern }) => pattern === "")?.location;
     const base = new URL(`http://${domain || "service.invalid"}`);
     const url = location === undefined ? null : URL.parse(location, base);
     if (url?.host !== base.host) continue;

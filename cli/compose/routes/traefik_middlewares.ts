@@ -53,7 +53,8 @@ const TRANSLATIONS: Readonly<Record<string, Translation>> = {
   redirectregex: {
     known: ["regex", "replacement", "permanent"],
     apply(options, { route }) {
-      const pattern = options.use("regex"), location = options.use("replacement");
+      const pattern = options.use("regex");
+      const location = options.use("replacement");
       if (!pattern || !location) throw new Error("it needs regex and replacement");
       if (route.stripPrefixes.length > 0) throw new Error("it follows stripprefix");
       route.redirects.push(
@@ -81,7 +82,8 @@ const TRANSLATIONS: Readonly<Record<string, Translation>> = {
  */
 export function translateMiddlewares(names: readonly string[], definitions: readonly Labels[]): Middlewares {
   const result: Middlewares = { route: create(HttpRouteSchema), redirectsToHttps: false, usedLabels: [] };
-  const pending = [...names], seen = new Set<string>();
+  const pending = [...names];
+  const seen = new Set<string>();
   for (let count = 0; pending.length > 0; count++) {
     const name = localName(pending.shift()!);
     try {

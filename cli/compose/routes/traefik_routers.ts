@@ -74,7 +74,8 @@ export function traefikRoutes(services: readonly ReadService[], proxies: readonl
 }
 
 function routerRoutes(name: string, own: Labelled, file: File): LabelRoute[] {
-  const prefix = `${ROUTERS}${name}.`, router = optionsBelow(own.labels, prefix);
+  const prefix = `${ROUTERS}${name}.`;
+  const router = optionsBelow(own.labels, prefix);
   const label = own.labels.get(`${prefix}rule`) ??
     [...own.labels].find(([key]) => key.startsWith(prefix))![1];
   const named = entryPointsOf(router);
@@ -166,8 +167,10 @@ function backendOf(
   const name = localName(router.get("service") ?? "") || namesBelow(own.labels, SERVICES)[0];
   if (name === "noop@internal" && own.read) return { target: own.read, isNowhere: true };
   const definers = name === undefined ? [own] : servicesCalled(name, [own, ...services]);
-  const { labels, read: target } = definers[0] ?? own, prefix = `${SERVICES}${name}.`;
-  const values = optionsBelow(labels, prefix), options = new Options(prefix, values);
+  const { labels, read: target } = definers[0] ?? own;
+  const prefix = `${SERVICES}${name}.`;
+  const values = optionsBelow(labels, prefix);
+  const options = new Options(prefix, values);
   const parts = [...values].filter(([option]) =>
     /^(?!loadbalancer).*\.(name|service|fallback)$/.test(option)
   );
@@ -241,7 +244,8 @@ function termOf({ host, hostPattern, condition, ...term }: RuleTerm): Term {
 function otherRestrictions({ labels, read: target }: Labelled, file: File): LabelRoute[] {
   const find = (pattern: RegExp) =>
     [...labels].find(([name, value]) => pattern.test(`${name}=${text(value)}`))?.[1];
-  const first = find(/^traefik\./), { settings } = file;
+  const first = find(/^traefik\./);
+  const { settings } = file;
   // Traefik gives a service without routers one for all entry points.
   const { rule, obstacle } = effectOf(new Map(), { entryPoints: settings.entryPoints }, file);
   const hasGuardedDefault = !find(/^traefik\.\w+\.routers\./) &&

@@ -65,7 +65,8 @@ function negation(terms: readonly RuleTerm[]): RuleTerm {
 
 /** Reads a matcher up to its closing parenthesis. Version 2 allows several arguments, of which one must match. */
 function matcher(tokens: string[]): RuleTerm[] {
-  const name = tokens.shift() ?? "", terms: RuleTerm[] = [];
+  const name = tokens.shift() ?? "";
+  const terms: RuleTerm[] = [];
   if (!/^\w+$/.test(name) || !take(tokens, "(")) throw malformed();
   do {
     const text = /^[`"](.*)[`"]$/s.exec(tokens.shift() ?? "")?.[1];

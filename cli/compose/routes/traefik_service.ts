@@ -36,7 +36,8 @@ export class TraefikSettings {
       const command = entryOf(section, "command");
       const flags = (command === undefined ? [] : textsOf(command)).join(" ");
       for (const [, name, value] of flags.matchAll(/--([\w.-]+)(?:\[\d+\])?[= ]+["']?(?!-)([^\s"']+)/g)) {
-        const key = name.toLowerCase(), before = key.endsWith(".middlewares") && this.#values.get(key);
+        const key = name.toLowerCase();
+        const before = key.endsWith(".middlewares") && this.#values.get(key);
         this.#values.set(key, before ? `${before},${value}` : value);
       }
     }

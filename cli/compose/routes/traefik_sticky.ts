@@ -13,7 +13,8 @@ export function stickinessOf(options: Options): { isSticky: boolean; cookie?: St
 
 function cookieOf(options: Options): StickyCookie {
   const use = (name: string) => options.use(`${COOKIE}.${name}`);
-  const domain = use("domain"), maxAge = Number(use("maxage"));
+  const domain = use("domain");
+  const maxAge = Number(use("maxage"));
   const sameSite = SAME_SITE.find((each) => each.toLowerCase() === use("samesite").toLowerCase());
   const attributes = [
     `Path=${use("path") || "/"}`,

@@ -111,7 +111,8 @@ function readDefinition(
   const path = reaches.file(resolve(file.source.folder, textOf(file)), file.path);
   try {
     const stat = statOf(path);
-    const data = readBytes(path, MAX_CONTENT_BYTES), own = stat === undefined ? access : accessOf(stat);
+    const data = readBytes(path, MAX_CONTENT_BYTES);
+    const own = stat === undefined ? access : accessOf(stat);
     reaches.readFiles.set(path, (own.mode & 0o004) === 0 ? { data, access: own } : { data });
     return { data, access: own };
   } catch (error) {

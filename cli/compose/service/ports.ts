@@ -74,9 +74,10 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
 }
 
 function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
-  const { address: hostAddress, protocol, application, proxyProtocol } = entry,
-    { template, project: { notes } } = draft;
-  const host = rangeOf(item, entry.published), { first, count } = rangeOf(item, entry.target);
+  const { address: hostAddress, protocol, application, proxyProtocol } = entry;
+  const { template, project: { notes } } = draft;
+  const host = rangeOf(item, entry.published);
+  const { first, count } = rangeOf(item, entry.target);
   if (count === 1 && host.count > 1) notes.detail(item, `port ${host.first} is used, the first of the range`);
   else if (count !== host.count) throw invalid(item, "the two ranges have different lengths");
   const port = create(PublishedPortSchema, {

@@ -7,7 +7,8 @@ const PART = /\\[^]|'[^']*'|"(?:[^"\\]|\\[^])*"|`[^`]*`|\$\([^)]*\)|[^]/g;
  */
 export function shellWords(text: string): { words: string[]; operator?: string } {
   const words: string[] = [];
-  let word: string | undefined, operator: string | undefined;
+  let word: string | undefined;
+  let operator: string | undefined;
   for (const [part] of text.matchAll(PART)) {
     if (/^['"]$/.test(part)) throw new Error("a quote is not closed");
     if (/^[;&|<>]$/.test(part)) {

@@ -95,7 +95,8 @@ async function mountVolume(
   if (folder !== undefined) {
     return await mountPath({ ...entry, source: join(folder, entry.volume.subpath ?? "") }, draft);
   }
-  const options = entryOf(definition, "driver_opts"), type = entryOf(options, "type");
+  const options = entryOf(definition, "driver_opts");
+  const type = entryOf(options, "type");
   if (type !== undefined && textOf(type) === "tmpfs") return mountMemory(entry, { draft, options: options! });
   const volume = volumeName(definition, source, draft.project);
   if (externalName(definition, source) !== undefined) draft.service.externalVolumes.push(volume);
@@ -245,7 +246,8 @@ function mountInPlace(
   path: string,
   { live, entry, draft }: { live: FolderInPlace & { rest: string }; entry: VolumeEntry; draft: ServiceDraft },
 ): void {
-  const { project } = draft, { application, rest } = live;
+  const { project } = draft;
+  const { application, rest } = live;
   if (application === project.name) {
     // The volume is named after the path in the Compose file, which may be a link to the folder.
     const folder = rest === ""
@@ -406,8 +408,10 @@ function sendFile(
 
 /** Mounts a file that is too large to be sent with each deployment. It reaches its volume like the files of a folder. */
 function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; draft: ServiceDraft }): void {
-  const { project, service } = draft, real = Deno.realPathSync(path);
-  const volume = volumeOf(path, project), file = basename(real);
+  const { project, service } = draft;
+  const real = Deno.realPathSync(path);
+  const volume = volumeOf(path, project);
+  const file = basename(real);
   addMount(draft, entry, { type: "volume", source: volume, subpath: file, noCopy: true });
   const seed = project.seeds.get(volume) ??
     { volume, subpath: "", folder: dirname(real), file, services: [], isReadOnly: true };
@@ -459,8 +463,10 @@ function keepFolder(
   path: string,
   { entry, draft, root }: { entry: VolumeEntry; draft: ServiceDraft; root?: string },
 ): void {
-  const { project, service } = draft, folder = root ?? path;
-  const volume = volumeOf(folder, project), subpath = relative(folder, path);
+  const { project, service } = draft;
+  const folder = root ?? path;
+  const volume = volumeOf(folder, project);
+  const subpath = relative(folder, path);
   addMount(draft, entry, { type: "volume", source: volume, subpath, noCopy: true });
   if (statOf(folder) === undefined) {
     const text = "it is kept in a volume, and begins empty";

@@ -18,7 +18,8 @@ export function someOf(names: Iterable<string>): string {
 
 /** Groups the items that have the same key, in the order of their first ones. Fewer than {@linkcode MIN_MERGED} stay alone. */
 export function likeGroups<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
-  const keys = items.map(keyOf), groups = Map.groupBy(items.keys(), (at) => keys[at]);
+  const keys = items.map(keyOf);
+  const groups = Map.groupBy(items.keys(), (at) => keys[at]);
   return items.flatMap((item, at) => {
     const group = groups.get(keys[at])!;
     return group.length < MIN_MERGED ? [[item]] : group[0] === at ? [group.map((each) => items[each])] : [];

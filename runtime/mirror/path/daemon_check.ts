@@ -24,7 +24,8 @@ export async function checkDaemon(context: CopyContext, signal: AbortSignal): Pr
     DAEMON_PROGRAM;
   using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
   try {
-    const { ino, ctime } = await Deno.stat(program), key = `${ino} ${ctime?.getTime()}`;
+    const { ino, ctime } = await Deno.stat(program);
+    const key = `${ino} ${ctime?.getTime()}`;
     return await turn.run(async () => {
       if (results.has(key)) return results.get(key);
       const { stdout } = await runCommand({ program, args: ["--version"], timeoutMs: TIMEOUT_MS, signal });
@@ -39,7 +40,9 @@ export async function checkDaemon(context: CopyContext, signal: AbortSignal): Pr
 }
 
 async function testParallelWrites(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
-  const daemon = new Daemon(context, "front"), target = sideFile(context.dir), data = randomBytes(TEST_BYTES);
+  const daemon = new Daemon(context, "front");
+  const target = sideFile(context.dir);
+  const data = randomBytes(TEST_BYTES);
   const [source, image] = [`${daemon.dir}/source`, `${daemon.dir}/sample`];
   try {
     await Deno.mkdir(daemon.dir, { recursive: true, mode: 0o700 });

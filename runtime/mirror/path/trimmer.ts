@@ -35,7 +35,8 @@ export class Trimmer {
     if (this.#isRunning) return;
     this.#isRunning = true;
     try {
-      const excessBytes = await this.#excessBytes(), isDue = excessBytes - this.#floorBytes >= TRIGGER_BYTES;
+      const excessBytes = await this.#excessBytes();
+      const isDue = excessBytes - this.#floorBytes >= TRIGGER_BYTES;
       this.#floorBytes = Math.min(this.#floorBytes, excessBytes);
       if (!isDue && !this.#needsRepeat) return;
       for await (const range of this.#dataRanges()) {

@@ -12,7 +12,8 @@ export class WriteRate {
 
   /** Takes the device's total of written bytes at a monotonic time. */
   isHigh(sample: { nowMs: number; writtenBytes: number }): boolean {
-    const last = this.#last ??= sample, intervalMs = sample.nowMs - last.nowMs;
+    const last = this.#last ??= sample;
+    const intervalMs = sample.nowMs - last.nowMs;
     if (intervalMs >= MIN_INTERVAL_MS) {
       const bytesPerSecond = 1_000 * (sample.writtenBytes - last.writtenBytes) / intervalMs;
       if (bytesPerSecond >= HIGH_BYTES_PER_SECOND) this.#highAtMs = sample.nowMs;

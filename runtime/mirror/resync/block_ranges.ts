@@ -71,7 +71,8 @@ export function* batchesOf(ranges: readonly BlockRange[], maxCount: number): Gen
 export function takeBlocks(ranges: readonly BlockRange[], count: number): [BlockRange[], BlockRange[]] {
   let at = 0;
   while (at < ranges.length && ranges[at].count <= count) count -= ranges[at++].count;
-  const taken = ranges.slice(0, at), rest = ranges.slice(at);
+  const taken = ranges.slice(0, at);
+  const rest = ranges.slice(at);
   if (count > 0 && rest.length > 0) {
     taken.push({ first: rest[0].first, count });
     rest[0] = { first: rest[0].first + count, count: rest[0].count - count };

@@ -127,7 +127,8 @@ export class CatchUps {
   }
 
   async #attempt(peer: Peer, options: PassOptions & { lifetime: AbortSignal }): Promise<void> {
-    const { image, front, stamper, whileSteady } = this.#parts, { signal, lifetime } = options;
+    const { image, front, stamper, whileSteady } = this.#parts;
+    const { signal, lifetime } = options;
     const layout = await image.layout();
     const link = await openLink(peer, { ...layout, isContinued: false }, { signal });
     let comparedBytes = 0;
@@ -162,7 +163,8 @@ export class CatchUps {
   }
 
   #add(link: PeerLink, signal: AbortSignal): Learner {
-    const { id } = link.peer, patienceMs = this.#context.stepMs / 2;
+    const { id } = link.peer;
+    const patienceMs = this.#context.stepMs / 2;
     const relay = new Relay(this.#context, { link, direction: "send", patienceMs, signal });
     const learner = { relay, hasCaughtUp: false };
     this.#learners.set(id, learner);
@@ -178,8 +180,10 @@ export class CatchUps {
     peer: Peer,
     options: PassOptions & { relay: Relay; pending: BlockRange[]; comparedBytes: number },
   ): Promise<void> {
-    const { image, front, stamper } = this.#parts, { relay, pending, signal } = options;
-    const layout = await image.layout(), setStamp = (stamp: Stamp) => relay.setStamp(stamp, layout.sizeBytes);
+    const { image, front, stamper } = this.#parts;
+    const { relay, pending, signal } = options;
+    const layout = await image.layout();
+    const setStamp = (stamp: Stamp) => relay.setStamp(stamp, layout.sizeBytes);
     const job = await this.#jobOf(relay.daemon, signal);
     const nodes = branchTo(relay, { path: image.path, ...layout });
     await job.create(nodes);

@@ -98,7 +98,9 @@ function peerChecksums(peer: Peer, blocks: number[], signal: AbortSignal): Promi
 }
 
 async function* listParts(peer: Peer, { ranges, ...options }: Options): AsyncGenerator<Part> {
-  const { image } = options, count = await image.dataBlocks(), short: BlockRange[] = [];
+  const { image } = options;
+  const count = await image.dataBlocks();
+  const short: BlockRange[] = [];
   if (ranges === undefined) return yield* partsWithData(peer, { first: 0, count }, options);
   for (const range of subtract(ranges, [{ first: count, count: Infinity }])) {
     // Only a long range is worth a call for its holes. A trim leaves such ranges.

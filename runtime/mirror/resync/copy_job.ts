@@ -89,7 +89,8 @@ export class CopyJob {
    * go to `target` directly, because the job's filter would turn the holes of a trim into allocated space.
    */
   attach(parent: string, target: object): Promise<void> {
-    const node = this.#branch, bypass = this.#bypass = `${this.name}-bypass`;
+    const node = this.#branch;
+    const bypass = this.#bypass = `${this.name}-bypass`;
     const others = ["read", "write", "flush", "block-status"].map((iotype) => ({ iotype }));
     const children = [this.name, failing({ ...target, "node-name": bypass }, others)];
     return this.#session(async (monitor) => {
@@ -152,7 +153,8 @@ export class CopyJob {
     using client = await NbdClient.open(this.#daemon, { name: this.#marks, signal: this.#signal });
     await untilAborted(client.discard(ranges), this.#signal);
     await this.#session(async (monitor) => {
-      const node = this.name, marked = { node: this.#marks, name: BITMAP };
+      const node = this.name;
+      const marked = { node: this.#marks, name: BITMAP };
       const chunkBlocks = Math.ceil(windowBlocks / WORKERS);
       await monitor.execute("block-dirty-bitmap-clear", { node, name: BITMAP });
       await monitor.execute("block-dirty-bitmap-merge", { node, target: BITMAP, bitmaps: [marked] });
@@ -179,7 +181,8 @@ export class CopyJob {
 
   /** Returns the blocks that zeros have bypassed the job for, and forgets them. No job may be running. */
   async #takeZeroed(): Promise<BlockRange[]> {
-    const name = this.#bypass, bitmap = { node: name, name };
+    const name = this.#bypass;
+    const bitmap = { node: name, name };
     if (name === undefined) return [];
     return await this.#session(async (monitor) => {
       const { image, "dirty-bitmaps": bitmaps } = await describeNode(monitor, name);
@@ -202,7 +205,8 @@ export class CopyJob {
 
   /** Waits for the job's end, and returns its outcome; undefined if there is none, or it was canceled after `limitMs`. */
   async #finish(limitMs: number): Promise<JobInfo | undefined> {
-    const id = this.name, startedMs = performance.now();
+    const id = this.name;
+    const startedMs = performance.now();
     for (let isCanceled = false;;) {
       const elapsedMs = performance.now() - startedMs;
       const job = await this.#session(async (monitor) => {

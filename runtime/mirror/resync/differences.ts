@@ -14,9 +14,11 @@ export async function findDifferences(
   peer: Peer,
   options: PassOptions & { image: BlockImage; isReceiving?: boolean },
 ): Promise<{ extents: Extents; comparedBytes: number }> {
-  const extents: Extents = { data: [], holes: [] }, pace = pacer(options);
+  const extents: Extents = { data: [], holes: [] };
+  const pace = pacer(options);
   let totalBytes = options.dataBytes ?? BLOCK_BYTES * await options.image.dataBlocks();
-  let seenBytes = 0, differingBytes = 0;
+  let seenBytes = 0;
+  let differingBytes = 0;
   for await (const part of compareParts(peer, { ...options, skipsHoles: true })) {
     const { blocks, differing, ownHoles, peerHoles, readCount } = part;
     const [freed, missing] = options.isReceiving ? [peerHoles, ownHoles] : [ownHoles, peerHoles];
@@ -42,7 +44,8 @@ export async function extentsOf(
   { image, peer, signal }: { image: BlockImage; peer: Peer; signal: AbortSignal },
 ): Promise<Extents> {
   const ranges = subtract(wanted, [{ first: await image.dataBlocks(), count: Infinity }]);
-  const data = await listAll(ranges, (rest) => image.listData(rest)), holes = subtract(ranges, data);
+  const data = await listAll(ranges, (rest) => image.listData(rest));
+  const holes = subtract(ranges, data);
   const theirs = await listAll(holes, ([{ first }]) => {
     return listPeerData(peer, { first, count: endOf(holes.at(-1)!) - first }, signal);
   });

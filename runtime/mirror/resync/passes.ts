@@ -42,7 +42,8 @@ export async function fetchDifferences(
   if (stamp === undefined || stamp.isIncomplete) {
     throw new PeerError(peer.id, "its data is incomplete, or has no version stamp");
   }
-  const own = await image.stamp(), staysIntact = own !== undefined && await image.sizeBytes() <= sizeBytes;
+  const own = await image.stamp();
+  const staysIntact = own !== undefined && await image.sizeBytes() <= sizeBytes;
   const meanwhile = isOutdated && !staysIntact ? incompleteStamp(crypto.randomUUID()) : own;
   await image.setStamp(meanwhile ?? { ...stamp, counter: 0 }, sizeBytes);
   await copyDifferences(link, { ...options, bytesPerSecond: Infinity, direction: "receive", stamp });
@@ -83,7 +84,9 @@ async function requireEqual(peer: Peer, options: Options): ReturnType<typeof fin
 
 /** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */
 export async function compare(peer: Peer, front: FrontEnd, options: Options): Promise<number[]> {
-  const { signal } = options, pace = pacer(options), found: number[] = [];
+  const { signal } = options;
+  const pace = pacer(options);
+  const found: number[] = [];
   let doneBytes = 0;
   for await (const { blocks, differing, readCount } of compareParts(peer, options)) {
     doneBytes += readCount * BLOCK_BYTES;

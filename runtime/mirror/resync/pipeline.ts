@@ -9,7 +9,8 @@ export async function* pipeline<T, R>(
   work: (item: T, signal: AbortSignal) => Promise<R>,
   { hasRoom, signal }: { hasRoom: (pending: T[]) => boolean; signal: AbortSignal },
 ): AsyncGenerator<R> {
-  const pending: { item: T; result: Promise<R> }[] = [], ended = new AbortController();
+  const pending: { item: T; result: Promise<R> }[] = [];
+  const ended = new AbortController();
   using scope = new AbortScope([signal, ended.signal]);
   try {
     for await (const item of items) {

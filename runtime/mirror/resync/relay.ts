@@ -61,7 +61,8 @@ export class Relay {
 
   /** Connects to the peer, and begins to probe it. Call {@linkcode end} also after a failure. */
   async start(): Promise<void> {
-    const { link: { peer, key, host, port }, direction } = this.#options, writable = direction === "send";
+    const { link: { peer, key, host, port }, direction } = this.#options;
+    const writable = direction === "send";
     const server = { type: "inet", host, port: String(port) };
     const client = { ...RECONNECTING_CLIENT, server, export: "disk", "tls-creds": "tls" };
     // A quorum reads from the outdated copy after an error of the local disk. That must end the transfer.
@@ -124,7 +125,8 @@ export class Relay {
   }
 
   async #startGuard(): Promise<void> {
-    const path = `${this.daemon.dir}/agent`, pid = (await this.daemon.process())?.pid;
+    const path = `${this.daemon.dir}/agent`;
+    const pid = (await this.daemon.process())?.pid;
     this.signal.throwIfAborted();
     this.#context.calls.makeFifo(path);
     const pipe = openSync(path, constants.O_RDWR | constants.O_NONBLOCK);
@@ -151,7 +153,8 @@ export class Relay {
 
   /** Waits in the same queue as the workload's writes. Meanwhile it asks the peer's agent, which may know that no answer will come. */
   async #probe(): Promise<void> {
-    const { link: { peer }, direction, patienceMs } = this.#options, done = new AbortController();
+    const { link: { peer }, direction, patienceMs } = this.#options;
+    const done = new AbortController();
     using scope = new AbortScope([this.signal, done.signal], { timeoutMs: patienceMs, ignoresStalls: true });
     const watch = async () => {
       for (;; await this.#checkExport(scope.signal)) await sleep(PROBE_MS, scope.signal);
@@ -174,7 +177,8 @@ export class Relay {
 
   /** Throws {@linkcode PeerError} if the peer's agent reports a failure of the export. A transfer goes on without that agent. */
   async #checkExport(signal: AbortSignal): Promise<void> {
-    const { peer } = this.#options.link, { log, stepMs: timeoutMs } = this.#context;
+    const { peer } = this.#options.link;
+    const { log, stepMs: timeoutMs } = this.#context;
     const report = await callPeer(peer, (signal) => peer.inspect(signal), { signal, timeoutMs }).catch((
       error,
     ) => void log.debug("a mirror does not tell the state of its export", { reason: reasonOf(error) }));
@@ -194,7 +198,8 @@ export function unmountedChannels(context: CopyContext, image: Image): OpenChann
   return async (link, { direction, signal }) => {
     await using stack = new AsyncDisposableStack();
     // Opened now, because fsync reports only errors since the open.
-    const file = stack.use(await Deno.open(image.path)), sizeBytes = await image.sizeBytes();
+    const file = stack.use(await Deno.open(image.path));
+    const sizeBytes = await image.sizeBytes();
     const relay = new Relay(context, { link, direction, signal, patienceMs: CALL_TIMEOUT_MS });
     stack.defer(() => relay.end().then(() => relay.daemon.remove()));
     await relay.start();

@@ -74,7 +74,9 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
   let leftBytes = BLOCK_BYTES * countBlocks(extents.data);
   const totalBytes = Math.max(leftBytes, options.comparedBytes ?? 0);
   const report = () => options.onProgress?.({ doneBytes: totalBytes - leftBytes, totalBytes, leftBytes });
-  let flushed = Promise.resolve(), isFlushing = false, unflushedBytes = 0;
+  let flushed = Promise.resolve();
+  let isFlushing = false;
+  let unflushedBytes = 0;
   let flushableBytes = MIN_UNFLUSHED_BYTES;
   const flush = async (bytes: number) => {
     const startedMs = performance.now();
@@ -124,7 +126,8 @@ async function* copySlices(
         windowBlocks = FIRST_WINDOW;
         continue;
       }
-      const count = countBlocks(ranges), fitting = Math.ceil(count * windowMs / busyMs);
+      const count = countBlocks(ranges);
+      const fitting = Math.ceil(count * windowMs / busyMs);
       const isFarTooSmall = fitting > FAR_TOO_SMALL * windowBlocks + 1;
       const wanted = isFarTooSmall ? Math.ceil(PROBING_GAIN * fitting) : fitting;
       windowBlocks = Math.min(wanted, MAX_GROWTH * windowBlocks, MAX_WINDOW);

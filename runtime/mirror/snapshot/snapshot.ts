@@ -155,7 +155,8 @@ export class QemuSnapshot implements Snapshot {
 
   /** The front end comes last, because it does not answer while a write waits for a mirror. Never throws. */
   async #remove(): Promise<void> {
-    const { front } = this.#parts, dir = `${this.#context.dir}/${this.#slot.name}`;
+    const { front } = this.#parts;
+    const dir = `${this.#context.dir}/${this.#slot.name}`;
     try {
       await this.#disk.interrupt();
       await this.#turn.waitForUnlock();

@@ -82,7 +82,8 @@ export class SnapshotDisk {
     { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
   ): Promise<void> {
     const path = `${image.path}.${this.#name}`;
-    await using old = await createUnlinked(path), replayed = await createUnlinked(path);
+    await using old = await createUnlinked(path);
+    await using replayed = await createUnlinked(path);
     await this.#daemon.start([...MONITOR_OPTIONS, LOCAL_SERVER], {
       inherited: [old.fd, replayed.fd],
       signal,

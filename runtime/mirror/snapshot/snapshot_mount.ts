@@ -72,7 +72,8 @@ export class SnapshotMount {
 
   #markChanged(sinceMs: number, signal: AbortSignal): Promise<void> {
     // A second earlier, because the kernel's clock for files lags.
-    const files = `${this.root}/${FILES}`, since = `@${Math.floor(sinceMs / 1_000) - 1}`;
+    const files = `${this.root}/${FILES}`;
+    const since = `@${Math.floor(sinceMs / 1_000) - 1}`;
     const { program, args } = sandboxed(
       {
         program: "find",

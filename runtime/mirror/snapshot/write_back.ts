@@ -67,7 +67,8 @@ export class WriteBack {
 
   /** Returns its duration, milliseconds. */
   async #round(signal: AbortSignal): Promise<number> {
-    const atMs = Date.now(), beganMs = performance.now();
+    const atMs = Date.now();
+    const beganMs = performance.now();
     await this.#volume.flush(signal);
     this.#flushedAtMs = atMs;
     return performance.now() - beganMs;

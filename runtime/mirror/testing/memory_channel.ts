@@ -46,7 +46,8 @@ export class MemoryChannel implements Channel, AsyncDisposable {
 
   /** Returns the peer's image; undefined if a request must wait. A peer that stays silent ends the channel. */
   reach(): MemoryImage | undefined {
-    const { connect, stepMs = 0 } = this.#options, image = connect(this.#link.key);
+    const { connect, stepMs = 0 } = this.#options;
+    const image = connect(this.#link.key);
     if (image?.isFrozen === false) {
       this.#silentSinceMs = undefined;
       return image;

@@ -27,11 +27,13 @@ type Entry = [path: string, content: string | null, isLink?: true];
 /** Returns the blocks of an image that has the files of a directory. */
 export function packDirectory(dir: string): { blocks: number[]; data: Uint8Array } {
   const entries = readdirSync(dir, { recursive: true, encoding: "utf8" }).sort().map((path): Entry => {
-    const file = `${dir}/${path}`, stat = lstatSync(file);
+    const file = `${dir}/${path}`;
+    const stat = lstatSync(file);
     if (stat.isSymbolicLink()) return [path, readlinkSync(file), true];
     return [path, stat.isDirectory() ? null : readFileSync(file, "base64")];
   });
-  const list = Buffer.from(JSON.stringify(entries)), blocks = blocksFor(list.length);
+  const list = Buffer.from(JSON.stringify(entries));
+  const blocks = blocksFor(list.length);
   const data = Buffer.alloc(blocks.length * BLOCK_BYTES);
   list.copy(data, data.writeUInt32LE(list.length));
   return { blocks, data };

@@ -81,8 +81,10 @@ export class MemoryHolder implements Holder {
 
   async mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
     if (this.isActive) throw refusal("it is mounted already");
-    const { image, mirror } = this.#copy, filledBytes = image.capacityBytes;
-    const ended = new AbortController(), { signal } = ended;
+    const { image, mirror } = this.#copy;
+    const filledBytes = image.capacityBytes;
+    const ended = new AbortController();
+    const { signal } = ended;
     const mount: Mount = this.#mount = {
       links: [],
       isChanging: true,
@@ -152,7 +154,8 @@ export class MemoryHolder implements Holder {
   }
 
   async serve(peers: readonly Peer[]): Promise<void> {
-    const mount = this.#requireMount(), { signal } = mount.ended;
+    const mount = this.#requireMount();
+    const { signal } = mount.ended;
     const added = peers.filter((peer) => !this.#serves(peer));
     const requireCaughtUp = () => {
       const behind = added.find(({ id }) => !this.hasCaughtUp(id));
@@ -182,7 +185,8 @@ export class MemoryHolder implements Holder {
 
   check(): Promise<HolderState> {
     if (this.#mount === undefined) return Promise.resolve({ kind: "unmounted" });
-    const { links, isChanging } = this.#mount, peers = links.map(({ peer }) => peer.id);
+    const { links, isChanging } = this.#mount;
+    const peers = links.map(({ peer }) => peer.id);
     if (isChanging) return Promise.resolve({ kind: "changing" });
     if (this.#mount.isReadOnly) return Promise.resolve({ kind: "read-only" });
     const stalled = this.#stalled(links);
@@ -205,18 +209,20 @@ export class MemoryHolder implements Holder {
 
   async catchUp(peer: Peer, options: PassOptions): Promise<void> {
     if (this.#serves(peer)) throw refusal("the mirror is already in sync");
-    const { image, mirror } = this.#copy,
-      mount = this.#mount,
-      pass = { ...options, image, openChannel: this.#openChannel };
+    const { image, mirror } = this.#copy;
+    const mount = this.#mount;
+    const pass = { ...options, image, openChannel: this.#openChannel };
     mount?.learners.get(peer.id)?.end();
     await mirror.close();
     const [link] = await this.#open([peer], { isContinued: false, signal: options.signal });
     if (mount === undefined) {
       return await withRecentWrites(equalize, { link, own: mirror.recent, options: pass });
     }
-    const before = image.clone(), { extents, comparedBytes } = await findDifferences(peer, pass);
+    const before = image.clone();
+    const { extents, comparedBytes } = await findDifferences(peer, pass);
     mount.ended.signal.throwIfAborted();
-    const { learners } = mount, channel = await this.#openChannel(link, { ...options, direction: "send" });
+    const { learners } = mount;
+    const channel = await this.#openChannel(link, { ...options, direction: "send" });
     try {
       if (image.layout.hasTrailer) await channel.setStamp(incompleteStamp(crypto.randomUUID()));
       mount.ended.signal.throwIfAborted();
@@ -249,7 +255,8 @@ export class MemoryHolder implements Holder {
 
   async compare(peer: Peer, options: PassOptions): Promise<number[]> {
     if (!this.#serves(peer)) throw refusal("the mirror is not in sync");
-    const pass = { ...options, image: this.#copy.image }, found: number[] = [];
+    const pass = { ...options, image: this.#copy.image };
+    const found: number[] = [];
     await this.#writes.run(async () => {
       for await (const { differing } of compareParts(peer, pass)) found.push(...differing);
     }, options.signal);
@@ -270,7 +277,9 @@ export class MemoryHolder implements Holder {
   }
 
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
-    const mount = this.#requireMount(), { image } = this.#copy, { layout, capacityBytes } = image;
+    const mount = this.#requireMount();
+    const { image } = this.#copy;
+    const { layout, capacityBytes } = image;
     if (sizeBytes < capacityBytes) throw refusal("it can only grow", "invalid");
     for (const snapshot of this.#snapshots) snapshot.end(SNAPSHOT_REASONS.growth);
     image.resize(layout.sizeBytes + sizeBytes - capacityBytes, layout);

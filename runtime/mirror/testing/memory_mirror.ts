@@ -43,7 +43,8 @@ export class MemoryMirror implements Mirror {
   }
 
   async open({ key, sizeBytes, hasTrailer, isContinued, isReadOnly }: ExportRequest): Promise<OpenExport> {
-    const { image, holder } = this.#copy, stamp = await image.stamp();
+    const { image, holder } = this.#copy;
+    const stamp = await image.stamp();
     if (!/^[0-9a-f]{64}$/.test(key)) throw refusal("invalid", "the key is invalid");
     if (holder.isActive) throw refusal("precondition", "it is mounted");
     if (image.isFrozen) throw refusal("timeout", "its disk hangs");
@@ -66,7 +67,8 @@ export class MemoryMirror implements Mirror {
   }
 
   async inspect(): Promise<CopyReport> {
-    const { image } = this.#copy, stamp = await image.stamp();
+    const { image } = this.#copy;
+    const stamp = await image.stamp();
     const isRenewed = stamp !== undefined && !isSameStamp(stamp, this.#firstStamp);
     return {
       stamp,
@@ -103,7 +105,8 @@ export class MemoryMirror implements Mirror {
 
   /** Returns the recent writes, and forgets them. */
   #takeRecent(): RecentWrites | undefined {
-    const { recent } = this, { settled } = this.#bitmaps;
+    const { recent } = this;
+    const { settled } = this.#bitmaps;
     [this.recent, this.#bitmaps] = [undefined, {}];
     if (settled === undefined) return recent;
     return { backEnd: settled.backEnd, ranges: rangesOf(this.#copy.image.writtenSince(settled.start)) };

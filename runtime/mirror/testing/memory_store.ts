@@ -127,7 +127,8 @@ export class MemoryCopy implements BlockCopy {
   usage(): Promise<CopyUsage> {
     return Promise.try(() => {
       const { capacityBytes: sizeBytes, allocatedBytes } = this.image;
-      const total = { bytes: sizeBytes, inodes: 1 }, free = { ...total, bytes: sizeBytes - allocatedBytes };
+      const total = { bytes: sizeBytes, inodes: 1 };
+      const free = { ...total, bytes: sizeBytes - allocatedBytes };
       return { sizeBytes, allocatedBytes, level: this.holder.isActive ? { total, free } : undefined };
     });
   }

@@ -36,7 +36,9 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   });
 
   await step("a catch-up keeps to its rate, and reports its progress", async () => {
-    const startedMs = performance.now(), reports: unknown[] = [], bytesPerSecond = 1 << 20;
+    const startedMs = performance.now();
+    const reports: unknown[] = [];
+    const bytesPerSecond = 1 << 20;
     await holder.catchUp(b, { bytesPerSecond, signal, onProgress: (progress) => reports.push(progress) });
     assert.ok(performance.now() - startedMs > 900 * (await b.copy.usage()).allocatedBytes / bytesPerSecond);
     assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes, leftBytes: 0 });
@@ -73,7 +75,8 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   });
 
   await step("invalid requests change nothing", async () => {
-    const key = "0".repeat(64), { mirror } = b.copy;
+    const key = "0".repeat(64);
+    const { mirror } = b.copy;
     await assert.rejects(mirror.checksums([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
     await assert.rejects(mirror.checksums(Array(MAX_CHECKSUM_BLOCKS + 1).fill(0)), /number of blocks/);
     await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });
@@ -171,10 +174,12 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
   });
 
   await step("each snapshot keeps its instant through new back ends, until the unmount", async () => {
-    const { holder } = b.copy, names = readdirSync(b.data).sort();
+    const { holder } = b.copy;
+    const names = readdirSync(b.data).sort();
     assert.deepEqual([await a.copy.holder.hasSnapshots(), await holder.hasSnapshots()], [false, true]);
     assert.ok(!holder.isSnapshotInUse);
-    await using older = await takeSnapshot(b), newer = await holder.prepareSnapshot(signal);
+    await using older = await takeSnapshot(b);
+    await using newer = await holder.prepareSnapshot(signal);
     await Deno.writeTextFile(`${b.data}/written`, contentOf("written"));
     assert.deepEqual(await newer.take(signal), { isFlushed: true });
     await holder.catchUp(a, FULL_SPEED);

@@ -33,7 +33,9 @@ export class AddressGroups {
 
   /** Returns the lookup for these groups. A group keeps its number from call to call, so that only changed addresses change elements. */
   lookup(groups: readonly AddressGroup[]): GroupLookup {
-    const levels: Map<string, number>[] = [], numbers: string[] = [], taken = new Set<string>();
+    const levels: Map<string, number>[] = [];
+    const numbers: string[] = [];
+    const taken = new Set<string>();
     for (const [index, { destinations }] of groups.entries()) {
       let number: string | undefined;
       for (const address of new Set(destinations)) {

@@ -24,7 +24,8 @@ export function adviceFor(blocks: readonly Block[]): Advice[] {
   const isManaged = ({ manager }: Block) => manager === "ufw" || manager === "firewalld";
   const groups = Map.groupBy(blocks, (block) => isManaged(block) ? block.manager : chainText(block));
   return Array.from(groups.values(), (group) => {
-    const [{ manager, tool }] = group, chains = distinct(group.map(chainText)).join(" and ");
+    const [{ manager, tool }] = group;
+    const chains = distinct(group.map(chainText)).join(" and ");
     const isPlain = (block: Block) =>
       [block.tool, block.family, block.table, block.chain, block.zone, block.protocol].every((name) =>
         PLAIN.test(name)
@@ -103,7 +104,8 @@ function iptablesCommands(blocks: readonly Block[]): string[] {
 
 function ufwCommands(blocks: readonly Block[]): string[] {
   return blocks.flatMap((block) => {
-    const { hook, opening, protocol, zone } = block, ufw = hook === "forward" ? "ufw route" : "ufw";
+    const { hook, opening, protocol, zone } = block;
+    const ufw = hook === "forward" ? "ufw route" : "ufw";
     const rules = opening === "port"
       ? [`allow ${hook === "output" ? "out " : ""}${rangeOf(block, ":")}/${protocol}`]
       : directionsOf(block).map((direction) => `allow ${direction} on ${INTERFACE_PREFIX}+`);

@@ -59,7 +59,8 @@ export function fateIn(base: BaseChain, packet: Packet): Fate {
   const walk = (name: string): boolean => {
     if (visited.has(name)) return visited.get(name)!;
     visited.set(name, true);
-    let mayReturn = false, mayContinue = true;
+    let mayReturn = false;
+    let mayContinue = true;
     for (const { tests, verdict } of base.rules.get(name) ?? []) {
       const matches = all(tests.values().map((test) => test(packet)));
       if (matches === false) continue;

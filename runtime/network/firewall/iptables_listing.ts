@@ -53,7 +53,8 @@ function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
     }
     if (option === "-m") module = value;
     else if (option !== "--comment") {
-      const name = option === "--mark" ? module : option, values = value.split(",");
+      const name = option === "--mark" ? module : option;
+      const values = value.split(",");
       tests.push((packet) => {
         const matches = any(values.map((each) => compare(packet, { name, value: each })));
         return negation ? not(matches) : matches;

@@ -137,7 +137,8 @@ function outwardConnections(site: Site & { host: string }, family: Packet["famil
   const servers = ofFamily(site.nameServers).map((address) => ({ address }));
   const address = site.workload && (family === "ip" ? site.workload : ipv6Of(site.workload));
   const workload = { via: [`${INTERFACE_PREFIX}v0`], address };
-  const base = { ...ALL_PORTS, family, isPublished: false }, far = { via, examples: peers };
+  const base = { ...ALL_PORTS, family, isPublished: false };
+  const far = { via, examples: peers };
   const node = { examples: own && [{ address: own.address }] };
   const connections: Connection[] = [];
   if (family === "ip" || site.hasIpv6 !== false) {
@@ -176,7 +177,8 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
   const { family, isPublished, client, server } = connection;
   const protocol = connection.protocol as Packet["protocol"];
   const passing = (from: End, to: End, fields: Pick<Packet, "state" | "sport" | "dport">) => {
-    const [iif, oif] = [from.via ?? [""], to.via ?? [""]], isLocal = to.via === undefined;
+    const [iif, oif] = [from.via ?? [""], to.via ?? [""]];
+    const isLocal = to.via === undefined;
     const [saddr, daddr] = [from.address, to.address];
     const packet = { family, protocol, isPublished, isLocal, iif, oif, saddr, daddr, ...fields };
     if (from.via === undefined) return [{ hook: "output", packet }, { hook: "postrouting", packet }];

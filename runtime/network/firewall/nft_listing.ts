@@ -56,10 +56,12 @@ export function parseNft(listing: string, { isTerse = false } = {}): BaseChain[]
 function rulesOf(statements: Json[], sets: Sets): Rule[] {
   const tests: Rule["tests"][number][] = [];
   for (const statement of statements) {
-    const verdict = verdictOf(statement), [kind] = Object.keys(statement);
+    const verdict = verdictOf(statement);
+    const [kind] = Object.keys(statement);
     if (verdict !== undefined) return [{ tests, verdict }];
     if (kind === "vmap") {
-      const { key: left, data } = statement.vmap, elements: Json[] | undefined = data.set ?? sets.get(data);
+      const { key: left, data } = statement.vmap;
+      const elements: Json[] | undefined = data.set ?? sets.get(data);
       return elements?.flatMap(([right, target]) => {
         const verdict = verdictOf(target);
         return verdict ? { tests: [...tests, testOf({ op: "==", left, right }, sets)], verdict } : [];

@@ -90,7 +90,8 @@ export class NeighborSocket implements Disposable {
 
   /** Returns the MAC addresses of the other machines that have used the address since the last call. */
   answers(): string[] {
-    const macs = new Set<string>(), buffer = new Uint8Array(256);
+    const macs = new Set<string>();
+    const buffer = new Uint8Array(256);
     for (let reads = 0; reads < MAX_READS; reads++) {
       const length = Number(libc.recv(this.#socket, buffer, BigInt(buffer.length), 0));
       if (length < 0) break;

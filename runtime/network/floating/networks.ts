@@ -29,7 +29,8 @@ export function networkOf<T extends InterfaceNetwork>(
   if (found.some(({ own }) => own.toString() === wanted.toString())) {
     return { problem: "it is this machine's own address" };
   }
-  const [{ each }] = found, family = wanted.kind() === "ipv4" ? ipaddr.IPv4 : ipaddr.IPv6;
+  const [{ each }] = found;
+  const family = wanted.kind() === "ipv4" ? ipaddr.IPv4 : ipaddr.IPv6;
   const reserved = [family.networkAddressFromCIDR(each.cidr), family.broadcastAddressFromCIDR(each.cidr)];
   const isReserved = reserved.some((other) => other.toString() === wanted.toString());
   return isReserved ? { problem: `it is the first or last address of the network ${each.cidr}` } : each;

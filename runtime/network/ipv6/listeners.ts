@@ -90,7 +90,8 @@ export function namespaceListeners(
   try {
     const protocols = [...new Set(servers.map(({ protocol }) => protocol))];
     const found = protocols.flatMap((protocol) => sockets.servers(netnsPath, protocol));
-    const own = ipv6Of(address), hasAddress = sockets.hasAddress(netnsPath, own);
+    const own = ipv6Of(address);
+    const hasAddress = sockets.hasAddress(netnsPath, own);
     return found.filter(({ host }) => !isLoopback(host)).map(({ protocol, host, port }) => ({
       protocol,
       port,

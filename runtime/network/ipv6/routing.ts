@@ -60,7 +60,8 @@ export class Ipv6Routing {
    * {@linkcode ipv6RoutingChains}, and then enables forwarding.
    */
   async enable(guard: (routed: Routed) => Promise<void>): Promise<boolean> {
-    const lines = await this.#shell(READ), before = await this.#enabled();
+    const lines = await this.#shell(READ);
+    const before = await this.#enabled();
     const isAllowed = lines.includes("default/disable_ipv6:0");
     if (before === undefined && !(isAllowed && lines.includes("route"))) return false;
     const isOff = lines.includes("all/forwarding:0");
@@ -113,7 +114,8 @@ export class Ipv6Routing {
  * `routingChain` does for IPv4.
  */
 export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
-  const ours = `"${INTERFACE_PREFIX}*"`, own = nftNetworks(subnet, ipv6Of);
+  const ours = `"${INTERFACE_PREFIX}*"`;
+  const own = nftNetworks(subnet, ipv6Of);
   const chains: Chain[] = [{
     name: "to_containers",
     hook: "type filter hook forward priority filter - 11",

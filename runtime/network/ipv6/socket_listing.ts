@@ -83,7 +83,8 @@ function dumpRequest(
   family: number,
   { number, state }: { number: number; state: number },
 ): Uint8Array<ArrayBuffer> {
-  const request = new Uint8Array(REQUEST_BYTES), view = viewOf(request);
+  const request = new Uint8Array(REQUEST_BYTES);
+  const view = viewOf(request);
   view.setUint32(0, REQUEST_BYTES, true);
   view.setUint16(4, SOCK_DIAG_BY_FAMILY, true);
   view.setUint16(6, NLM_F_REQUEST | NLM_F_DUMP, true);

@@ -51,7 +51,8 @@ export class PolicyRouting {
   /** Restores missing rules, and adapts them to those of other programs. Returns whether it changed any. */
   ensure(): Promise<boolean> {
     return this.#lock.runExclusive(async () => {
-      const { subnet, table, isIpv6 } = this.options, { flag, own } = familyOf(subnet, isIpv6);
+      const { subnet, table, isIpv6 } = this.options;
+      const { flag, own } = familyOf(subnet, isIpv6);
       const listed = await listRules(this.#commands, flag);
       const { commands, uplinks } = planRules(listed, { own, peers: this.#peers });
       const hasChanged = await this.#commands.batch("ip", commands, flag);
@@ -81,7 +82,8 @@ export async function findRoutingRules(
   run: RunCommand,
   isIpv6 = false,
 ): Promise<(() => Promise<unknown>) | undefined> {
-  const commands = new Commands(run), { flag, own } = familyOf(subnet, isIpv6);
+  const commands = new Commands(run);
+  const { flag, own } = familyOf(subnet, isIpv6);
   const rules = ownRules(await listRules(commands, flag), own);
   if (rules.length === 0) return undefined;
   return () => commands.batch("ip", rules.map((rule) => `rule delete ${ruleText(rule)}`), flag);

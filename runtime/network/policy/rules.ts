@@ -74,7 +74,8 @@ export function planRules(
   { own, peers }: RoutedSubnets,
 ): { commands: string[]; uplinks: Uplink[] } {
   const foreign = listed.filter(({ protocol }) => protocol !== `${ROUTE_PROTOCOL}`);
-  const present = ownRules(listed, own), isIpv6 = own[0].includes(":");
+  const present = ownRules(listed, own);
+  const isIpv6 = own[0].includes(":");
   // The first rule of IPv4 makes the kernel route every packet by a slower path, until the next boot.
   if (!isIpv6 && present.length === 0 && !hasForeignRules(listed)) return { commands: [], uplinks: [] };
   const first = Math.min(...foreign.map(({ priority }) => priority || Infinity));
@@ -135,7 +136,8 @@ export function ruleText(
 /** Returns the nft chains that mark the packets of published ports while they are routed; none without uplinks. */
 export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
   if (uplinks.length === 0) return [];
-  const isPublished = `ct mark & ${PUBLISHED_BIT} != 0`, others = `meta mark & ${~UPLINK_MASK >>> 0}`;
+  const isPublished = `ct mark & ${PUBLISHED_BIT} != 0`;
+  const others = `meta mark & ${~UPLINK_MASK >>> 0}`;
   return [{
     name: "choose",
     rules: uplinks.map(({ source, mark }) => {
@@ -200,7 +202,8 @@ function copySourceRules(foreign: readonly ListedRule[]): { uplinks: Uplink[]; c
   const sourceOf = ({ src, srclen }: ListedRule) => cidrOf(src, srclen);
   const matching = (source: string) => rules.filter((rule) => contains(sourceOf(rule), source));
   const groups = Map.groupBy(new Set(rules.map(sourceOf)), (source) => matching(source).map(ruleText).join());
-  const uplinks: Uplink[] = [], copies: ListedRule[] = [];
+  const uplinks: Uplink[] = [];
+  const copies: ListedRule[] = [];
   for (const [index, sources] of [...groups.values()].slice(0, MAX_UPLINKS).entries()) {
     const mark = (index + 1) * 2 ** UPLINK_SHIFT;
     uplinks.push(...sources.map((source) => ({ source, mark })));

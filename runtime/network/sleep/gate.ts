@@ -100,7 +100,8 @@ export class Gate implements SleepGate {
 
   receive(packet: QueuedPacket): void {
     if (this.#mayPass(packet)) return packet.decide("accept");
-    const { timeoutMs, countsFromFirstPacket } = this.options, nowMs = performance.now();
+    const { timeoutMs, countsFromFirstPacket } = this.options;
+    const nowMs = performance.now();
     const earlier = this.#held.keys().find((each) => isRepeated(each, packet));
     const endMs = earlier && countsFromFirstPacket ? this.#held.get(earlier)!.endMs : nowMs + timeoutMs;
     this.#decide("drop", (each) => each === earlier);
@@ -151,7 +152,8 @@ export class Gate implements SleepGate {
     const startedMs = performance.now();
     for (let next = 0; this.state.kind === "waking" && this.#held.size > 0; next += MAX_PROBED_PORTS) {
       const { listening } = this.state;
-      const held = [...this.#held.keys()], wanted = [...new Set(held.map(({ port }) => port))];
+      const held = [...this.#held.keys()];
+      const wanted = [...new Set(held.map(({ port }) => port))];
       if (next >= wanted.length) next = 0;
       const ports = await this.options.probe(
         wanted.slice(next, next + MAX_PROBED_PORTS),

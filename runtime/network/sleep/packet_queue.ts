@@ -108,7 +108,9 @@ export class PacketQueue implements AsyncDisposable {
     for (const { type, body } of messages) {
       if (type !== MSG_PACKET) continue; // a verdict came for a packet that the kernel had dropped
       const attributes = parseAttributes(body.subarray(FIXED_BYTES));
-      const header = attributes.get(PACKET_HDR)!, id = header.slice(0, 4), hook = header[6];
+      const header = attributes.get(PACKET_HDR)!;
+      const id = header.slice(0, 4);
+      const hook = header[6];
       const decide = (verdict: Verdict) =>
         void this.#send(MSG_VERDICT, attribute(VERDICT_HDR, [...uint32(VERDICTS[verdict]), ...id]));
       const ends = parseEnds(attributes.get(PAYLOAD));
@@ -119,7 +121,8 @@ export class PacketQueue implements AsyncDisposable {
 
   #send(type: number, attributes: readonly number[]): boolean {
     if (this.#isClosed) return false;
-    const message = new Uint8Array(HEADER_BYTES + FIXED_BYTES + attributes.length), view = viewOf(message);
+    const message = new Uint8Array(HEADER_BYTES + FIXED_BYTES + attributes.length);
+    const view = viewOf(message);
     view.setUint32(0, message.length, true);
     view.setUint16(4, type, true);
     view.setUint16(6, NLM_F_REQUEST, true);
@@ -135,8 +138,10 @@ export class PacketQueue implements AsyncDisposable {
 
 /** Parses the start of a packet; undefined if it ends before the ports, or has IPv6 extension headers. */
 function parseEnds(packet: Uint8Array = new Uint8Array()): Omit<QueuedPacket, "decide"> | undefined {
-  const isIpv6 = packet[0] >> 4 === 6, view = viewOf(packet);
-  const portsAt = isIpv6 ? 40 : (packet[0] & 0xf) * 4, protocol = packet[isIpv6 ? 6 : 9];
+  const isIpv6 = packet[0] >> 4 === 6;
+  const view = viewOf(packet);
+  const portsAt = isIpv6 ? 40 : (packet[0] & 0xf) * 4;
+  const protocol = packet[isIpv6 ? 6 : 9];
   if (packet.length < portsAt + 4 || protocol !== IPPROTO_TCP && protocol !== IPPROTO_UDP) return undefined;
   const [source, destination] = isIpv6
     ? [packet.subarray(8, 24), packet.subarray(36, 40)]

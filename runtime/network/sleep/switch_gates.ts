@@ -61,7 +61,8 @@ export class SwitchGates implements Disposable {
   /** Begins or updates waits. */
   add(source: WaitSource, waits: readonly Wait[]): void {
     for (const wait of waits) {
-      const key = keyOf(source, wait), before = this.#entries.get(key);
+      const key = keyOf(source, wait);
+      const before = this.#entries.get(key);
       clearTimeout(before?.releasing);
       this.#entries.set(key, { source, wait, gate: before?.gate ?? this.#newGate(key, wait) });
     }
@@ -105,7 +106,8 @@ export class SwitchGates implements Disposable {
 
   /** Two new containers that dial each other before they listen would wait in vain, so the packets of both pass. */
   #startGates({ address, client }: QueuedPacket): Gate[] {
-    const [from] = client.split(":"), entries = this.#entriesAt("start", address);
+    const [from] = client.split(":");
+    const entries = this.#entriesAt("start", address);
     const isSpared = entries.some(({ wait }) => "spared" in wait && wait.spared?.includes(from));
     const areMutual = this.#entriesAt("start", from).filter(({ gate }) => gate.passFrom(address)).length > 0;
     return isSpared || areMutual ? [] : entries.map(({ gate }) => gate);

@@ -89,7 +89,8 @@ function clientSet(
 /** Returns an nft condition for each IP version in which a port has addresses. */
 function portMatches({ hostPort, count, hosts, spared }: ActiveWait & { kind: "port" }): string[] {
   return [false, true].flatMap((isIpv6) => {
-    const ip = isIpv6 ? "ip6" : "ip", own = hosts?.filter((host) => host.includes(":") === isIpv6);
+    const ip = isIpv6 ? "ip6" : "ip";
+    const own = hosts?.filter((host) => host.includes(":") === isIpv6);
     return own?.length === 0 ? [] : [
       own === undefined ? `meta nfproto ${isIpv6 ? "ipv6" : "ipv4"}` : `${ip} daddr ${setOf(own)}`,
       ...spared.length === 0 ? [] : [`${ip} saddr != ${setOf(isIpv6 ? spared.map(ipv6Of) : spared)}`],

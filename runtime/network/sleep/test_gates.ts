@@ -38,7 +38,8 @@ const answer = (port = 80) =>
 
 /** Starts the gates like an agent that finds the server asleep. */
 async function startAsleep() {
-  const gates = new SleepGates(options), gate = gates.open(server.address, { timeoutMs: TIMEOUT_MS });
+  const gates = new SleepGates(options);
+  const gate = gates.open(server.address, { timeoutMs: TIMEOUT_MS });
   const started = gates.start();
   const agent = {
     gates,
@@ -139,7 +140,8 @@ print(s.recv(99).decode())`,
 
 Deno.test("the agent gets only a part of a flood to a sleeping workload", async () => {
   await using agent = await startAsleep();
-  const { burst, perSecond } = MAX_WAKE_PACKETS, beganMs = performance.now();
+  const { burst, perSecond } = MAX_WAKE_PACKETS;
+  const beganMs = performance.now();
   await python(
     client,
     `s = socket(type=SOCK_DGRAM)\nfor _ in range(${20 * burst}): s.sendto(b"?", ("${virtual}", 86))`,

@@ -41,7 +41,8 @@ const untilReleased = (rule: string) =>
   until("the first wait has ended", async () => !(await run("nft", "list", "ruleset")).includes(rule));
 
 async function startAgent() {
-  const stack = new AsyncDisposableStack(), mounts = new MountCalls();
+  const stack = new AsyncDisposableStack();
+  const mounts = new MountCalls();
   const networks = new ContainerNetworks({ dataDir, subnet: SUBNET, cniPath: [], mounts, log: silentLog });
   await networks.ensureHost();
   await run("iptables", "-P", "INPUT", "ACCEPT");

@@ -63,7 +63,8 @@ export async function echo(
 
 /** Returns an echo request, filled with zeros, for an IP packet of `size` bytes. */
 function request(id: number, size: number): Uint8Array<ArrayBuffer> {
-  const message = new Uint8Array(size - IP_HEADER_BYTES), view = new DataView(message.buffer);
+  const message = new Uint8Array(size - IP_HEADER_BYTES);
+  const view = new DataView(message.buffer);
   view.setUint8(0, ECHO_REQUEST);
   view.setUint16(2, 0xffff - ((ECHO_REQUEST << 8) + id) % 0xffff);
   view.setUint16(ID_AT, id);

@@ -111,7 +111,8 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
     const { log } = this.#options;
     this.#pending++;
     await this.#lock.runExclusive(async () => {
-      const plan = this.#plan!, isNew = plan !== this.#tried;
+      const plan = this.#plan!;
+      const isNew = plan !== this.#tried;
       if (!isNew && !isCheck) return;
       const working = isCheck || this.failure !== undefined ? undefined : this.#tried;
       this.#tried = plan;
@@ -138,7 +139,8 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
    * for each node that joins. Returns false if the whole tunnel must be reconciled.
    */
   async #changePeers(before: TunnelPlan, plan: TunnelPlan): Promise<boolean> {
-    const commands = this.#commands, { mtu } = this;
+    const commands = this.#commands;
+    const { mtu } = this;
     const differs = (part: (plan: TunnelPlan) => unknown) => !isDeepStrictEqual(part(before), part(plan));
     if (mtu === undefined || differs((each) => ({ ...each, reserved: [], peers: each.peers[0]?.host }))) {
       return false;
@@ -161,7 +163,9 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
 
   /** Returns whether anything differed from the plan. */
   async #apply(plan: TunnelPlan): Promise<boolean> {
-    const commands = this.#commands, driver = this.#drivers[plan.kind], isNeeded = plan.peers.length > 0;
+    const commands = this.#commands;
+    const driver = this.#drivers[plan.kind];
+    const isNeeded = plan.peers.length > 0;
     const changes = [await reserveNetworks(commands, plan.reserved)];
     let link = await this.#link(TUNNEL_INTERFACE);
     if (link === undefined) this.mtu = undefined;

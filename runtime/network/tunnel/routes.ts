@@ -33,7 +33,8 @@ export async function routePeers(commands: Commands, plan: TunnelPlan & { mtu: n
   const present = new Map(routes.map(entryOf));
   const mtus = new Map(routes.map(({ dst, metrics }) => [dst, metrics?.[0]?.mtu]));
   const wanted = new Map(plan.peers.flatMap((peer) => {
-    const { subnet, mtu = mtus.get(subnet) ?? plan.mtu } = peer, metrics = mtu < plan.mtu ? [{ mtu }] : [];
+    const { subnet, mtu = mtus.get(subnet) ?? plan.mtu } = peer;
+    const metrics = mtu < plan.mtu ? [{ mtu }] : [];
     const gateway = plan.kind === "vxlan" ? parseSubnet(subnet).gateway : undefined;
     return subnetsOf(peer).map((dst) => entryOf({ dst, gateway, prefsrc: plan.gateway, metrics }));
   }));

@@ -86,7 +86,8 @@ function single(
   node: string,
   { volume, live, nowMs, isFolder }: CopyFacts & { volume?: Volume; isFolder: boolean },
 ): Safety {
-  const isDown = !live.has(node), backup = volume?.backups.at(-1);
+  const isDown = !live.has(node);
+  const backup = volume?.backups.at(-1);
   const notes = [];
   if (backup !== undefined) {
     const age = formatDuration(nowMs - Number(backup.atMs));

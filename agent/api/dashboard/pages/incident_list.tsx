@@ -34,7 +34,8 @@ export function Incidents({ cluster, application, onShowLog }: IncidentsProps) {
     (signal) => api.history.listIncidents({ name: application, limit: LIMIT }, { signal }),
     `${usePeriod(REFRESH_MS)} ${versionOf(cluster, application)}`,
   );
-  const episodes = episodesOf(value?.incidents ?? []), nowMs = cluster.agentTime(Date.now());
+  const episodes = episodesOf(value?.incidents ?? []);
+  const nowMs = cluster.agentTime(Date.now());
   return (
     <section class="panel">
       <h2>Incidents</h2>
@@ -64,7 +65,8 @@ export function Incidents({ cluster, application, onShowLog }: IncidentsProps) {
 }
 
 function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProps & { episode: Episode }) {
-  const { title, startedAtMs, endedAtMs, incidents } = episode, [{ kind, services }] = incidents;
+  const { title, startedAtMs, endedAtMs, incidents } = episode;
+  const [{ kind, services }] = incidents;
   const [count, setCount] = useState(SHOWN_AFFECTED);
   // The lines that explain a failed update come at its end.
   const untilMs = (kind === "failed-update" ? endedAtMs ?? startedAtMs : startedAtMs) + LOG_AFTER_MS;

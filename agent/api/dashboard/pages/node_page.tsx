@@ -12,7 +12,8 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
   const node = cluster.nodes.values().find((each) => each.name === name);
   if (node === undefined) return <h1>There is no node “{name}”</h1>;
   const { id, status, cordoned } = node;
-  const metrics = cluster.metrics.of(id), history = cluster.metrics.historyOf(id);
+  const metrics = cluster.metrics.of(id);
+  const history = cluster.metrics.historyOf(id);
   const measured = cluster.metrics.nodes.get(id);
   const cpus = measured?.cpus || 1;
   const others = cluster.nodes.values().filter((other) => other.id !== id).toArray();

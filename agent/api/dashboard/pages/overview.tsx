@@ -20,7 +20,8 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   const running = workloads.filter(({ status }) => status === "running");
   const total = { cpus: 0, busy: 0, memory: 0, used: 0, requests: 0, errors: 0 };
   for (const { id } of live) {
-    const metrics = cluster.metrics.of(id), node = cluster.metrics.nodes.get(id);
+    const metrics = cluster.metrics.of(id);
+    const node = cluster.metrics.nodes.get(id);
     total.cpus += node?.cpus ?? 0;
     total.busy += metrics.cpus;
     total.memory += Number(node?.memoryBytes ?? 0) / 2 ** 20;
@@ -95,7 +96,8 @@ function Tile({ title, value, detail }: { title: string; value: string; detail: 
 
 function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeView; workloads: number }) {
   const { id, name, status, cordoned } = node;
-  const metrics = cluster.metrics.of(id), measured = cluster.metrics.nodes.get(id);
+  const metrics = cluster.metrics.of(id);
+  const measured = cluster.metrics.nodes.get(id);
   return (
     <li class={status === "live" ? "card" : "card away"}>
       <div class="head">

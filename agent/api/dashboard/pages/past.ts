@@ -68,9 +68,11 @@ function titleOf({ kind, node }: Incident): string {
 
 /** Formats when an episode was, such as "Yesterday 23:14:02 to 23:14:31" or "Today 03:10:00, going on for 5 min". */
 export function periodOf({ startedAtMs, endedAtMs }: Episode, nowMs: number): string {
-  const day = formatDay(startedAtMs, nowMs), start = `${day} ${formatClock(startedAtMs)}`;
+  const day = formatDay(startedAtMs, nowMs);
+  const start = `${day} ${formatClock(startedAtMs)}`;
   if (endedAtMs === undefined) return `${start}, going on for ${formatDuration(nowMs - startedAtMs)}`;
-  const lastDay = formatDay(endedAtMs, nowMs), end = `${lastDay} ${formatClock(endedAtMs)}`;
+  const lastDay = formatDay(endedAtMs, nowMs);
+  const end = `${lastDay} ${formatClock(endedAtMs)}`;
   if (end === start) return start;
   return `${start} to ${
     lastDay === day ? formatClock(endedAtMs) : end.replace(/^(Today|Yesterday)/, (word) => word.toLowerCase())

@@ -44,7 +44,8 @@ async function runShell(id: string, parent: HTMLElement, closed: AbortSignal): P
   closed.throwIfAborted();
   const emulator = openEmulator(parent, closed);
   // Lost input ends the shell, because the rest of a command could mean something else.
-  const lost = new AbortController(), signal = AbortSignal.any([closed, lost.signal]);
+  const lost = new AbortController();
+  const signal = AbortSignal.any([closed, lost.signal]);
   const opened = Promise.withResolvers<string>();
   let sent: Promise<unknown> = opened.promise;
   const send = (request: MessageInitShape<typeof ExecRequestSchema>["request"]) => {

@@ -89,7 +89,8 @@ function rowsOf(
     if (rows.size === count) break;
     const text = describeEvent(event, cluster);
     if (text === undefined) continue;
-    const words = `${text.subject} ${text.text} ${event.node}`, key = `${event.atMs} ${words}`;
+    const words = `${text.subject} ${text.text} ${event.node}`;
+    const key = `${event.atMs} ${words}`;
     if (words.toLowerCase().includes(wanted)) rows.set(key, { key, atMs: Number(event.atMs), ...text });
   }
   return [...rows.values()];

@@ -42,7 +42,8 @@ export interface Symptoms {
 
 /** Groups what is wrong by its cause: failing and unreachable nodes first, then applications, workloads and the results of the check. */
 export function troublesOf(symptoms: Symptoms): Trouble[] {
-  const down = downNodes(symptoms), outlooks = currentOutlooks(symptoms, down);
+  const down = downNodes(symptoms);
+  const outlooks = currentOutlooks(symptoms, down);
   const explained = new Set([
     ...outlooks.map(({ id }) => id),
     ...symptoms.workloads.values().filter(({ status }) => status === "unreachable").map(({ id }) => id),
@@ -161,7 +162,8 @@ function shortageOf(copiesLeft: number, { name }: DownNode): string {
 }
 
 function causeOf(down: readonly DownNode[], { nodes, outage }: Symptoms): string {
-  const names = formatNames(down.map(({ name }) => name)), isOne = down.length === 1;
+  const names = formatNames(down.map(({ name }) => name));
+  const isOne = down.length === 1;
   if (down[0].isStopped) {
     return isOne ? `The agent of ${names} is stopped` : `The agents of ${names} are stopped`;
   }
@@ -219,7 +221,8 @@ function ofServices(
   };
   const services = app.services.filter(isOwn);
   if (services.length === 0) return [];
-  const down = services.filter(({ ready }) => ready === 0), named = down.length > 0 ? down : services;
+  const down = services.filter(({ ready }) => ready === 0);
+  const named = down.length > 0 ? down : services;
   const state = `${named.length === 1 ? "is" : "are"} ${down.length > 0 ? "down" : "degraded"}`;
   const statuses = services.flatMap(({ workloadIds }) => workloadIds)
     .flatMap((id) => workloads.get(id) ?? []).map(statusOf);
@@ -287,11 +290,13 @@ function ofFindings(
   const remedyOf = ({ remedy, commands }: Finding) =>
     remedy + (commands.length > 0 ? `: ${commands.join("; ")}` : "");
   const sharedOf = ({ summary, ...finding }: Finding): Finding => {
-    const { text, remedy } = summary ?? finding, { subject } = finding;
+    const { text, remedy } = summary ?? finding;
+    const { subject } = finding;
     return { ...finding, text: withoutSubject(text, subject), remedy: withoutSubject(remedy, subject) };
   };
   const facts = own.filter(({ outcome }) => outcome === "");
-  const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`, keys = new Set(facts.map(keyOf));
+  const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
+  const keys = new Set(facts.map(keyOf));
   const byCause = Map.groupBy([...stricken, ...facts], ({ cause }) => keys.has(cause) ? cause : "");
   const present = Map.groupBy(byCause.get("") ?? [], (each) => sharedOf(each).text).values()
     .map((same) => {

@@ -34,7 +34,8 @@ export function useLog(query: LogQuery, { connections, returns, isPaused }: Clus
   useEffect(() => setLog(LOADING), [query.name, query.untilMs]);
   useEffect(() => {
     if (isPaused) return;
-    const abort = new AbortController(), { signal } = abort;
+    const abort = new AbortController();
+    const { signal } = abort;
     const follow = async () => {
       while (!signal.aborted) {
         try {
@@ -62,7 +63,8 @@ async function read(
   { name, untilMs }: LogQuery,
   { signal, show }: { signal: AbortSignal; show: (log: Log) => void },
 ): Promise<void> {
-  const log = new LogLines(), missing = new Map<string, MissingLogs>();
+  const log = new LogLines();
+  const missing = new Map<string, MissingLogs>();
   const draw = () => {
     timer = undefined;
     if (!signal.aborted) {

@@ -33,7 +33,8 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       </>
     );
   }
-  const metrics = cluster.metrics.of(id), history = cluster.metrics.historyOf(id);
+  const metrics = cluster.metrics.of(id);
+  const history = cluster.metrics.historyOf(id);
   return (
     <>
       <p class="trail">

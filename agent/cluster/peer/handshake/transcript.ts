@@ -89,7 +89,8 @@ export function exportedBinding(
   socket: TLSSocket,
   { role, serverCertificate }: { role: "client" | "server"; serverCertificate: Uint8Array },
 ): ChannelBinding {
-  const own = socket.getFinished(), other = socket.getPeerFinished();
+  const own = socket.getFinished();
+  const other = socket.getPeerFinished();
   if (own === undefined || other === undefined) {
     throw new Error("Cannot bind the handshake to its connection: TLS exports no keying material");
   }

@@ -77,7 +77,8 @@ export class Batch {
 
   /** Returns why this node may not write a record with `bytes` of key and value, with the remedy; undefined if its quota has room. */
   refusal(key: string, bytes: number, { isRestored = false } = {}): string | undefined {
-    const kind = kindOf(key), exists = this.get(key)?.value !== undefined;
+    const kind = kindOf(key);
+    const exists = this.get(key)?.value !== undefined;
     if (isRestored || ALWAYS_WRITTEN.has(kind) || (exists && ALWAYS_REPLACED.has(kind))) {
       return this.#mergeRefusal(key, bytes);
     }
@@ -163,7 +164,8 @@ export class Batch {
   }
 
   #mergeRefusal(key: string, bytes: number): string | undefined {
-    const quota = quotaOf(key), own = QUOTAS[quota].limit;
+    const quota = quotaOf(key);
+    const own = QUOTAS[quota].limit;
     const limit = { size: MERGE_FACTOR * own.size, bytes: MERGE_FACTOR * own.bytes };
     return overflowOf({ quota, used: this.#usage[quota], limit }, this.#growth(key, bytes));
   }

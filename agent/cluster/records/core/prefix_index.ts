@@ -42,7 +42,8 @@ export class PrefixIndex<T extends { key: string }> {
 
 /** Returns the number of sorted entries whose key is less than `key`. */
 function positionOf(key: string, sorted: readonly { key: string }[]): number {
-  let low = 0, high = sorted.length;
+  let low = 0;
+  let high = sorted.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
     if (sorted[middle].key < key) low = middle + 1;

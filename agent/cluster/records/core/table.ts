@@ -156,13 +156,16 @@ export class RecordTable {
 
   /** Adds a record to the digests, buckets and sums, or takes it out of them. */
   #count(record: SignedRecord, sign: 1 | -1): void {
-    const hash = crc32(record.key), bucket = hash % BUCKETS, digest = digestOf(record);
+    const hash = crc32(record.key);
+    const bucket = hash % BUCKETS;
+    const digest = digestOf(record);
     this.#buckets[bucket] ^= digest;
     this.#digest ^= digest;
     if (sign > 0) this.#inBuckets[bucket].set(record, Math.floor(hash / BUCKETS) % PARTS);
     else this.#inBuckets[bucket].delete(record);
     addUsage(this.#usage, record, sign);
-    const { writer } = record.version, written = (this.#written.get(writer) ?? 0) + sign;
+    const { writer } = record.version;
+    const written = (this.#written.get(writer) ?? 0) + sign;
     if (written > 0) this.#written.set(writer, written);
     else this.#written.delete(writer);
   }

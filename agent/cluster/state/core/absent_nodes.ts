@@ -75,7 +75,8 @@ export class AbsentNodes {
 
   /** Returns the instance of a workload that is still presumed to run, if any. */
   presumed(id: string): Instance | undefined {
-    const { requests, table, tombstones } = this.#context, nodeId = this.#presumed.get(id);
+    const { requests, table, tombstones } = this.#context;
+    const nodeId = this.#presumed.get(id);
     if (nodeId === undefined || table.get(nodeId)?.state !== undefined || tombstones.has(id)) {
       return undefined;
     }

@@ -92,7 +92,8 @@ export class Failover implements RescheduleView {
 
   /** Passes an extension on to this node's instance. During a move or a partition, another one may have got it. */
   #checkExpiry(id: string): void {
-    const { instances, selfId } = this.#context, expiresAtMs = instances.expiresAtMs(id);
+    const { instances, selfId } = this.#context;
+    const expiresAtMs = instances.expiresAtMs(id);
     if (expiresAtMs > 0n && this.#best(id) !== undefined) this.#expiring.add(id);
     else this.#expiring.delete(id);
     const own = instances.instanceOf(id, selfId)?.state;
@@ -117,11 +118,13 @@ export class Failover implements RescheduleView {
   #buryExpired(): void {
     const { absent, table, selfId } = this.#context;
     for (const id of this.#expiring) {
-      const best = this.#best(id), overdueMs = this.#overdueMs(id);
+      const best = this.#best(id);
+      const overdueMs = this.#overdueMs(id);
       if (best === undefined || overdueMs < 0 || this.#isGivenUp(best)) continue;
       const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
       if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;
-      const { nodeId: from, state: { generation } } = best, view = table.get(from);
+      const { nodeId: from, state: { generation } } = best;
+      const view = table.get(from);
       const deadMs = (absent.get(from) ?? view)?.deadMs ?? view?.heardMs ?? 0;
       if (!this.#isConfirmed({ from, deadMs })) continue;
       this.#bury(id, generation);
@@ -189,7 +192,8 @@ export class Failover implements RescheduleView {
   evacuate(id: string, from: string): void {
     const instance = this.#context.instances.instanceOf(id, from);
     if (!instance?.state.mirrored || !this.#decide(instance.state).failsOver) return;
-    const request = this.#requestOf(id, instance), { generation, createdAtMs, restarts } = instance.state;
+    const request = this.#requestOf(id, instance);
+    const { generation, createdAtMs, restarts } = instance.state;
     if (request === undefined || this.#context.ranking(instance.state).size === 0) return;
     this.#evacuations.add({
       kind: "reschedule",
@@ -257,7 +261,8 @@ export class Failover implements RescheduleView {
     }
     // The workloads of an absent node are known only from the records.
     const absent = this.#context.absent.get(best.nodeId);
-    const view = this.#context.table.get(best.nodeId), isGivenUp = this.#isGivenUp(best);
+    const view = this.#context.table.get(best.nodeId);
+    const isGivenUp = this.#isGivenUp(best);
     const failedMs = isGivenUp ? 0 : (absent ?? view)?.deadMs;
     // The earliest possible failover. While a node still writes to its mirrors, `isAllowed` holds it back.
     const failover = this.#decide(best.state, {

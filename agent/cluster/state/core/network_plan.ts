@@ -49,7 +49,8 @@ export class NetworkPlan {
   /** Re-evaluates all marked workloads. Reports whether the result of {@linkcode list} has changed. */
   update(): boolean {
     for (const id of this.#touched) {
-      const before = this.#members.get(id), after = this.#plan(id);
+      const before = this.#members.get(id);
+      const after = this.#plan(id);
       if (isDeepStrictEqual(before, after)) continue;
       if (before !== undefined) this.#remove(before);
       if (after !== undefined) this.#add(after);
@@ -134,8 +135,8 @@ function statusOf(state: Instance["state"]): MemberInstance["status"] {
 
 /** Returns a workload's name or the names of its service, then its aliases and a host name that was chosen for it. */
 function namesOf(request: VmSpawnRequest): string[] {
-  const { name, aliases, replica } = request,
-    hostname = hasGeneratedHostname(request) ? "" : request.hostname;
+  const { name, aliases, replica } = request;
+  const hostname = hasGeneratedHostname(request) ? "" : request.hostname;
   const own = replica === undefined ? [name] : [replica.service, `${replica.service}.${replica.application}`];
   const names = new Set([...own, ...aliases, hostname].map((each) => each.toLowerCase()));
   return [...names].filter((each) => each !== "" && each !== "localhost");

@@ -233,7 +233,9 @@ export class Reads {
   }
 
   #listed(nodeId: string, workload: WorkloadState): ListedInstance {
-    const { table } = this.#context, isSelf = nodeId === this.#self.id, view = table.get(nodeId);
+    const { table } = this.#context;
+    const isSelf = nodeId === this.#self.id;
+    const view = table.get(nodeId);
     const nodeName = this.nodeName(nodeId) ?? nodeId;
     const listed = { nodeId, nodeName, isSelf, isLive: isSelf || view?.life === "live", workload };
     const impairment = listed.isLive && impairmentOf(workload, {

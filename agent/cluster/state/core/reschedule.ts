@@ -257,7 +257,8 @@ export class Rescheduler {
   /** Returns this node's position among the nodes that can reschedule a workload; -1 if it is not one of them. */
   #position({ id, from }: LostWorkload): number {
     const { selfId, view } = this.#options;
-    const ranking = view.ranking(id), position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
+    const ranking = view.ranking(id);
+    const position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
     if (position >= MAX_RESCHEDULERS) return -1;
     // A live node takes no turn for a workload that it has given up.
     return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;

@@ -167,7 +167,8 @@ export class RoutePlan {
   /** Re-evaluates all marked workloads. Reports whether any route, outage, published port or service has changed. */
   update(): boolean {
     for (const id of this.#touched) {
-      const before = this.#plans.get(id) ?? NOTHING, after = this.#plan(id);
+      const before = this.#plans.get(id) ?? NOTHING;
+      const after = this.#plan(id);
       if (areSame(before, after)) continue;
       if (before !== NOTHING) this.#remove(id);
       if (after !== NOTHING) this.#add(id, after);
@@ -190,7 +191,8 @@ export class RoutePlan {
   }
 
   #remove(id: string): void {
-    const key = this.groupOf(id)!, { ids } = this.#groups.get(key)!;
+    const key = this.groupOf(id)!;
+    const { ids } = this.#groups.get(key)!;
     this.#outdate(key);
     for (const index of [ids, this.#plans, this.#publishers]) index.delete(id);
     if (ids.size === 0) this.#groups.delete(key);
@@ -418,7 +420,8 @@ function replicaOf(
 ): PlannedReplica | undefined {
   if (sourceRequest?.replica === undefined) return undefined;
   const { application, service, revision, slot, sticky: isSticky } = sourceRequest.replica;
-  const { ownPorts, routing } = sourceRequest, ports = httpPortsOf(sourceRequest);
+  const { ownPorts, routing } = sourceRequest;
+  const ports = httpPortsOf(sourceRequest);
   const domains = publishedDomains(sourceRequest);
   return {
     ...{ id, application, service, revision, slot, isSticky, ...status },

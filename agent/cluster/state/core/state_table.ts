@@ -169,7 +169,8 @@ export class StateTable {
 
   /** Removes a node that was removed from the member list. Returns the ids of its workloads. */
   forget(nodeId: string): Iterable<string> {
-    const view = this.#nodes.get(nodeId), ids = view?.state?.workloads.keys() ?? [];
+    const view = this.#nodes.get(nodeId);
+    const ids = view?.state?.workloads.keys() ?? [];
     if (view !== undefined) this.summary.remove(view);
     this.#nodes.delete(nodeId);
     this.#liveCount = undefined;

@@ -70,7 +70,8 @@ export class Switching {
 
   /** Marks a workload for re-evaluation after a change of its instances or their nodes. */
   touch(id: string): void {
-    const before = this.#byId.get(id), state = this.#options.instances.of(id).at(0)?.state;
+    const before = this.#byId.get(id);
+    const state = this.#options.instances.of(id).at(0)?.state;
     const service = state === undefined ? before : this.#serviceOf(state);
     if (service === undefined) return;
     this.#touched.add(service);
@@ -112,7 +113,8 @@ export class Switching {
   }
 
   #serviceOf({ id, sourceRequest }: WorkloadState): Service {
-    const replica = sourceRequest?.replica, key = replica ? `${replica.application}/${replica.service}` : id;
+    const replica = sourceRequest?.replica;
+    const key = replica ? `${replica.application}/${replica.service}` : id;
     let service = this.#byKey.get(key);
     if (service === undefined) {
       this.#byKey.set(key, service = { key, availability: "down", ids: [], served: [] });
@@ -124,8 +126,8 @@ export class Switching {
   /** Presumes that a service has served if a rollout has succeeded with it, and another workload if it has run before. */
   #presumeServed(service: Service): void {
     const { instances, serving } = this.#options;
-    const [first] = service.ids.flatMap((id) => instances.of(id)),
-      replica = first?.state.sourceRequest?.replica;
+    const [first] = service.ids.flatMap((id) => instances.of(id));
+    const replica = first?.state.sourceRequest?.replica;
     // The rollout may arrive later.
     if (replica !== undefined && !serving.isWanted(replica)) return;
     this.#unknown.delete(service);
@@ -135,7 +137,8 @@ export class Switching {
   }
 
   #decide(service: Service, nowMs: number): void {
-    const { instances } = this.#options, deadlineMs = this.#deadlines.get(service) ?? nowMs + MAX_SWITCH_MS;
+    const { instances } = this.#options;
+    const deadlineMs = this.#deadlines.get(service) ?? nowMs + MAX_SWITCH_MS;
     const serving = service.ids.flatMap((id) =>
       instances.live(id).find(({ state }) => isRoutable(state)) ??
         this.#options.unattended(id) ?? []
@@ -157,7 +160,8 @@ export class Switching {
 
   #isExpected({ ids, served }: Service): boolean {
     const { instances, serving, isStopped, failsOverSoon } = this.#options;
-    const [{ state: last }] = served, replica = last.sourceRequest?.replica;
+    const [{ state: last }] = served;
+    const replica = last.sourceRequest?.replica;
     if (replica === undefined ? isStopped(last.id) : !serving.isWanted(replica)) return false;
     const present = ids.filter((id) => !this.#isMissing(id, served));
     // The controller starts a missing replica. Any other workload is missing only while a mirror takes over.
@@ -171,13 +175,15 @@ export class Switching {
 
   /** Reports whether no node has a workload any more. A dead node from which it has failed over does not count. */
   #isMissing(id: string, served: Service["served"]): boolean {
-    const { instances } = this.#options, lastOn = served.find(({ state }) => state.id === id)?.nodeId;
+    const { instances } = this.#options;
+    const lastOn = served.find(({ state }) => state.id === id)?.nodeId;
     if (lastOn !== undefined && instances.isLive(lastOn)) return instances.live(id).length === 0;
     return instances.of(id).every(({ state }) => state.status === "stopping");
   }
 
   #isSelected({ id, sourceRequest }: WorkloadState): boolean {
-    const { serving } = this.#options, replica = sourceRequest?.replica;
+    const { serving } = this.#options;
+    const replica = sourceRequest?.replica;
     return replica !== undefined && serving.isWanted(replica) && serving.has(replica.application, id);
   }
 

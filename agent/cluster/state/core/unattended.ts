@@ -58,7 +58,8 @@ export class UnattendedWorkloads {
       this.#cases.delete(id);
     }
     if (!instance?.state.mirrored || instance.nodeId === selfId) return;
-    const { nodeId } = instance, incarnation = table.get(nodeId)?.state?.incarnation;
+    const { nodeId } = instance;
+    const incarnation = table.get(nodeId)?.state?.incarnation;
     const isLive = instances.isLive(nodeId);
     const hasStarted = isLive && before?.nodeId === nodeId && before.incarnation !== incarnation;
     this.#agents.set(id, { nodeId, incarnation });
@@ -86,7 +87,8 @@ export class UnattendedWorkloads {
     const { nowMs, instances } = this.#context;
     this.#asked.delete(nodeId);
     for (const { id, idleMs, hasMajority } of workloads) {
-      const each = this.#cases.get(id), instance = instances.instanceOf(id, nodeId);
+      const each = this.#cases.get(id);
+      const instance = instances.instanceOf(id, nodeId);
       if (each?.nodeId !== nodeId || each.evidence === undefined || instance === undefined) continue;
       if (!hasMajority) each.countedMs = nowMs;
       if (idleMs === "unanswered") continue;
@@ -145,7 +147,8 @@ export class UnattendedWorkloads {
   }
 
   #fateOf(nodeId: string): Absence["agent"] {
-    const { absent, table } = this.#context, node = absent.get(nodeId);
+    const { absent, table } = this.#context;
+    const node = absent.get(nodeId);
     return node?.isAwaited || (node ?? table.get(nodeId))?.deadMs === undefined ? "stopped" : "failed";
   }
 
@@ -157,7 +160,8 @@ export class UnattendedWorkloads {
   }
 
   #dependencies({ sourceRequest }: WorkloadState, sinceMs: number): FailoverFacts["dependencies"] {
-    const { requests, replicas, instances } = this.#context, replica = sourceRequest?.replica;
+    const { requests, replicas, instances } = this.#context;
+    const replica = sourceRequest?.replica;
     const services = replica === undefined ? [] : requests.dependenciesOf(replica);
     if (services.length === 0) return undefined;
     const hasMoved = (id: string) =>
@@ -168,7 +172,8 @@ export class UnattendedWorkloads {
 
   #notePlace(id: string, instance: Instance | undefined): void {
     if (instance?.state.sourceRequest?.replica === undefined) return void this.#places.delete(id);
-    const { nodeId, state: { address } } = instance, before = this.#places.get(id);
+    const { nodeId, state: { address } } = instance;
+    const before = this.#places.get(id);
     if (address === "" || (before?.nodeId === nodeId && before.address === address)) return;
     this.#places.set(id, { nodeId, address, sinceMs: this.#context.nowMs });
   }

@@ -109,7 +109,8 @@ export class Claims {
    */
   choose(needs: SubnetNeeds, { random, nowMs }: { random: Pick<Random, "int">; nowMs: number }): Claim {
     if (needs.isPoolGiven) checkPool(needs);
-    const size = networkSize(needs.prefix), gaps = this.#bestGaps(needs);
+    const size = networkSize(needs.prefix);
+    const gaps = this.#bestGaps(needs);
     let offset = size * random.int(subnetCount(gaps, needs.prefix));
     for (const { start, end } of gaps) {
       if (offset < end - start) return { cidr: cidrAt(start + offset, needs.prefix), sinceMs: nowMs };
@@ -130,7 +131,8 @@ export class Claims {
   #bestGaps(needs: SubnetNeeds): AddressRange[] {
     const { pool, prefix, wideRoutes = [], memberRoutes = [], virtualNetwork = DEFAULT_VIRTUAL_NETWORK } =
       needs;
-    const size = networkSize(prefix), routes = [virtualNetwork, ...needs.routes, ...memberRoutes];
+    const size = networkSize(prefix);
+    const routes = [virtualNetwork, ...needs.routes, ...memberRoutes];
     const free = (cidr: string, avoided: readonly string[]) =>
       without(without([rangeOf(cidr)], { taken: this.#sorted, size }), {
         taken: avoided.map(rangeOf).filter(({ end }) => !Number.isNaN(end)).sort((a, b) => a.start - b.start),

@@ -36,8 +36,8 @@ export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOption
       remedy: "give all nodes another --virtual-network",
     });
   }
-  const { oldest = nodeId } = claims,
-    usual = oldest === nodeId ? own.virtualNetwork : virtualNetworkOf(claims.get(oldest)!);
+  const { oldest = nodeId } = claims;
+  const usual = oldest === nodeId ? own.virtualNetwork : virtualNetworkOf(claims.get(oldest)!);
   if (usual !== own.virtualNetwork) {
     clashes.push({
       text: `has its virtual addresses in ${own.virtualNetwork}, but node "${nameOf(oldest)}" in ${usual}`,

@@ -234,7 +234,8 @@ export class AddressCore {
 
   #hold(nowMs: number, role: { hasSuccessor: boolean }, ballot: Ballot): AddressEffect[] {
     const { others, hasSmallFrames } = ballot;
-    const effects: AddressEffect[] = [], lifetimeS = lifetimeOf(role, ballot);
+    const effects: AddressEffect[] = [];
+    const lifetimeS = lifetimeOf(role, ballot);
     if (nowMs - this.#renewal.atMs >= RENEW_MS || lifetimeS !== this.#renewal.lifetimeS) {
       this.#renewal = { atMs: nowMs, lifetimeS };
       effects.push({ kind: "assign", lifetimeS });

@@ -77,7 +77,8 @@ export type Role =
  */
 export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Role {
   if (!hasQuorum) return { kind: "none" };
-  const self = { ...own, id: selfId, isLive: true }, holder = holderAmong([self, ...others]);
+  const self = { ...own, id: selfId, isLive: true };
+  const holder = holderAmong([self, ...others]);
   const [next] = [self, ...others].filter((each) =>
     each.isLive && each !== holder && each.fitness > FITNESS.unfit
   )

@@ -75,8 +75,8 @@ export function servingAddresses(own: PublishedEntry, others: readonly EntryNode
   const serving = [own, ...others.filter(({ isLive }) => isLive)].filter(({ addresses }) =>
     addresses.length > 0
   );
-  const ready = serving.filter(({ isLastResort }) => !isLastResort),
-    chosen = ready.length > 0 ? ready : serving;
+  const ready = serving.filter(({ isLastResort }) => !isLastResort);
+  const chosen = ready.length > 0 ? ready : serving;
   const rest = chosen.filter((each) => each !== own).flatMap(({ addresses }) => addresses).sort();
   return [...new Set([...chosen.includes(own) ? own.addresses : [], ...rest])];
 }

@@ -33,7 +33,8 @@ export function examine(
   { before, nowMs }: { before: Memory | undefined; nowMs: number },
 ): { fault?: Fault; memory?: Memory } {
   if (instance === undefined) return {};
-  const { node, state, absence, stall } = instance, known = before?.node === node ? before : undefined;
+  const { node, state, absence, stall } = instance;
+  const known = before?.node === node ? before : undefined;
   // When an update removes a replica that has failed over, the instance on its dead node is the only one again.
   if ((absence ?? stall) !== undefined && before !== known && state.generation < before!.generation) {
     return { memory: before };
@@ -44,7 +45,8 @@ export function examine(
   }
   if (stall !== undefined) {
     const memory = { node, generation: state.generation, crashes: state.crashes, fault: "stalled" };
-    const isNew = known?.fault !== memory.fault, sinceMs = nowMs - (isNew ? state.stall?.waitedMs ?? 0 : 0);
+    const isNew = known?.fault !== memory.fault;
+    const sinceMs = nowMs - (isNew ? state.stall?.waitedMs ?? 0 : 0);
     const found = { id, node, state, sinceMs, isUnseen: before === undefined };
     return { fault: { ...found, kind: "stalled", count: 0, reason: withoutSecrets(stall) }, memory };
   }

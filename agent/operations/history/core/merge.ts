@@ -64,10 +64,12 @@ export function mergeIncidents(
   [mine, theirs]: [readonly StoredIncident[], readonly StoredIncident[]],
   comparison: Comparison,
 ): StoredIncident[] {
-  const { nowMs } = comparison, byTopic = Map.groupBy(mine, topicOf);
+  const { nowMs } = comparison;
+  const byTopic = Map.groupBy(mine, topicOf);
   const worst = (coverage: Coverage, each: StoredIncident) =>
     worstBetween(coverage, each.startedAtMs, each.endedAtMs || nowMs);
-  const merged = new Set(mine), matched = new Set<StoredIncident>();
+  const merged = new Set(mine);
+  const matched = new Set<StoredIncident>();
   for (const their of theirs) {
     const same = byTopic.get(topicOf(their))?.filter((own) => overlap(own, their)) ?? [];
     for (const own of same) matched.add(own);

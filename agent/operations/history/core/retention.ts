@@ -23,7 +23,9 @@ export function keptEvents(
 ): string[] {
   const applications = new Set(events.flatMap(({ name }) => name.includes("/") ? name.split("/")[0] : []));
   const lines = events.filter(({ atMs }) => atMs > nowMs - MAX_HISTORY_AGE_MS).map((event) => {
-    const { name, id, kind } = event, [owner, replica = ""] = name.split("/"), text = lineOf(event);
+    const { name, id, kind } = event;
+    const [owner, replica = ""] = name.split("/");
+    const text = lineOf(event);
     if (applications.has(owner)) {
       return { party: `/${owner}`, group: /^(.*)\.\d+$/.exec(replica)?.[1] ?? "", text };
     }

@@ -18,7 +18,8 @@ const MAX_NAMED = 5;
 
 /** Joins the parts that concern several services into one incident each, and words them. Those going on are first, then the latest. */
 export function describeAll(stored: readonly StoredIncident[], nowMs: number): Incident[] {
-  const groups: StoredIncident[][] = [], latest = new Map<string, StoredIncident[]>();
+  const groups: StoredIncident[][] = [];
+  const latest = new Map<string, StoredIncident[]>();
   for (
     const part of stored.filter((each) => !isHarmless(each)).toSorted((a, b) => a.startedAtMs - b.startedAtMs)
   ) {
@@ -41,8 +42,10 @@ function causeOf(part: StoredIncident): string {
 }
 
 function describe(unordered: readonly StoredIncident[], nowMs: number): Incident {
-  const parts = unordered.toSorted((a, b) => a.service < b.service ? -1 : 1), [first] = unordered;
-  const isOver = parts.every(({ endedAtMs }) => endedAtMs > 0), isUpdate = first.kind === "failed-update";
+  const parts = unordered.toSorted((a, b) => a.service < b.service ? -1 : 1);
+  const [first] = unordered;
+  const isOver = parts.every(({ endedAtMs }) => endedAtMs > 0);
+  const isUpdate = first.kind === "failed-update";
   const affected = parts.filter((part) => !isUpdate || outageOf(part, nowMs) > 0);
   return {
     application: first.name || first.subject,
@@ -69,7 +72,8 @@ function mayBeOlder(part: StoredIncident): boolean {
 }
 
 function failureText(first: StoredIncident, parts: readonly StoredIncident[]): string {
-  const { kind, node, count, reason, revision, servingRevision, visibility } = first, who = names(parts);
+  const { kind, node, count, reason, revision, servingRevision, visibility } = first;
+  const who = names(parts);
   switch (kind) {
     case "crash": {
       if (count > 1) return `${who} crashed ${count} times, the last time on node ${node}: ${reason}.`;
@@ -115,7 +119,8 @@ const OBSTACLES: Partial<Record<Outcome, string>> = {
 
 /** `it` begins a sentence. It is the name only if the incident has several. */
 function responseText(part: StoredIncident, { who, it }: { who: string; it: string }): string {
-  const { kind, node, outcomeDetail: detail, count } = part, outcome = part.outcome as Outcome;
+  const { kind, node, outcomeDetail: detail, count } = part;
+  const outcome = part.outcome as Outcome;
   const started = kind === "node-shutdown" ? `moved ${who} to` : `started ${who} on`;
   switch (outcome) {
     case "moved-none":
@@ -211,7 +216,8 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
 
 function outageText(part: StoredIncident, { who, nowMs }: { who: string; nowMs: number }): string {
   const { kind, hasGap, hasHttp, hasHealthCheck, downSinceMs, outcome, count } = part;
-  const ms = outageOf(part, nowMs), isOver = downSinceMs === 0;
+  const ms = outageOf(part, nowMs);
+  const isOver = downSinceMs === 0;
   // A node dies between two heartbeats, and a program fails before its check says so.
   const isUpperBound = hasGap || kind === "node-down" || kind === "agent-stopped" && !hasHttp;
   const isLowerBound = kind === "unhealthy" || part.isNoticedLate || mayBeOlder(part);

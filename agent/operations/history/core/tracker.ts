@@ -67,7 +67,8 @@ export class IncidentTracker {
   }
 
   #observe(observation: Observation, moment: Moment): StoredIncident[] {
-    const { subject, services, rollout } = observation, before = this.#subjects.get(subject);
+    const { subject, services, rollout } = observation;
+    const before = this.#subjects.get(subject);
     const memory: SubjectMemory = { replicas: new Map(), rollout: `${rollout?.revision} ${rollout?.phase}` };
     const faults = new Map<string, Fault>();
     const open = new Map(
@@ -126,7 +127,8 @@ function withFault(
   const { observation: { subject, name, applicationIds }, service, open, incidents, nowMs, visibility } =
     options;
   const { id, kind, node, state: { startedAtMs, sourceRequest }, sinceMs } = fault;
-  const about = { subject, name, service: service.name, kind, node, revision: 0 }, topic = topicOf(about);
+  const about = { subject, name, service: service.name, kind, node, revision: 0 };
+  const topic = topicOf(about);
   const last = incidents.findLast((each) => topicOf(each) === topic && each.endedAtMs <= nowMs);
   // What a node sees without a majority stays apart, so that the account of the others can replace it.
   const isRelapse = last !== undefined && (kind === "crash" || kind === "unhealthy") &&
@@ -237,10 +239,10 @@ function withOutage(
   incident: StoredIncident,
   { service, faults, nowMs }: Findings & { service?: ObservedService },
 ): StoredIncident {
-  const { replicas = [], others = [] } = service ?? {},
-    { kind, startedAtMs, outageMs, downSinceMs } = incident;
-  const causes = replicas.flatMap(({ id }) => faults.get(id) ?? []),
-    isExplained = causes.length === replicas.length;
+  const { replicas = [], others = [] } = service ?? {};
+  const { kind, startedAtMs, outageMs, downSinceMs } = incident;
+  const causes = replicas.flatMap(({ id }) => faults.get(id) ?? []);
+  const isExplained = causes.length === replicas.length;
   const isDown = replicas.length > 0 && ![...replicas, ...others].some(({ isAvailable }) => isAvailable) &&
     !(kind === "failed-update" && isExplained);
   const hasHealthCheck = incident.hasHealthCheck || replicas.some(({ instance }) => instance?.state.health);

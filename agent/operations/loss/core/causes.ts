@@ -54,8 +54,8 @@ function neededNodes(
   { snapshot, failures }: { snapshot: Snapshot; failures: ReadonlyMap<string, string> },
 ): string[] {
   const mirrors = workload.volumes.flatMap(({ register }) => {
-    const copies = copiesOf(register),
-      left = copies.filter((each) => each.isInSync && !failures.has(each.nodeId));
+    const copies = copiesOf(register);
+    const left = copies.filter((each) => each.isInSync && !failures.has(each.nodeId));
     // Writes wait for a failed mirror until it is dropped.
     const isWaiting = workload.state.stall !== undefined || left.length < minCopiesOf(register);
     return isWaiting ? copies.map(({ nodeId }) => nodeId) : [];

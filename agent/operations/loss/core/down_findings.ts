@@ -81,7 +81,8 @@ function ofWorkload(instance: ListedInstance): Finding[] {
       remedy,
     }];
   }
-  const reason = absenceOf(instance), summary = { text: `it is down now: ${withoutVolumes(reason)}`, remedy };
+  const reason = absenceOf(instance);
+  const summary = { text: `it is down now: ${withoutVolumes(reason)}`, remedy };
   return [{ ...DOWN, topic: "workload", subject, text: `down now: ${reason}`, remedy, summary }];
 }
 

@@ -52,12 +52,15 @@ function electionFinding(
   subject: string,
   { entries, isAlone }: { entries: EntryNode[]; isAlone: boolean },
 ): Finding {
-  const all = candidatesFor(subject, entries), live = all.filter(({ isLive }) => isLive);
-  const holder = holderAmong(live), isCommand = subject === COMMAND;
+  const all = candidatesFor(subject, entries);
+  const live = all.filter(({ isLive }) => isLive);
+  const holder = holderAmong(live);
+  const isCommand = subject === COMMAND;
   const [does, flag] = isCommand
     ? ["runs", "--entry-command FILE"]
     : ["holds", `--floating-address ${subject}`];
-  const line = { topic: "entry", subject }, state = `${holder?.name ?? "no node"} ${does} it`;
+  const line = { topic: "entry", subject };
+  const state = `${holder?.name ?? "no node"} ${does} it`;
   const failing = live.filter(({ problem }) => problem !== undefined);
   const keeper = all.find(({ id }) => live.some(({ keptBy }) => keptBy === id));
   if (holder === undefined && keeper !== undefined) {
@@ -127,7 +130,8 @@ function domainFindings(
   { domain, ipv4, ipv6 }: DomainAddresses,
   { members, entries }: { members: readonly NodeInfo[]; entries: readonly EntryNode[] },
 ): Finding[] {
-  const runner = holderAmong(candidatesFor(COMMAND, entries)), floating = subjectsOf(entries);
+  const runner = holderAmong(candidatesFor(COMMAND, entries));
+  const floating = subjectsOf(entries);
   const line = { topic: "domain", subject: domain };
   for (const addresses of [ipv4, ipv6]) {
     const owners = addresses.map((address) =>

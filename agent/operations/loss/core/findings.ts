@@ -467,7 +467,8 @@ function roomDecision({ volumes, nodes }: Snapshot, register: Register): string 
 }
 
 function volumeProblems(snapshot: Snapshot): Finding[] {
-  const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes)), reach = reachIn(snapshot);
+  const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
+  const reach = reachIn(snapshot);
   return snapshot.volumes.flatMap((volume): Finding[] => {
     const { name: subject, holder, restoredAtMs } = volume.register;
     const alarm = divergence(subject);
@@ -485,7 +486,8 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
       });
     }
     const isLive = snapshot.nodes.get(holder)?.life === "live";
-    const text = mirrorProblem(volume.register, reach), tooFew = copyAlarm(volume.register, reach);
+    const text = mirrorProblem(volume.register, reach);
+    const tooFew = copyAlarm(volume.register, reach);
     const blamed = copiesOf(volume.register)
       .filter((copy) => mirrorState(copy, { register: volume.register, reach }) !== "in sync").map((
         { nodeId },

@@ -333,7 +333,8 @@ export class Forecast {
 
   /** Returns an obstacle if the other live nodes cannot have the copies that a volume's `min_copies` requires. */
   #shortageWithout(nodeId: string, register: Register): Obstacle | undefined {
-    const count = minCopiesOf(register), { name } = register;
+    const count = minCopiesOf(register);
+    const { name } = register;
     if (count === 1) return undefined;
     const able = this.#live.filter((node) => node.id !== nodeId && canHaveCopy(node, register));
     return able.length >= count ? undefined : {

@@ -76,7 +76,8 @@ function usableStamp(
   { id, nodeId }: MirrorCopy,
   { register, snapshot }: { register: Register; snapshot: Snapshot },
 ): Stamp | string {
-  const node = snapshot.nodes.get(nodeId), stamp = node?.stamps?.get(id);
+  const node = snapshot.nodes.get(nodeId);
+  const stamp = node?.stamps?.get(id);
   if (node?.life !== "live") return "that node is unreachable";
   if (stamp?.isIncomplete) return "a catch-up has partly overwritten it";
   if (!stamp?.counter || register.mirroring!.lineage === undefined) {

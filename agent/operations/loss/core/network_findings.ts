@@ -31,7 +31,8 @@ type Cause = readonly [NodeInfo, Block];
 
 /** Returns the findings of the topics `port`, `tunnel`, `network` and `firewall`. */
 export function networkFindings(snapshot: Snapshot): Finding[] {
-  const nodes = [...snapshot.nodes.values()], all = failuresOf(snapshot);
+  const nodes = [...snapshot.nodes.values()];
+  const all = failuresOf(snapshot);
   const causes = new Map(all.map((failure) => [failure, causesOf(failure)]));
   const dead = deadNodes(all);
   const failures = all.filter((failure) =>
@@ -162,7 +163,8 @@ function isRefuted(
 
 /** Describes failures of one kind. */
 function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Finding {
-  const [{ need, from, to }] = group, { topic, text, remedy } = symptomOf(group);
+  const [{ need, from, to }] = group;
+  const { topic, text, remedy } = symptomOf(group);
   const named = `see the line "firewall" of ${someOf(causes.map(([{ name }]) => name))}`;
   const isSure = causes.some(([, { certainty }]) => certainty !== "possible");
   return {

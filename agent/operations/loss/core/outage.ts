@@ -93,7 +93,8 @@ function fatesOf(
 
 function nextOf(fate: Fate, snapshot: Snapshot): Next {
   const { workload: { volumes, state, nodeId: home }, nodeId, outcome, reason, afterMs = 0 } = fate;
-  const register = volumes.at(0)?.register, name = nodeName(snapshot, nodeId);
+  const register = volumes.at(0)?.register;
+  const name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
     // Another node has taken its volumes already.
     const short = volumes.map(({ register }) => register)

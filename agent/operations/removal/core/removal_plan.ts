@@ -69,7 +69,8 @@ const ENDINGS = {
 
 /** Plans the removal of a live node. */
 export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
-  const self = snapshot.nodes.get(own.nodeId)!, others = remainingNodes(snapshot, own.nodeId);
+  const self = snapshot.nodes.get(own.nodeId)!;
+  const others = remainingNodes(snapshot, own.nodeId);
   const plan: RemovalPlan = { changes: [], obstacles: memberObstacles(snapshot, self), transfers: [] };
   if (plan.obstacles.length > 0) return plan;
   const scene = { snapshot, own, self, others };
@@ -140,7 +141,8 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
     const subject = members.length > 0
       ? someOf(members.map(({ name }) => name))
       : `volume ${someOf(volumes)}`;
-    const active = members.filter(({ isActive }) => isActive), needed = resourcesOf(active);
+    const active = members.filter(({ isActive }) => isActive);
+    const needed = resourcesOf(active);
     const mirrored = snapshot.volumes.map(({ register }) => register)
       .filter((register) => hasImage(register) && volumes.includes(register.name));
     const checks = members.map((user) => nodeCheck({ ...user, volumes: [] }));

@@ -21,7 +21,8 @@ export function applicationRules(
 ): ApplicationRules {
   const byText = new Map<string, PathRule[] | undefined>();
   const sharedRulesOf = (template: VmSpawnRequest) => {
-    const rules = rulesOf(template, onInvalid), text = JSON.stringify(rules);
+    const rules = rulesOf(template, onInvalid);
+    const text = JSON.stringify(rules);
     if (!byText.has(text)) byText.set(text, rules);
     return byText.get(text);
   };
@@ -31,7 +32,8 @@ export function applicationRules(
         sharedPortsOf(template!).length > 0
       );
       return services.map(({ service, replicaIds }) => {
-        const { name, template } = service!, isOnly = withUrl.length === 1 && withUrl[0] === service;
+        const { name, template } = service!;
+        const isOnly = withUrl.length === 1 && withUrl[0] === service;
         return {
           id: `${application}/${name}`,
           aliases: [serviceLabel(application, name), ...isOnly ? [application] : []],

@@ -225,7 +225,8 @@ export class AppsCore {
       );
       if (isReplaced) return [{ kind: "write", ...partialRevision(earlier, kept) }];
     }
-    const files = folderSteps(situation), steps = files.isAwaited ? [] : nextSteps(situation);
+    const files = folderSteps(situation);
+    const steps = files.isAwaited ? [] : nextSteps(situation);
     if (isBegun) return [...files.steps, ...steps];
     return steps.some(({ kind }) => kind === "write") ? steps : [{ kind: "write", rollout }, ...steps];
   }

@@ -19,7 +19,8 @@ export class DependencyWatch {
       releases: () => readonly ServiceRelease[];
     },
   ): string[] {
-    const own = instances.filter(({ isSelf }) => isSelf), before = this.#healthy.get(application);
+    const own = instances.filter(({ isSelf }) => isSelf);
+    const before = this.#healthy.get(application);
     if (own.length === 0) {
       this.#healthy.delete(application);
       return [];

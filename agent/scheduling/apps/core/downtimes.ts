@@ -17,7 +17,8 @@ export class Downtimes {
     application: string,
     { services, observed, nowMs }: { services: readonly ServiceRelease[]; observed: Observed; nowMs: number },
   ): Trouble[] {
-    const before = this.#sinceMs.get(application), after = new Map<string, number>();
+    const before = this.#sinceMs.get(application);
+    const after = new Map<string, number>();
     if (services.length === 0) this.#sinceMs.delete(application);
     else this.#sinceMs.set(application, after);
     const present = Map.groupBy(
@@ -25,7 +26,8 @@ export class Downtimes {
       ({ workload }) => workload.sourceRequest?.replica?.service,
     );
     return services.flatMap(({ service, replicaIds }): Trouble | [] => {
-      const { name } = service!, instances = present.get(name) ?? [];
+      const { name } = service!;
+      const instances = present.get(name) ?? [];
       const ids = [...replicaIds, ...instances.map(({ workload }) => workload.id)];
       const isStopped = replicaIds.every((id) => observed.suspendedIds?.includes(id));
       if (isStopped || ids.some((id) => isAvailable(id, observed))) return [];

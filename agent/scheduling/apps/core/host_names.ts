@@ -33,7 +33,8 @@ export function inheritedNames(
   const requests = new Map(instances.map(({ workload }) => [workload.id, workload.sourceRequest]));
   const names = { ...stored };
   for (const replica of desiredReplicas({ services: releases })) {
-    const { id, release } = replica, request = requests.get(id);
+    const { id, release } = replica;
+    const request = requests.get(id);
     if (!usesDefaultHostname(release.service!.template!)) continue;
     const given = request === undefined ? release.hostnames[id] : request.hostname || request.name;
     names[slotIdOf(application, replica)] = given || id;

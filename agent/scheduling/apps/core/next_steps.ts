@@ -96,7 +96,8 @@ function roll(situation: Situation): AppStep[] {
     const step = succeeded(situation, desired);
     if (!starts.rolling.isUnfinished) return [step];
     // The rollback goes on, because its end would stop the new replicas that still serve.
-    const { addedIds, drainedIds, failures } = rollout, problem = failures.at(0)?.problem ?? "";
+    const { addedIds, drainedIds, failures } = rollout;
+    const problem = failures.at(0)?.problem ?? "";
     return [{ ...step, rollout: { ...step.rollout, phase: "failed", problem, addedIds, drainedIds } }];
   }
   const unhealthy = spreadingFailure(situation);
@@ -259,11 +260,13 @@ function followNodes(situation: Situation): AppStep[] {
   if (services.length === 0) return [];
   // A change of a node is no change of the application.
   memory.wakeAt(nowMs + SWEEP_MS);
-  const live = situation.liveNodes(), ids: string[] = [];
+  const live = situation.liveNodes();
+  const ids: string[] = [];
   const changed = services.filter((release) => {
     if (release.replicaIds.some((id) => situation.rollout.suspendedIds.includes(id))) return false;
     const keeps = (node: ReplicaNode) => {
-      const id = replicaOn(release, node)!, instance = instances.get(id);
+      const id = replicaOn(release, node)!;
+      const instance = instances.get(id);
       const isLost = !instance?.isLive &&
         memory.hasHeld(`left ${id}`, instance ? UNREACHABLE_MS : DRAINED_MS, nowMs);
       if (isLost) ids.push(id);
@@ -285,7 +288,8 @@ function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: 
 /** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */
 function partedOwners({ instances, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
   return desired.flatMap(({ id, release }) => {
-    const own = instances.get(id), owner = instances.get(joinedWorkload(release.service!.template!) ?? "");
+    const own = instances.get(id);
+    const owner = instances.get(joinedWorkload(release.service!.template!) ?? "");
     if (!own?.isLive || !owner?.isLive || hasEnded(own.workload) || own.nodeId === owner.nodeId) return [];
     return memory.hasHeld(`apart ${id}`, APART_MS, nowMs) ? owner.workload.id : [];
   });

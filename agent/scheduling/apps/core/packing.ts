@@ -47,7 +47,8 @@ function search(
   bundles: readonly Bundle[],
   { rooms, spreads }: { rooms: Rooms; spreads: boolean },
 ): Map<Bundle, string> | undefined {
-  const left = new Map(rooms), chosen = new Map<Bundle, string>();
+  const left = new Map(rooms);
+  const chosen = new Map<Bundle, string>();
   let tries = 0;
   const assign = (at: number): boolean => {
     if (at === bundles.length) return true;
@@ -56,8 +57,8 @@ function search(
       chosen.keys().filter(({ services }) => services[0] === bundle.services[0]),
       (each) => chosen.get(each),
     );
-    const siblings = (id: string) => placed.get(id)?.length ?? 0,
-      free = (id: string) => left.get(id)!.memoryBytes;
+    const siblings = (id: string) => placed.get(id)?.length ?? 0;
+    const free = (id: string) => left.get(id)!.memoryBytes;
     const set = Map.groupBy(
       chosen.keys().filter(({ images }) => images.some((each) => bundle.images.includes(each))),
       (each) => chosen.get(each),

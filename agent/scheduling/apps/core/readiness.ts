@@ -47,7 +47,8 @@ export function isHealthOptional(situation: Situation, { name, template }: Servi
  */
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { instances, memory, nowMs, rollout } = situation;
-  const instance = instances.get(id), { name, template } = release.service!;
+  const instance = instances.get(id);
+  const { name, template } = release.service!;
   if (hasCompleted(situation, id)) return true;
   if (instance === undefined || !instance.isLive || !isRunning(instance.workload) || isJob(situation, name)) {
     return false;
@@ -166,7 +167,8 @@ function mayNeedAnother(situation: Situation, service: string): boolean {
   return desiredReplicas(target).some((replica) => {
     const { id, release } = replica;
     if (release.service!.name === service) return false;
-    const instance = instances.get(id), workload = instance?.workload;
+    const instance = instances.get(id);
+    const workload = instance?.workload;
     if (isReady(situation, replica)) {
       if (workload?.status !== "running" || workload.health === "healthy") return false;
       // Without a health check that passes, it can count as ready before it accepts connections.

@@ -33,14 +33,15 @@ export interface RestartRequest extends Observed {
  */
 export function restartSteps(releases: readonly ServiceRelease[], request: RestartRequest): RestartStep[] {
   const { instances, completedIds } = request;
-  const services = releases.map(({ service }) => service!),
-    names = withDependents(services, request.services);
+  const services = releases.map(({ service }) => service!);
+  const names = withDependents(services, request.services);
   const chosen = desiredReplicas({ services: releases }).filter((each) => names.has(serviceOf(each)));
   const ended = chosen.filter(({ id }) =>
     completedIds.includes(id) || (instances.has(id) && hasEnded(instances.get(id)!.workload))
   );
   const serves = ({ id }: DesiredReplica) => instances.has(id) && isServing(instances.get(id)!.workload);
-  const left = new Set(chosen).difference(new Set(ended)), begun = new Set<DesiredReplica>();
+  const left = new Set(chosen).difference(new Set(ended));
+  const begun = new Set<DesiredReplica>();
   const steps: RestartStep[] = [];
   const begin = (replica: DesiredReplica) => {
     left.delete(replica);
@@ -97,7 +98,8 @@ export class RestartWatch {
   /** Returns the problem if the replica has failed, an empty object once it is ready, and undefined until then. */
   observe(instance: ListedInstance | undefined, nowMs: number): { problem?: string } | undefined {
     if (!instance?.isLive) return { problem: absenceOf(instance) };
-    const { workload } = instance, { status, health, generation, restarts } = workload;
+    const { workload } = instance;
+    const { status, health, generation, restarts } = workload;
     const waitedMs = nowMs - this.#options.beganMs - (workload.sourceRequest?.health?.startPeriodMs ?? 0);
     const pending = waitedMs < READY_MS
       ? undefined

@@ -91,7 +91,8 @@ export interface EvictionOptions {
  * returns the desired or the serving revision, a recent one that may be about to become the desired one, or their contents.
  */
 export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: Room } {
-  const { revisions, contents, desired, serving, failed } = holdings, { needed, nowMs } = options;
+  const { revisions, contents, desired, serving, failed } = holdings;
+  const { needed, nowMs } = options;
   const previous = revisions.filter(({ key, followsNodes }) =>
     numberOf(key) < numberOf(serving) && !followsNodes && !isPartial(key) && !failed.includes(key)
   ).slice(0, options.spared);
@@ -103,7 +104,8 @@ export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbag
   const result = { revisions: [] as string[], contents: [] as string[], lack: structuredClone(options.lack) };
   /** Returns whether the removal of a record helps. */
   const free = (quota: keyof Room, { bytes }: StoredPart) => {
-    const lack = result.lack[quota], helps = lack.size > 0 || lack.bytes > 0;
+    const lack = result.lack[quota];
+    const helps = lack.size > 0 || lack.bytes > 0;
     result.lack[quota] = { size: lack.size - 1, bytes: lack.bytes - bytes };
     return helps;
   };

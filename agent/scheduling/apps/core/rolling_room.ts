@@ -91,14 +91,17 @@ function planInTurns(
   replicas: readonly Successor[],
   { rooms, predecessors, nameOf, orders }: Cluster & { orders: ReadonlyMap<string, string> },
 ): RollingRoomPlan | undefined {
-  const left = new Map(rooms), heirs = new Map<string, NewReplica>();
+  const left = new Map(rooms);
+  const heirs = new Map<string, NewReplica>();
   const services = Map.groupBy(replicas, ({ service }) => service.name);
   for (const [name, own] of services) {
-    const [{ service, lanes }] = own, pace = paceOf(service, { lanes, forcedOrder: orders.get(name) });
+    const [{ service, lanes }] = own;
+    const pace = paceOf(service, { lanes, forcedOrder: orders.get(name) });
     if (pace === undefined) continue;
     const laneOfReplica = ({ slot }: { slot: number }) => laneOf(slot, lanes);
     const old = Map.groupBy(predecessors.filter((each) => each.service === name), laneOfReplica);
-    const turns = [...Map.groupBy(own, laneOfReplica)], freed = new Map<string, Usage>();
+    const turns = [...Map.groupBy(own, laneOfReplica)];
+    const freed = new Map<string, Usage>();
     for (const [at, [, successors]] of turns.entries()) {
       const ended = pace.stopFirst ? at : at - pace.parallelism;
       for (const { nodeId, usage } of ended < 0 ? [] : old.get(turns[ended][0]) ?? []) {

@@ -91,7 +91,8 @@ export class RollingUpdate {
   /** Returns the step that stores which replicas receive requests; none if that has not changed. */
   finish(): AppStep[] {
     const { rollout } = this.#situation;
-    const addedIds = [...this.#added], drainedIds = [...this.#drained];
+    const addedIds = [...this.#added];
+    const drainedIds = [...this.#drained];
     const isSame = addedIds.join() === rollout.addedIds.join() &&
       drainedIds.join() === rollout.drainedIds.join();
     return isSame ? [] : [{ kind: "write", rollout: { ...rollout, addedIds, drainedIds } }];
@@ -175,7 +176,8 @@ export class RollingUpdate {
         (replica.revision === revision || numberOf(replica.revision) < numberOf(revision) ||
           rollout.servingIds.includes(workload.id) || this.#added.has(workload.id));
     });
-    const selected = receiverIds(rollout), wantedIds = new Set(replicas.map(({ id }) => id));
+    const selected = receiverIds(rollout);
+    const wantedIds = new Set(replicas.map(({ id }) => id));
     const working = all.filter(({ workload }) => isServing(workload) && !this.#drained.has(workload.id));
     const chosen = working.filter(({ workload }) => selected.has(workload.id));
     // As the routes do.
@@ -185,7 +187,8 @@ export class RollingUpdate {
       ({ workload }) => laneOf(workload.sourceRequest!.replica!.slot, lanes),
     );
     return Array.from(Map.groupBy(replicas, ({ slot }) => laneOf(slot, lanes)), ([at, wanted]) => {
-      const obsolete = others.get(at) ?? [], receiving = obsolete.filter((each) => receivers.has(each));
+      const obsolete = others.get(at) ?? [];
+      const receiving = obsolete.filter((each) => receivers.has(each));
       // An old replica that cannot come back probably needs the room of the new one.
       const lacksRoom = wanted.some(({ id }) =>
         this.#drained.has(id) && memory.failureOf(`start ${id}`)?.count
@@ -204,7 +207,8 @@ export class RollingUpdate {
   }
 
   #isReady(replica: DesiredReplica): boolean {
-    const { rollout, instances, memory, nowMs } = this.#situation, { id } = replica;
+    const { rollout, instances, memory, nowMs } = this.#situation;
+    const { id } = replica;
     if (rollout.suspendedIds.includes(id)) return true;
     if (!isReady(this.#situation, replica)) return false;
     const instance = instances.get(id);

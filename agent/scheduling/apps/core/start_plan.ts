@@ -151,9 +151,11 @@ export class StartPlan {
     const { id, release } = replica;
     const step = `start ${id}`;
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
-    const lane = this.rolling.inTheWay(id), conflicting = this.#inTheWay(replica, lane !== undefined);
+    const lane = this.rolling.inTheWay(id);
+    const conflicting = this.#inTheWay(replica, lane !== undefined);
     const others = [...new Set([...conflicting, ...lane ?? []])];
-    const halted = rollout.halted.find((each) => each.id === id), dataOn = this.#nodeWithData(replica);
+    const halted = rollout.halted.find((each) => each.id === id);
+    const dataOn = this.#nodeWithData(replica);
     const isReturning = halted !== undefined && halted.nodeId === dataOn && isCordoned(dataOn);
     const reason = isReturning ? undefined : this.#cordonProblem(replica, conflicting);
     if (reason !== undefined) {
@@ -351,8 +353,8 @@ export function ailingHolder(
     templates: Iterable<VmSpawnRequest>;
   },
 ): string | undefined {
-  const volumes = requestedVolumes(template),
-    holder = volumes.length > 0 ? view.absentHolder(volumes) : undefined;
+  const volumes = requestedVolumes(template);
+  const holder = volumes.length > 0 ? view.absentHolder(volumes) : undefined;
   if (!holder?.hasMirrors || holder.lacksMajority || !view.isLive(holder.nodeId)) return undefined;
   const { members: group } = groupWith(volumes, new Set(templates), requestedVolumes);
   const isUsed = [...instances].some(({ workload: { status, sourceRequest } }) =>
@@ -385,7 +387,8 @@ export function replicaRequest(
     healthIsOptional?: boolean;
   },
 ): VmSpawnRequest {
-  const { slot, release } = replica, service = release.service!;
+  const { slot, release } = replica;
+  const service = release.service!;
   const declared = services.find((each) => each.service!.name === service.name)?.service ?? service;
   const sharers = services.map((release) => release.service!)
     .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
@@ -425,7 +428,8 @@ export function inTheWay(
   },
 ): ListedInstance[] {
   const ownSlot = slotIdOf(application, replica);
-  const { node, release: { service } } = replica, { networkMode } = service!.template!;
+  const { node, release: { service } } = replica;
+  const { networkMode } = service!.template!;
   const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;
   return others.filter(({ isLive, nodeId, workload }) => {
     if (!isLive || (node !== undefined && node.id !== nodeId)) return false;

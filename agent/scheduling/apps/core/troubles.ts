@@ -45,7 +45,8 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
       const lastResort = isTotal &&
         unhealthyTrouble(name, absent.flatMap((id) => observed.instances.get(id) ?? []));
       if (lastResort) return lastResort;
-      const instance = observed.instances.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
+      const instance = observed.instances.get(absent[0]);
+      const node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
       // A mirrored workload runs on without its agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||

@@ -22,7 +22,8 @@ export function claimsOf(application: string, { origins, volumes, outdated }: Ap
     volumes.filter((each) => !isSamePart(partAround(each), part) && isWithin(each.path, outer))
       .map(({ path }) => posix.relative(outer, path));
   const mounted = volumes.filter(({ volume }) => volume !== "").map((folder) => {
-    const { path } = folder, part = partAround(folder);
+    const { path } = folder;
+    const part = partAround(folder);
     const node = folder.node || origins.find((each) => isSamePart(each, part))?.locations[0]?.node;
     return { application, ...part, path, node, excluded: excludedFrom(path, part) };
   });

@@ -41,7 +41,8 @@ export function partsWith(
   const outerFirst = volumes.toSorted((a, b) => a.subpath.length - b.subpath.length);
   const pathOf = (part: VolumePart) => {
     const isOwn = (each: VolumePart) => isSamePart(partAround(each), part);
-    const ofNode = outerFirst.find(isOwn)?.path, stored = parts.find(isOwn)?.path;
+    const ofNode = outerFirst.find(isOwn)?.path;
+    const stored = parts.find(isOwn)?.path;
     if (ofNode !== undefined) return ofNode;
     const [mounted] = whole.filter(({ mount }) => isInPart(mount, part))
       .flatMap((each) => entryFor(each, sources?.localMounts ?? [])?.location ?? []);

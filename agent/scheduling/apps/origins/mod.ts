@@ -75,7 +75,8 @@ export class DataGuard {
     const present = store.releases(application).map(({ service }) => service!);
     const guarded = await withoutUnwrittenFiles(given, { ...this.#options, present, signal });
     const asked = { ...given, sources, folders: guarded };
-    const services = withChosenSources(asked), proposal = { ...asked, services };
+    const services = withChosenSources(asked);
+    const proposal = { ...asked, services };
     requireCompleteCopies(proposal);
     paths.requireComplete(services.flatMap(({ template }) => requestedVolumes(template!)), application);
     const folders = nextRecord(proposal, present);
@@ -97,13 +98,15 @@ export class DataGuard {
     proposal: Proposal,
     signal?: AbortSignal,
   ): Promise<{ accepted: string[]; warnings: string[] }> {
-    const { application, services, folders, sources, scope, action } = proposal,
-      uses = this.#usesOf(proposal);
+    const { application, services, folders, sources, scope, action } = proposal;
+    const uses = this.#usesOf(proposal);
     const found = await this.#options.paths.overlaps(uses.map(({ place }) => place), {
       own: proposal,
       signal,
     });
-    const accepted = new Set(folders.accepted), warnings: string[] = [], refused = new Map<Use, Overlap>();
+    const accepted = new Set(folders.accepted);
+    const warnings: string[] = [];
+    const refused = new Map<Use, Overlap>();
     const mounts = placedMounts(services);
     for (const [at, use] of uses.entries()) {
       // The service sees these volumes where their originals would be.
@@ -140,7 +143,8 @@ export class DataGuard {
           claim.depth < 0 ? "partly " : ""
         }in ${ownerText(claim, scope)}`,
     );
-    const [[use, claim]] = refused, remedy = remedyFor(use, { claim, proposal });
+    const [[use, claim]] = refused;
+    const remedy = remedyFor(use, { claim, proposal });
     throw refusal(
       action,
       "precondition",
@@ -185,7 +189,8 @@ export class DataGuard {
     const claims = claimsOf(application, next).filter((claim) => kindOf(claim) !== undefined);
     const warnings = new Set<string>();
     for (const { user, claim } of await this.#options.paths.usersOf(claims, signal)) {
-      const isOwn = user.application === application, isOfNode = kindOf(claim) === "node";
+      const isOwn = user.application === application;
+      const isOfNode = kindOf(claim) === "node";
       // The client stops the application's own services before it copies a folder of their node.
       if (isOwn && (isOfNode || !user.isWriting)) continue;
       const name = scope?.covers(user.application ?? user.name) === false ? "another workload" : user.name;
@@ -236,7 +241,8 @@ function remedyFor(
   use: Use,
   { claim, proposal }: { claim: Overlap; proposal: Proposal },
 ): string {
-  const { place, service } = use, { application, scope } = proposal;
+  const { place, service } = use;
+  const { application, scope } = proposal;
   if (claim.depth < 0) {
     const { target } = replacedGuard(use, { claim, proposal })!.mount!;
     return `also mount ${locationText(claim)} at ${target} as before and add ${
@@ -280,7 +286,8 @@ function conflictOf(
     claims: readonly Overlap[];
   },
 ): Overlap | undefined {
-  const { mount } = use, guard = folders.mounts.find((each) => nameOf(each) === mountName(use));
+  const { mount } = use;
+  const guard = folders.mounts.find((each) => nameOf(each) === mountName(use));
   if (guard?.volume === mount.source && sourceKey(guard.mount!) === sourceKey(mount)) return undefined;
   const own = claims.filter((claim) => claim.application === application);
   if (own.some((claim) => isInPart(mount, claim) && claim.depth === own[0].depth)) return undefined;

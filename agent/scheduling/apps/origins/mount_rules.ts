@@ -71,8 +71,8 @@ export function withChosenSources(proposal: Proposal): Service[] {
     );
   }
   return services.map((service, at) => {
-    const kept = changes[at].filter(({ choice }) => choice === "keep"),
-      result = withKeptSources(service, kept);
+    const kept = changes[at].filter(({ choice }) => choice === "keep");
+    const result = withKeptSources(service, kept);
     const foreign = scope &&
       result.template!.mounts.find(({ type, source, target }) =>
         kept.some((each) => each.target === target) && (type !== "volume" || !scope.owns(source))

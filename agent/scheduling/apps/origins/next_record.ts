@@ -78,7 +78,8 @@ export function nextRecord(
   { application, services, sources, folders, scope }: Proposal,
   present: readonly Service[],
 ): AppFolders {
-  const mounts = placedMounts(services), next = clone(AppFoldersSchema, folders);
+  const mounts = placedMounts(services);
+  const next = clone(AppFoldersSchema, folders);
   const isMounted = (volume: string) => mounts.some(({ mount }) => mount.source === volume);
   const isCopied = (volume: string) => sources.copies.some((each) => each.volume === volume);
   next.origins = [
@@ -96,11 +97,12 @@ export function nextRecord(
     const { mount, ...place } of mounts.toSorted((a, b) => a.mount.subpath.length - b.mount.subpath.length)
   ) {
     const origin = next.origins.find((each) => isInPart(mount, each));
-    const replaced = entryFor(place, sources.choices)?.replaced ?? "",
-      path = /^bind:(\/.*)/.exec(replaced)?.[1];
+    const replaced = entryFor(place, sources.choices)?.replaced ?? "";
+    const path = /^bind:(\/.*)/.exec(replaced)?.[1];
     const guard = next.mounts.find((each) => nameOf(each) === mountName(place));
     if (replaced !== "" && !guard?.aliases.includes(replaced)) {
-      const aliases = withNewest(guard?.aliases ?? [], replaced), { service } = place;
+      const aliases = withNewest(guard?.aliases ?? [], replaced);
+      const { service } = place;
       if (guard) guard.aliases = aliases;
       else if (origin) {
         next.mounts.push(create(GuardedMountSchema, { service, mount, volume: origin.volume, aliases }));

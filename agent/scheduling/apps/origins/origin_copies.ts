@@ -50,8 +50,11 @@ export class OriginCopies {
 
   /** See `AppService.BeginCopy`. Throws `unavailable` while another client copies. */
   async *begin(request: CopyRequest, call: Call): AsyncGenerator<{ copyId: string }> {
-    const { locks, volumeRecords, newId } = this.#options, { application } = request, { signal } = call;
-    const { action, sources } = this.#accept(request, call), copyId = newId();
+    const { locks, volumeRecords, newId } = this.#options;
+    const { application } = request;
+    const { signal } = call;
+    const { action, sources } = this.#accept(request, call);
+    const copyId = newId();
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
     const lock = await takeWithin(take, { timeoutMs: WAIT_MS, signal });
     if (lock.kind === "held") {
@@ -88,8 +91,8 @@ export class OriginCopies {
 
   /** See `AppService.MarkOutdated`. Throws `precondition` if the application exists. */
   async markOutdated({ application, volumes }: MarkOutdatedRequest, call: Call): Promise<void> {
-    const { store, volumeRecords } = this.#options,
-      action = `give up the volumes of "${application.slice(0, 64)}"`;
+    const { store, volumeRecords } = this.#options;
+    const action = `give up the volumes of "${application.slice(0, 64)}"`;
     checkAppName(application, action);
     await this.#update(application, { ...call, action }, (before) => {
       if (store.releases(application).length > 0) throw refusal(action, "precondition", "it is deployed");
@@ -101,7 +104,8 @@ export class OriginCopies {
   }
 
   #accept({ application, sources = create(MountSourcesSchema) }: CopyRequest, { scope }: Call) {
-    const action = `deploy "${application.slice(0, 64)}"`, { nodeName } = this.#options;
+    const action = `deploy "${application.slice(0, 64)}"`;
+    const { nodeName } = this.#options;
     checkAppName(application, action);
     return { action, sources: acceptedSources(sources, { application, action, scope, nodeName }) };
   }
@@ -111,7 +115,8 @@ export class OriginCopies {
     call: Call & { action: string },
     next: (before: Folders) => Promise<Folders | undefined>,
   ): Promise<void> {
-    const { store, appLocks, nodeId } = this.#options, lock = await appLocks.take(application, call);
+    const { store, appLocks, nodeId } = this.#options;
+    const lock = await appLocks.take(application, call);
     try {
       const folders = await next(new AppFolders(this.#options).of(application));
       if (folders !== undefined) await store.putFolders(application, folders);

@@ -60,7 +60,8 @@ export class PathGuard {
     this.requireComplete(requestedVolumes(request));
     const places = this.#bindsOf(request, folderUser(request).owner);
     return (await this.overlaps(places, { signal })).flatMap((all, at) => {
-      const { path } = places[at], overlaps = all.filter((each) => !this.isLive(places[at], each));
+      const { path } = places[at];
+      const overlaps = all.filter((each) => !this.isLive(places[at], each));
       const claim = overlaps.find(({ depth, isScoped }) => depth >= 0 && !isScoped);
       if (claim === undefined) return outdatedWarning(path, { overlaps });
       throw refusal(
@@ -100,7 +101,8 @@ export class PathGuard {
     { own, signal }: { own?: Pick<Proposal, "application" | "folders">; signal?: AbortSignal },
   ): Promise<Overlap[][]> {
     if (places.length === 0) return [];
-    const folders = new AppFolders(this.#options), stored = this.#options.store.allFolders();
+    const folders = new AppFolders(this.#options);
+    const stored = this.#options.store.allFolders();
     const application = own?.application;
     if (own !== undefined) stored.set(own.application, own.folders);
     const claims = [...stored].flatMap(([name, each]) => claimsOf(name, each));
@@ -165,7 +167,8 @@ export class PathGuard {
     places: readonly Place[],
     { claims, signal = new AbortController().signal }: { claims: readonly Claim[]; signal?: AbortSignal },
   ): Promise<Overlap[][]> {
-    const { core, network } = this.#options, resolved = new Map<string | undefined, Map<string, string>>();
+    const { core, network } = this.#options;
+    const resolved = new Map<string | undefined, Map<string, string>>();
     // A client has resolved those with a host.
     const pathsOn = (name: string, all: readonly Place[]) =>
       all.filter(({ path, node, host }) => path !== "" && !host && (node || name) === name).map(({ path }) =>
@@ -216,7 +219,8 @@ export function outdatedWarning(
   { overlaps, scope }: { overlaps: readonly Overlap[]; scope?: Scope },
 ): string[] {
   if (overlaps.length === 0) return [];
-  const [first] = overlaps, others = new Set(overlaps.map(({ volume }) => volume)).size - 1;
+  const [first] = overlaps;
+  const others = new Set(overlaps.map(({ volume }) => volume)).size - 1;
   const part = scope?.covers(first.application) === false ? "a part of it" : first.path || first.projectPath;
   return [
     `${subject} has outdated files: the current data of ${part} is in ${ownerText(first, scope)}` +

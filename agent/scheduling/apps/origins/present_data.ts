@@ -33,12 +33,13 @@ export function guardsWith(
   services: readonly Service[],
   { mounts, origins }: Pick<AppFolders, "mounts" | "origins">,
 ): GuardedMount[] {
-  const stored = new Map(mounts.map((guard) => [nameOf(guard), guard])), guards = new Map(stored);
+  const stored = new Map(mounts.map((guard) => [nameOf(guard), guard]));
+  const guards = new Map(stored);
   for (const each of services) {
     for (const mount of mountsOf(each)) {
-      const service = each.name,
-        name = mountName({ service, target: mount.target }),
-        before = stored.get(name);
+      const service = each.name;
+      const name = mountName({ service, target: mount.target });
+      const before = stored.get(name);
       const volume = origins.some((origin) => isInPart(mount, origin)) ? mount.source : before?.volume;
       const aliases = before && sourceKey(before.mount!) === sourceKey(mount) ? before.aliases : [];
       if (volume === undefined || !["volume", "bind"].includes(mount.type)) guards.delete(name);

@@ -69,7 +69,8 @@ export async function writtenFiles(
     if (writer === undefined || guards.some(({ mount }) => pathInPart(mount!) !== posix.basename(path))) {
       continue;
     }
-    const mount = writer.mount!, isCertain = !mount.noCopy;
+    const mount = writer.mount!;
+    const isCertain = !mount.noCopy;
     const state = isCertain
       ? await stateOf(mount, { ...options, signal: deadline.signal }).catch(() => "unknown")
       : "written";
@@ -85,7 +86,8 @@ async function stateOf(
   const [holder] = volumeRecords.holders(mount.source);
   const node = core.nodes().find(({ id, life }) => id === holder?.nodeId && life === "live");
   if (node === undefined) return "unknown";
-  const name = pathInPart(mount), request = { ...partOf(mount), paths: [name, markName(name)] };
+  const name = pathInPart(mount);
+  const request = { ...partOf(mount), paths: [name, markName(name)] };
   const files = node.isSelf
     ? await listOwnFiles(request, { manager, signal })
     : (await Array.fromAsync(network.client(FolderService, node.id).listFiles(request, { signal })))

@@ -29,7 +29,8 @@ export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): Ho
     const hasFailed = group.arrivedAtMs > 0 && !group.isAway && !seen.isMovedAway && !seen.isCordoned;
     return { ...group, isAway: true, failures: group.failures + Number(hasFailed) };
   }
-  const isFirst = group.arrivedAtMs === 0, arrivedAtMs = isFirst || group.isAway ? nowMs : group.arrivedAtMs;
+  const isFirst = group.arrivedAtMs === 0;
+  const arrivedAtMs = isFirst || group.isAway ? nowMs : group.arrivedAtMs;
   const failures = isFirst || nowMs - arrivedAtMs >= DAY_MS ? 0 : group.failures;
   return { ...group, isAway: false, arrivedAtMs, failures, failure: "" };
 }

@@ -4,7 +4,8 @@ import type { Register } from "../../volumes/core/register.ts";
 /** Returns the events for operators between two values of a volume's register. Each node derives them, so that all show them. */
 export function eventsBetween(before: Register, after: Register): string[] {
   if (!hasImage(before) || !hasImage(after)) return [];
-  const volume = `volume "${after.name}"`, events: string[] = [];
+  const volume = `volume "${after.name}"`;
+  const events: string[] = [];
   if (before.holder !== after.holder) {
     events.push(
       `${volume} of node "${before.holderName}" continues with the copy on node "${after.holderName}"`,

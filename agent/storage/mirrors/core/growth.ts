@@ -26,7 +26,8 @@ export function nextSize(
   { sizeBytes, level }: { sizeBytes: number; level: DiskLevel },
   rooms: readonly number[],
 ): number | undefined {
-  const dataBytes = level.total.bytes - level.free.bytes, possible = possibleSize(dataBytes, rooms);
+  const dataBytes = level.total.bytes - level.free.bytes;
+  const possible = possibleSize(dataBytes, rooms);
   if (possible >= sizeBytes * (1 + (isNearlyFull(level) ? URGENT_STEP : STEP))) return possible;
   // ext4 gets inodes only with blocks, so a volume of tiny files becomes larger than its disks.
   const larger = wholeSize(sizeBytes * (1 + STEP));

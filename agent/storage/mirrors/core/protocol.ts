@@ -103,9 +103,11 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
     const ids = failed.size < MAX_LISTED_COPIES
       ? yield* replenish(value, { equal, isUsable: isLeft })
       : equal;
-    const mountId = newId(), from = (yield* ownAge()).stamp;
+    const mountId = newId();
+    const from = (yield* ownAge()).stamp;
     value = yield* change(beginMount(primary, { ids, from, mountId }));
-    const mirrors = mirrorsInSync(value), refusal = refusalOf(value, ids);
+    const mirrors = mirrorsInSync(value);
+    const refusal = refusalOf(value, ids);
     if (refusal !== undefined) return refusal;
     const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
     if (failedId === undefined) return undefined;
@@ -119,7 +121,8 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
 export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedure<string | undefined> {
   for (;;) {
     const value = yield* change(keepServing(primary, ids));
-    const mirrors = mirrorsInSync(value), refusal = refusalOf(value, ids);
+    const mirrors = mirrorsInSync(value);
+    const refusal = refusalOf(value, ids);
     if (refusal !== undefined) return refusal;
     const { failedId } = yield { kind: "serve", mirrors };
     if (failedId === undefined) return;
@@ -159,7 +162,8 @@ function* reconcile(
   value: Register,
   { isUsable, failed }: { isUsable: MountOptions["isUsable"]; failed: Set<string> },
 ): Procedure<string[] | string> {
-  const own = yield* ownAge(), shouldRetry = !hasAllWrites(own, value);
+  const own = yield* ownAge();
+  const shouldRetry = !hasAllWrites(own, value);
   const mirrors = mirrorsInSync(value).filter((mirror) => shouldRetry || isUsable(mirror));
   const ages = (yield { kind: "inspect-mirrors", mirrors, shouldRetry }).ages!;
   for (const [index, age] of ages.entries()) if (age === "silent") failed.add(mirrors[index].id);
@@ -210,7 +214,8 @@ function* replenish(
   value: Register,
   { equal, isUsable }: { equal: readonly string[]; isUsable: MountOptions["isUsable"] },
 ): Procedure<string[]> {
-  const ids = [...equal], failed: string[] = [];
+  const ids = [...equal];
+  const failed: string[] = [];
   for (let changes = 0; ids.length + 1 < minCopiesOf(value) && changes <= MAX_LISTED_COPIES;) {
     const mirror = copiesOf(value).find(({ id }) => ![value.copyId, ...ids, ...failed].includes(id));
     if (mirror !== undefined) {

@@ -227,8 +227,8 @@ export function promoteOutdated(
       copyId: copy.id,
       ...rewind(current, { atMs: stamp.atMs, untilMs: nowMs }),
     })(current)!;
-    const copies = [{ ...copy, isInSync: true }],
-      lineage = continueLineage(next, { from: stamp, mountId: "" });
+    const copies = [{ ...copy, isInSync: true }];
+    const lineage = continueLineage(next, { from: stamp, mountId: "" });
     return {
       ...next,
       mirroring: { ...next.mirroring!, ...afterSwitch(current, [copy.id]), copies, lineage, isClean: false },

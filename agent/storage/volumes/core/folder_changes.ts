@@ -42,13 +42,15 @@ export function selectChanges(
   changes: readonly FileChange[],
   present: Files,
 ): { due: FileChange[]; left: FileChange[] } {
-  const due = new Map<string, FileChange>(), left: FileChange[] = [];
+  const due = new Map<string, FileChange>();
+  const left: FileChange[] = [];
   const expected = new Map(changes.map(({ path, from }) => [path, from]));
   const foreign = present.entries().filter(([path, file]) => !hasSameContent(file, expected.get(path)));
   const occupied = new Set(foreign.flatMap(([path]) => parentsOf(path)));
   const isDirectory = (path: string) => present.get(path)?.type === "d" || due.get(path)?.to?.type === "d";
   for (const change of changes) {
-    const { path, from, to } = change, file = present.get(path);
+    const { path, from, to } = change;
+    const file = present.get(path);
     const matches = changesOnlyMode(change) ? hasSameMode : hasSameContent;
     if (matches(file, to)) continue;
     const isBlocked = !parentsOf(path).every(isDirectory) ||

@@ -98,7 +98,8 @@ export function shortage(register: Register, count: number): string {
 
 /** Returns the warning for a volume whose `min_copies` is lowered to `count`, because no more copies are possible. */
 export function loweredWarning(register: Register, count: number): string {
-  const { name } = register, before = minCopiesOf(register);
+  const { name } = register;
+  const before = minCopiesOf(register);
   return `min_copies of volume ${name} is LOWERED from ${before} to ${count}, because too few nodes can store a copy; ` +
     `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
 }
@@ -144,7 +145,8 @@ export function copyAlarm(
   register: Register,
   reach: NodeReach,
 ): { text: string; remedy: string } | undefined {
-  const text = mirrorProblem(register, reach), minCopies = minCopiesOf(register);
+  const text = mirrorProblem(register, reach);
+  const minCopies = minCopiesOf(register);
   const count =
     copiesOf(register).filter((copy) => mirrorState(copy, { register, reach }) === "in sync").length;
   if (text === undefined || count >= Math.max(2, minCopies)) return undefined;
@@ -166,7 +168,8 @@ export function overriddenCopies(
     holder !== "" && copies > 0 && mirroring?.requested === copies && mirroring.wanted !== copies
   );
   if (overridden === undefined) return overriddenMinimum(volumes, volumeMinCopies);
-  const { name } = overridden, { wanted } = overridden.mirroring!;
+  const { name } = overridden;
+  const { wanted } = overridden.mirroring!;
   const state = wanted === 1 ? "is NOT mirrored" : `keeps ${wanted} copies`;
   return `volume ${name} ${state}, because an earlier "volume set --copies ${wanted}" overrides copies=${copies}; ` +
     `to change that, run "hypercore volume set ${name} --copies ${copies}"`;

@@ -107,7 +107,8 @@ export async function liftBarrier(
       normalizedName(labelOf(each, "project") ?? "") === application
     )
   ) {
-    const { Id, NetworkSettings } = container, name = nameOf(container);
+    const { Id, NetworkSettings } = container;
+    const name = nameOf(container);
     if (name.endsWith(SUFFIX)) await engine.change(["rename", Id, name.slice(0, -SUFFIX.length)]);
     if (NetworkSettings?.Networks?.[NETWORK]) {
       await engine.change(["network", "disconnect", "--force", NETWORK, Id]);

@@ -119,7 +119,8 @@ function containerProblem(
 ): string | undefined {
   const taken = new Set(copies.map(({ source }) => source.Name));
   for (const container of docker.containers.filter(({ State }) => State.Running)) {
-    const name = nameOf(container), service = serviceOf(container);
+    const name = nameOf(container);
+    const service = serviceOf(container);
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
       if (isTraefikImage(container.Config.Image)) continue; // the nodes do its work

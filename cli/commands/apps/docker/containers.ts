@@ -42,7 +42,8 @@ export async function restoreProject(
   project: StoppedProject,
   { engine, io }: { engine: DockerEngine; io: Pick<Io, "sleep"> },
 ): Promise<string[]> {
-  const problems: string[] = [], note = (error: Error) => void problems.push(error.message);
+  const problems: string[] = [];
+  const note = (error: Error) => void problems.push(error.message);
   const change = async (verb: string, ids: string[], unless: "Running" | "Paused") => {
     const now = await engine.inspect("container", ids);
     const due = ids.filter((id) => !now.some(({ Id, State }) => Id === id && State[unless]));

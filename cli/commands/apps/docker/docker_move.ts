@@ -45,8 +45,11 @@ export class DockerMove {
   }
 
   async stop(interrupt: Interrupt): Promise<void> {
-    const { engine, journal } = this.#deployment, { application, project } = this.#plan;
-    const { services } = application, containers = this.#containers, { signal } = interrupt;
+    const { engine, journal } = this.#deployment;
+    const { application, project } = this.#plan;
+    const { services } = application;
+    const containers = this.#containers;
+    const { signal } = interrupt;
     try {
       signal.throwIfAborted();
       if (containers.some(({ State }) => State.Running)) {
@@ -66,7 +69,8 @@ export class DockerMove {
 
   /** Notes the application with the volumes that it adds. Until then, Docker can start again without a word from the agent. */
   async beforeRollout(): Promise<void> {
-    const { application, copies } = this.#plan, { names, slots } = mountedVolumes(application);
+    const { application, copies } = this.#plan;
+    const { names, slots } = mountedVolumes(application);
     const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
     const added = names.filter((name) =>
       copies.some(({ volume }) => volume === name) || !external.includes(name)
@@ -86,8 +90,8 @@ export class DockerMove {
     await this.#say(
       `warning: Docker's project ${this.#plan.project.name} stays stopped${stale} disable whatever starts it with docker compose`,
     );
-    const deployment = this.#deployment,
-      wanted = await protectionOf(deployment.project.application, deployment);
+    const deployment = this.#deployment;
+    const wanted = await protectionOf(deployment.project.application, deployment);
     const volumes = this.#plan.copies.flatMap(({ service, volume }) =>
       hasOnlyBackups(service, wanted) ? volume : []
     );
@@ -96,7 +100,8 @@ export class DockerMove {
 
   /** Returns the project's containers as they are now. Throws if the plan no longer holds. */
   async #unchangedContainers() {
-    const { engine } = this.#deployment, { application, project: planned, copies } = this.#plan;
+    const { engine } = this.#deployment;
+    const { application, project: planned, copies } = this.#plan;
     // The volumes to which this deployment has begun to copy folders are incomplete, and do not count.
     const known = await knownFolders(this.#deployment.project, this.#deployment);
     await refuseIfPresent({ ...this.#deployment, known });

@@ -30,9 +30,11 @@ export async function findImages(
   { application, project }: Move,
   engine: DockerEngine,
 ): Promise<TakenImage[]> {
-  const taken = new Map<string, TakenImage>(), built = await engine.builtImages(project.name);
+  const taken = new Map<string, TakenImage>();
+  const built = await engine.builtImages(project.name);
   for (const service of application.services) {
-    const { imageRef } = service.template!, reference = parseImageName(imageRef)!;
+    const { imageRef } = service.template!;
+    const reference = parseImageName(imageRef)!;
     const isBuilt = ownerOfImage(reference) !== undefined;
     // If the Compose file names another image by now, that counts.
     const ran = containersOf(service, project).filter(({ Config }) =>
@@ -77,7 +79,8 @@ export async function takeImage(
   { imageRef, image, services, version, isBuilt }: TakenImage,
   { digests, ...options }: { digests: Record<string, string>; api: Api; interrupt: Interrupt; io: Io },
 ): Promise<string> {
-  const { api, interrupt, io } = options, { signal } = interrupt;
+  const { api, interrupt, io } = options;
+  const { signal } = interrupt;
   if (version !== undefined) {
     await io.err(formatLines([`pulling ${version}`]));
     // Docker's containerd image store gives local builds a digest too, which nodes may still have from an earlier attempt.

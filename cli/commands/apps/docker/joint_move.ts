@@ -51,7 +51,8 @@ export async function planJointMove(
   const found = await findDocker(own).catch(failureOf(own));
   const all = await chooseProjects(found, command);
   const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
-  const moving = inStartOrder(all.filter((each) => !proxies.includes(each))), last = moving.at(-1)!;
+  const moving = inStartOrder(all.filter((each) => !proxies.includes(each)));
+  const last = moving.at(-1)!;
   const plans: PlannedMove[] = [];
   for (const [at, project] of moving.entries()) {
     const { options, io } = project === found.project ? own : sourceOf(project, command);
@@ -88,8 +89,8 @@ async function chooseProjects(
   { project: own, docker }: FoundDocker,
   command: Deployment,
 ): Promise<DockerProject[]> {
-  const { options, isDryRun, io } = command,
-    others = projectsOf(docker).filter(({ name }) => name !== own.name);
+  const { options, isDryRun, io } = command;
+  const others = projectsOf(docker).filter(({ name }) => name !== own.name);
   const withNames = (names: readonly string[]) => others.filter(({ name }) => names.includes(name));
   const unknown = options.with?.find((name) => name !== own.name && withNames([name]).length === 0);
   if (unknown !== undefined) {
@@ -118,7 +119,8 @@ function canAsk({ options, io }: Deployment): boolean {
 
 /** Returns how to read a project as Compose has, by the labels of its containers. */
 function sourceOf(project: DockerProject, { options, action, io }: Deployment): ProjectSource {
-  const { name, containers } = project, [cwd = "/"] = foldersOf(project);
+  const { name, containers } = project;
+  const [cwd = "/"] = foldersOf(project);
   // A container that a later `up` has left alone keeps its labels, which lack the files that were added since.
   const [file, envFile] = ["config_files", "environment_file"].map((key) =>
     containers.map((each) => labelOf(each, `project.${key}`)?.split(",").filter(Boolean) ?? [])
@@ -175,8 +177,8 @@ function planCuts(
   plans: readonly Planned[],
   command: Deployment & { all: DockerProject[]; docker: DockerState },
 ): DeployTask {
-  const { all, docker, isDryRun, action } = command,
-    moving = { containers: all.flatMap(({ containers }) => containers) };
+  const { all, docker, isDryRun, action } = command;
+  const moving = { containers: all.flatMap(({ containers }) => containers) };
   const copied = plans.flatMap(copiedPaths);
   const breaks = ({ kind, name }: Tie) =>
     kind !== "folder" || commonFolder([realPath(name)], copied) !== undefined;

@@ -23,7 +23,8 @@ import { type JointMove, survey } from "./survey.ts";
 
 /** Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are replaced by volumes. */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
-  const { project: { application }, services, api } = deployment, action = actionOf(deployment);
+  const { project: { application }, services, api } = deployment;
+  const action = actionOf(deployment);
   if (services.length > 0) {
     throw new UsageError(
       `${action}: --from-docker moves a whole project; name no services, and other projects with --with`,
@@ -41,7 +42,8 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
 
 /** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the move cannot work. */
 export async function planMove(deployment: Deployment, joint: JointMove): Promise<DeployTask> {
-  const { project, io } = deployment, action = actionOf(deployment);
+  const { project, io } = deployment;
+  const action = actionOf(deployment);
   const kept = await refuseIfPresent({ ...deployment, action });
   const plan = await survey(deployment, { ...joint, kept }).catch(failureOf(deployment));
   project.builds = project.builds.filter(({ image }) =>

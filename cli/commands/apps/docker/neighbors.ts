@@ -25,7 +25,8 @@ export interface Tie {
 
 /** Returns who shares something with these projects, directly or through other projects. */
 export function neighborsOf(projects: readonly DockerProject[], docker: DockerState): Neighbor[] {
-  const all = projectsOf(docker), isRunning = ({ State }: DockerContainer) => State.Running;
+  const all = projectsOf(docker);
+  const isRunning = ({ State }: DockerContainer) => State.Running;
   const lone = docker.containers.filter((each) => isRunning(each) && labelOf(each, "oneoff") !== "False");
   const candidates: Neighbor[] = [
     ...all.filter(({ name }) => !projects.some((each) => each.name === name))
@@ -36,7 +37,8 @@ export function neighborsOf(projects: readonly DockerProject[], docker: DockerSt
       })),
     ...lone.map((each) => ({ name: nameOf(each), kind: "container" as const, containers: [each] })),
   ];
-  const found: Neighbor[] = [], queue: Containers[] = [...projects];
+  const found: Neighbor[] = [];
+  const queue: Containers[] = [...projects];
   for (const from of queue) {
     const added = candidates.filter((each) => !found.includes(each) && tiesOf(from, each).length > 0);
     found.push(...added);
@@ -72,7 +74,8 @@ export function tieText({ kind, name }: Tie): string {
 export function inStartOrder(projects: readonly DockerProject[]): DockerProject[] {
   const exposure = (project: DockerProject) =>
     Math.max(0, ...portsOf(project).map((port) => [80, 443].includes(port) ? 2 : 1));
-  const left = projects.toSorted((a, b) => exposure(a) - exposure(b)), ordered = [];
+  const left = projects.toSorted((a, b) => exposure(a) - exposure(b));
+  const ordered = [];
   while (left.length > 0) {
     const isFree = (needs: typeof mentions) => (project: DockerProject) =>
       !left.some((other) => other !== project && needs(project, other));

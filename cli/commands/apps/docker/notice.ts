@@ -47,8 +47,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   const finding = found && await comparedWithCluster(found, deployment);
   if (finding === undefined) return;
   if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
-  const text = printable(finding.text, Infinity),
-    ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
+  const text = printable(finding.text, Infinity);
+  const ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
   if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
   if (!io.stdinIsTerminal || options.yes) throw new UsageError(`${action}: ${text}; ${ways}`);
   await io.err(`${text}; ${finding.command} takes it along.\n`);
@@ -63,7 +63,9 @@ export function projectFolders({ project: { folder }, io }: Pick<Deployment, "pr
 
 async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<Finding | undefined> {
   const { project: { application }, options } = deployment;
-  const docker = await engine.state(), projects = projectsOf(docker), folders = projectFolders(deployment);
+  const docker = await engine.state();
+  const projects = projectsOf(docker);
+  const folders = projectFolders(deployment);
   const named = projectsNamed(application.name, { projects, folders });
   // Who gives another name wants a second instance.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
@@ -130,7 +132,8 @@ function dataRoot(io: Deployment["io"]): string {
 
 /** Returns a finding unless the cluster has all volumes of the project, and they are newer than Docker's last start of it. */
 async function comparedWithCluster(found: Finding, deployment: Deployment): Promise<Finding | undefined> {
-  const { project: { application }, api } = deployment, { command, copies, startedAtMs = 0 } = found;
+  const { project: { application }, api } = deployment;
+  const { command, copies, startedAtMs = 0 } = found;
   const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
   const present = await presentVolumes(application, api).catch(api.failure("Cannot list the volumes"));
   const volumes = present.filter(({ name }) => !external.includes(name) && !isIncomplete(name, deployment));

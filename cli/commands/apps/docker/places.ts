@@ -77,7 +77,8 @@ export async function blockProject(deployment: Deployment): Promise<void> {
 /** Throws {@linkcode CommandError} if two projects would no longer see the same files. `moves` are in the order of their rollouts. */
 export function checkSharedFolders(moves: readonly PlannedMove[], action: string): void {
   for (const [at, later] of moves.entries()) {
-    const earlier = moves.slice(0, at), places = earlier.flatMap(placesOf);
+    const earlier = moves.slice(0, at);
+    const places = earlier.flatMap(placesOf);
     for (const other of earlier) {
       const copied = [other, later].flatMap(copiedPaths).filter((each) =>
         !places.some(({ path }) => isWithin(each, path))

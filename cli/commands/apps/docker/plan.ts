@@ -35,9 +35,9 @@ export function partsOf({ copies, project, idMaps }: MovePlan): CopiedPart[] {
 
 /** Returns the lines for the question. */
 export function planText(plan: MovePlan): string {
-  const { project, copies, images } = plan,
-    running = runningNames(plan),
-    hostnames = Object.values(hostnamesOf(plan));
+  const { project, copies, images } = plan;
+  const running = runningNames(plan);
+  const hostnames = Object.values(hostnamesOf(plan));
   const place = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
   return formatLines([
     ...running.length > 0 ? [`! stops Docker's project ${project.name}${place} (${running.join(", ")})`] : [],
@@ -60,7 +60,8 @@ export function exposedServices({ application }: MovePlan): string[] {
 }
 
 function imageLine({ imageRef, image, services, version, isBuilt }: TakenImage): string {
-  const users = services.map(({ name }) => name).join(", "), size = formatBytes(image.Size);
+  const users = services.map(({ name }) => name).join(", ");
+  const size = formatBytes(image.Size);
   if (version !== undefined) {
     return `= pulls or copies the version of ${imageRef} that Docker has (${users}; ${size})`;
   }

@@ -69,7 +69,8 @@ export async function survey(
     docker: without(others, docker),
     project,
   };
-  const all = volumeCopies(move), copies = all.filter(({ volume }) => !kept.includes(volume));
+  const all = volumeCopies(move);
+  const copies = all.filter(({ volume }) => !kept.includes(volume));
   const problem = moveProblem(move, copies) ?? folderProblem(move.project, deployment);
   if (problem !== undefined) throw new CommandError(problem);
   const idMaps = copies.length > 0 || has("userns", info) ? idMapsOfEngine(info, deployment.io) : undefined;
@@ -88,7 +89,8 @@ function chooseProject(
   projects: readonly DockerProject[],
   deployment: Pick<Deployment, "project" | "options" | "io">,
 ): DockerProject {
-  const { name } = deployment.project.application, folders = projectFolders(deployment);
+  const { name } = deployment.project.application;
+  const folders = projectFolders(deployment);
   const named = projectsNamed(name, { projects, folders });
   if (named.length === 1) return named[0];
   const namesOf = (some: readonly DockerProject[]) => some.map(({ name }) => name).join(", ");

@@ -48,7 +48,8 @@ async function discard(
   takeOver: BegunTakeOver,
   { api, journal }: Undoing & { journal: Pick<Journal, "save"> },
 ): Promise<boolean> {
-  const { application } = takeOver, action = `Cannot remove "${application}"`;
+  const { application } = takeOver;
+  const action = `Cannot remove "${application}"`;
   try {
     for await (
       const { event } of api.client(AppService).remove({ application, onlyIfWithheld: true }, {
@@ -88,7 +89,8 @@ async function startProjects({ stoppedProjects }: Changes, { io }: Undoing): Pro
 
 /** Prepares the next attempt, and reports what fails. The copies for an application that was never stored are incomplete, and the agent deletes those. */
 async function cleanUp({ places, takeOvers, images }: Changes, undoing: Undoing): Promise<void> {
-  const { api, io } = undoing, warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
+  const { api, io } = undoing;
+  const warn = (error: Error) => io.err(formatLines([`warning: ${error.message}`]));
   for (const { application } of places.filter(({ paths }) => paths.length > 0)) {
     await api.client(PlaceService).settle({ application }).catch(
       api.failure(`Cannot release the folders of "${application}"`),

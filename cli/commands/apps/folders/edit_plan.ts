@@ -89,7 +89,8 @@ export function planEdits(edited: ReadonlySet<string>, { base, local, remote, de
   const isThere = ({ path, type, content }: FolderFile) =>
     there.get(path)?.type === type && there.get(path)!.content === content;
   for (const part of edited) {
-    const [wanted, found] = [ours.get(part) ?? [], theirs.get(part) ?? []], before = base.parts.get(part);
+    const [wanted, found] = [ours.get(part) ?? [], theirs.get(part) ?? []];
+    const before = base.parts.get(part);
     for (const file of wanted) {
       if (isThere(file) && there.get(file.path)!.mode !== file.mode) plan.newModes.push(file);
     }

@@ -20,8 +20,8 @@ export async function findConflict(
   options: Pick<FolderOptions, "api" | "interrupt">,
 ): Promise<Pick<EditPlan, "conflicts" | "replaced" | "removed"> | undefined> {
   const name = basename(path);
-  const [link] = await listVolume({ volume, subpath, paths: [markName(name)] }, options),
-    mark = link?.content ?? "";
+  const [link] = await listVolume({ volume, subpath, paths: [markName(name)] }, options);
+  const mark = link?.content ?? "";
   if (!isEdited(file, mark)) return undefined;
   const [present] = await listVolume({ volume, subpath, paths: [name] }, options);
   if (present === undefined || present.content === contentDigest(file.data) || !isWritten(present, mark)) {
@@ -32,7 +32,8 @@ export async function findConflict(
 
 /** Warns of an edit that the node will not apply. With `--overwrite`, replaces the file in the volume instead. */
 export async function resolveConflict(kept: KeptFile, options: FolderOptions): Promise<void> {
-  const { volume, subpath, path: source, file } = kept, name = basename(source);
+  const { volume, subpath, path: source, file } = kept;
+  const name = basename(source);
   const plan = await findConflict(kept, options);
   if (plan === undefined) return;
   if (!options.overwritten.includes(source)) return await warnOfConflicts({ volume, source, plan }, options);
@@ -41,7 +42,8 @@ export async function resolveConflict(kept: KeptFile, options: FolderOptions): P
   try {
     await Deno.writeFile(join(folder, name), file.data, { mode: file.mode });
     await Deno.symlink(markOf(file), join(folder, markName(name)));
-    const stamp = digestOfFiles(plan.replaced, "stamp"), sent = listFolder({ folder });
+    const stamp = digestOfFiles(plan.replaced, "stamp");
+    const sent = listFolder({ folder });
     const edits = { paths: [name], stamp, sent, removed: [], newModes: [], kept: plan.replaced };
     await updateVolume({ volume, subpath, folder, summary: { parts: new Map() }, edits }, options);
   } finally {

@@ -14,7 +14,8 @@ export function listFolder(
 ): FolderFile[] {
   const entries = file === undefined ? [...Deno.readDirSync(join(folder, below))] : [{ name: file }];
   return entries.flatMap(({ name }) => {
-    const path = join(below, name), stat = Deno.lstatSync(join(folder, path));
+    const path = join(below, name);
+    const stat = Deno.lstatSync(join(folder, path));
     if (stat.isDirectory) {
       return [{ path, type: "d", mode: 0, stamp: "", content: "" }, ...listFolder({ folder, untilMs }, path)];
     }
@@ -39,7 +40,8 @@ export async function summarize(
 ): Promise<Summary> {
   const parts = new Map<string, Part>();
   for (const [path, members] of partsOf(files, depth)) {
-    const stamp = digestOfFiles(members, "stamp"), before = known?.parts.get(path);
+    const stamp = digestOfFiles(members, "stamp");
+    const before = known?.parts.get(path);
     if (before?.stamp === stamp) {
       parts.set(path, before);
       continue;

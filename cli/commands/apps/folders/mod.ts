@@ -78,7 +78,9 @@ async function createVolume(
   seeds: readonly VolumeSeed[],
   options: FolderOptions & { node?: string },
 ): Promise<string> {
-  const [{ volume }] = seeds, { signal } = options.interrupt, summaries = new Map<VolumeSeed, Summary>();
+  const [{ volume }] = seeds;
+  const { signal } = options.interrupt;
+  const summaries = new Map<VolumeSeed, Summary>();
   await options.io.err(
     `creating volume ${volume} from ${seeds.map((seed) => printable(sourceOf(seed))).join(", ")}\n`,
   );

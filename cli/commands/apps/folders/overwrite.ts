@@ -21,9 +21,12 @@ export async function planOverwrite(
   const { project: { application, seeds, keptFiles }, action, api, io } = deployment;
   using interrupt = untilInterrupted(io);
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
-  const options = { api, interrupt, overwritten }, lines: string[] = [], writers: string[] = [];
+  const options = { api, interrupt, overwritten };
+  const lines: string[] = [];
+  const writers: string[] = [];
   for (const each of [...seeds, ...keptFiles]) {
-    const { volume } = each, source = "path" in each ? each.path : sourceOf(each);
+    const { volume } = each;
+    const source = "path" in each ? each.path : sourceOf(each);
     if (!overwritten.includes(source) || !volumes.some(({ name, node }) => name === volume && node !== "")) {
       continue;
     }

@@ -18,7 +18,8 @@ export async function planSeedCopies(
   { root, others, ...deployment }: Surveyor & { others: readonly CopiedPart[] },
 ): Promise<DeployTask[]> {
   if (root === undefined) return [];
-  const { project, options } = deployment, tasks: DeployTask[] = [];
+  const { project, options } = deployment;
+  const tasks: DeployTask[] = [];
   const copied = options.fromDocker ? project.application.sources!.copies : others;
   for (const seed of seeds.filter(({ volume }) => copied.some((each) => each.volume === volume))) {
     const part = await seedPart(seed, { ...deployment, root });
@@ -39,7 +40,8 @@ async function seedPart(
   seed: VolumeSeed,
   { root, api, action, io }: Deployment & { root: RootAccess },
 ): Promise<CopiedPart | undefined> {
-  const label = sourceOf(seed), path = await Deno.realPath(label);
+  const label = sourceOf(seed);
+  const path = await Deno.realPath(label);
   const sources = root.sources(await entriesToRead([path], root));
   if (!["folder", "empty", "file"].includes((await sources.inspect(path)).kind)) return undefined;
   using interrupt = untilInterrupted(io);

@@ -38,7 +38,8 @@ export async function findEdits(
   seed: VolumeSeed,
   { api, interrupt }: Pick<FolderOptions, "api" | "interrupt">,
 ): Promise<{ base: Summary; local: FolderFile[]; now: Summary; edited: Set<string>; version: string }> {
-  const { volume, subpath, folder } = seed, { signal } = interrupt;
+  const { volume, subpath, folder } = seed;
+  const { signal } = interrupt;
   const stored = await api.client(FolderService).getSummary({ volume, subpath }, { signal })
     .catch(api.failure(`Cannot update volume "${volume}"`, interrupt));
   const base = { depth: stored.depth, parts: new Map(Object.entries(stored.parts)) };
@@ -74,9 +75,12 @@ export async function compareFolder(
 
 /** Sends what was edited in a folder since it was last sent. Sends nothing, with a warning, if a service has changed the same files. */
 export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promise<void> {
-  const { volume, folder } = seed, source = sourceOf(seed), { interrupt: { signal }, io, isDryRun } = options;
+  const { volume, folder } = seed;
+  const source = sourceOf(seed);
+  const { interrupt: { signal }, io, isDryRun } = options;
   const isOverwritten = options.overwritten.includes(source);
-  const comparison = await compareFolder(seed, options), { version, local, now, paths, plan } = comparison;
+  const comparison = await compareFolder(seed, options);
+  const { version, local, now, paths, plan } = comparison;
   const { folderVersions = {} } = options;
   folderVersions[partName(seed)] = version;
   if (plan.conflicts.length > 0 && !isOverwritten) {
@@ -151,7 +155,8 @@ export async function listVolume(
 
 /** Returns undefined if nothing changes. Covers only the paths that change, because services may be writing to the others. */
 function editsOf({ paths: listed, remote, plan }: Comparison, kept: FolderFile[]): Edits | undefined {
-  const { sent, removed, newModes } = plan, changed = [...sent, ...removed, ...newModes];
+  const { sent, removed, newModes } = plan;
+  const changed = [...sent, ...removed, ...newModes];
   if (changed.length === 0) return undefined;
   const around = (
     { path }: FolderFile,

@@ -99,7 +99,9 @@ export function serviceObstacle(
   { service, isReadOnly }: PathMount,
   { node, isSent }: { node: readonly string[]; isSent: boolean },
 ): string | undefined {
-  const { name, isGlobal, replicas } = service, template = service.template!, named = namedNode(template);
+  const { name, isGlobal, replicas } = service;
+  const template = service.template!;
+  const named = namedNode(template);
   if (isGlobal || template.onePerNode || (isSent && replicas > 1)) return `${name} runs on several nodes`;
   if (named !== undefined && !node.includes(named)) return `${name} runs on ${named}`;
   const runtime = template.runtime?.name || "runc";

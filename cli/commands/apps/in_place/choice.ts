@@ -131,7 +131,8 @@ async function machineObstacle(
   candidate: Candidate,
   planning: Planning & { root: RootAccess },
 ): Promise<string | undefined> {
-  const { path, realPath, mounts } = candidate, { project, root } = planning;
+  const { path, realPath, mounts } = candidate;
+  const { project, root } = planning;
   if (await root.realPath(path) !== realPath) return "a workload can change where that path leads";
   const isOutside = !overlaps(realPath, project.folder);
   if (isOutside && MACHINE_FOLDER.test(realPath) && mounts.every(({ isReadOnly }) => isReadOnly)) {

@@ -19,7 +19,8 @@ import { requireNoSharers } from "./shared_volumes.ts";
  * {@linkcode UsageError} if the folders are on another machine.
  */
 export async function planEnding({ project, known, root, api, action, io }: Surveyor): Promise<DeployTask[]> {
-  const places = await root?.places() ?? [], application = project.application.name;
+  const places = await root?.places() ?? [];
+  const application = project.application.name;
   if (root === undefined || places.length === 0) {
     if (known.home === undefined || known.home.isLost) return [];
     throw new UsageError(
@@ -42,7 +43,8 @@ export async function planEnding({ project, known, root, api, action, io }: Surv
       } ${path}; ` +
         `the live files stay in the volume ${volume}, so change the backup jobs that read them here`
   );
-  const copies: PlainCopy[] = [], held = new DisposableStack();
+  const copies: PlainCopy[] = [];
+  const held = new DisposableStack();
   return [{
     paragraph: { text: formatLines(lines), needsConsent: lines.length > 0, isOnce: true },
     async undo() {

@@ -38,7 +38,8 @@ type Plan = Choice & { older: readonly Candidate[] };
 
 /** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. Throws if edits would be lost. */
 export async function planInPlace(choice: Choice, { root, ...deployment }: Surveyor): Promise<DeployTask[]> {
-  const { project, options } = deployment, { declined } = choice;
+  const { project, options } = deployment;
+  const { declined } = choice;
   if (options.inPlace === false) return await planEnding({ ...deployment, root });
   if (root === undefined) return [];
   const chosen = [...choice.chosen, ...await chooseSharedVolumes({ ...deployment, root })];
@@ -74,7 +75,8 @@ export async function readSettled(
   read: () => Promise<ComposeApplication>,
   { options, io }: Pick<Deployment, "options" | "io">,
 ): Promise<ComposeApplication> {
-  const project = await read(), application = project.application.name;
+  const project = await read();
+  const application = project.application.name;
   const places = await rootAccess({ project, options, io })?.places() ?? [];
   if (places.length <= project.inPlace.filter((each) => each.application === application).length) {
     return project;
@@ -192,7 +194,8 @@ class Placing implements DeployTask {
   }
 
   async #mayBeUsed(): Promise<boolean> {
-    const { project, api } = this.#deployment, state = await findApplication(api, project.application.name);
+    const { project, api } = this.#deployment;
+    const state = await findApplication(api, project.application.name);
     if (state === undefined) return false;
     const { volumes = [], parts = [] } = (await knownFolders(project, this.#deployment)).folders ?? {};
     const kept = (state.status === "rolling out" ? parts : volumes).map(({ volume }) => volume);

@@ -42,7 +42,8 @@ function mountFromVolume(
   { folder, project }: { folder: LocalMount; project: ComposeApplication },
 ): void {
   const template = project.application.services.find(({ name }) => name === service)!.template!;
-  const source = folder.ownVolume, subpath = relative(folder.path, path);
+  const source = folder.ownVolume;
+  const subpath = relative(folder.path, path);
   template.files = template.files.filter((each) => each.target !== target);
   template.mounts = [
     ...template.mounts.filter((each) => each.target !== target),
@@ -54,6 +55,7 @@ function addSeed({ path, ownVolume: volume }: LocalMount, project: ComposeApplic
   if (project.seeds.some(({ folder, file }) => folder === path && file === undefined)) return;
   if (enteredFolder(path, project.inPlace) !== undefined || !statOf(path)?.isDirectory) return;
   const inner = project.localMounts.filter((each) => isWithin(each.path, path));
-  const services = inner.map(({ service }) => service), isReadOnly = inner.every((each) => each.isReadOnly);
+  const services = inner.map(({ service }) => service);
+  const isReadOnly = inner.every((each) => each.isReadOnly);
   project.seeds = [...project.seeds, { volume, subpath: "", folder: path, services, isReadOnly }];
 }

@@ -66,7 +66,8 @@ export function mountsOfOthers({ project, known }: Sharer) {
 /** Replaces those mounts by the paths of the volumes. Throws {@linkcode CommandError} if one would get other files than the current ones. */
 export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): void {
   for (const { service, mount, shared } of mountsOfOthers(sharer)) {
-    const { source, subpath, target, readOnly } = mount, { mounts, onePerNode } = service.template!;
+    const { source, subpath, target, readOnly } = mount;
+    const { mounts, onePerNode } = service.template!;
     const problem = service.isGlobal || onePerNode
       ? `only one node has; let ${service.name} run on one node`
       : absenceOf(shared);

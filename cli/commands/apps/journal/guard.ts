@@ -62,7 +62,8 @@ async function settle(path: string, io: Io): Promise<void> {
 }
 
 async function undoStored(journal: StoredJournal, { path, io }: { path: string; io: Io }): Promise<void> {
-  const { options, changes } = journal, api = connectApi(options, io);
+  const { options, changes } = journal;
+  const api = connectApi(options, io);
   const save = () => io.writePrivateFile(`${path}.json`, JSON.stringify(journal));
   if (await mayComplete(changes, api)) return;
   const outcome = await undoChanges({ changes, save }, { options, api, io });

@@ -9,11 +9,11 @@ export class LoggedOutput {
   #log?: Pick<Deno.FsFile, "writeSync">;
 
   constructor(io: Io) {
-    const { status } = io,
-      logged = (write: Io["out"]): Io["out"] => (text) => {
-        this.log(typeof text === "string" ? text : new TextDecoder().decode(text));
-        return this.#show(() => write(text));
-      };
+    const { status } = io;
+    const logged = (write: Io["out"]): Io["out"] => (text) => {
+      this.log(typeof text === "string" ? text : new TextDecoder().decode(text));
+      return this.#show(() => write(text));
+    };
     this.io = {
       ...io,
       out: logged(io.out),

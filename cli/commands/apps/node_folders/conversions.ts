@@ -67,7 +67,8 @@ export function planConversions(trees: readonly Bind[][], situation: Situation):
     const [{ bind: { path }, source, facts }] = tree.toSorted((a, b) =>
       a.facts.realPath.length - b.facts.realPath.length
     );
-    const volume = volumeName(path, situation), binds = tree.map(({ bind }) => bind);
+    const volume = volumeName(path, situation);
+    const binds = tree.map(({ bind }) => bind);
     const file = facts.kind === "file" ? posix.basename(facts.realPath) : "";
     const places = [...new Map(tree.map((each) => [each.bind.path, each.facts.realPath]))]
       .filter(([own, real]) =>
@@ -104,7 +105,8 @@ export function usersOf({ source, path, facts }: Conversion): NodeView["users"] 
 /** Returns the node whose folder a tree of mounts means. Follows the placement of services with pinned folders. */
 function sourceOf(tree: readonly Bind[], situation: Situation): NodeView {
   const { nodes, missing, homes, isLocal } = situation;
-  const paths = tree.map(({ path }) => path).sort(), [path] = paths;
+  const paths = tree.map(({ path }) => path).sort();
+  const [path] = paths;
   const called = nodes.find(({ isCalled }) => isCalled)!;
   if (isLocal) return called;
   const named = tree.flatMap(({ service }) => namedNode(service.template!) ?? []);
@@ -164,7 +166,8 @@ function readable(
 
 /** Throws if a volume would not give all users of a folder the same files as before. */
 function checkUsers(conversion: Conversion, situation: Situation): void {
-  const { path, binds, source } = conversion, { application } = situation;
+  const { path, binds, source } = conversion;
+  const { application } = situation;
   const everywhere = binds.filter(({ service }) => service.isGlobal || service.template!.onePerNode);
   // Each replica of a global service gets a new volume of its own.
   const isFresh = !hasSource(conversion) && binds.every(({ service }) => service.isGlobal);

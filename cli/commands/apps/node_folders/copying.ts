@@ -61,7 +61,8 @@ export class Copying implements DeployTask {
     const { project: { application: { name } }, api, io } = this.#deployment;
     try {
       if (this.#filled.size === 0) return;
-      const state = await findApplication(api, name), known = await this.#knownFolders();
+      const state = await findApplication(api, name);
+      const known = await this.#knownFolders();
       const used = state ? known.folders?.volumes.map(({ volume }) => volume) ?? [] : [];
       const kept = this.#conversions.filter(({ volume }) => used.includes(volume));
       await io.err(formatLines(

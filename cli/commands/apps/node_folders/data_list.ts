@@ -52,12 +52,13 @@ export function dataOf(
   project: ComposeApplication,
   { wanted, conversions, converted, staying }: FolderPlan,
 ): DataItem[] {
-  const { services } = project.application,
-    volumesOf = ({ template }: Service) => requestedVolumes(template!);
+  const { services } = project.application;
+  const volumesOf = ({ template }: Service) => requestedVolumes(template!);
   const parts = services.flatMap(({ template }) => template!.mounts).filter(({ type }) => type === "volume")
     .map(partOf);
   const volumes = [...Map.groupBy(parts, partName).values()].map(([part]): DataItem => {
-    const { volume } = part, { members } = groupWith([volume], services, volumesOf);
+    const { volume } = part;
+    const { members } = groupWith([volume], services, volumesOf);
     const copies = Math.max(...members.map((each) => copiesOf(each, wanted)));
     const conversion = conversions.find((each) => isSamePart(each, part));
     const seed = project.seeds.find((each) => isSamePart(each, part));
@@ -144,7 +145,8 @@ export function conversionLines(
 
 /** Returns the line of the question about a writable path that stays, from its mounts. */
 export function leftLine(binds: FolderPlan["staying"]): string {
-  const [{ path, reason }] = binds, why = reason === "excluded" ? "" : ", which belongs to the node";
+  const [{ path, reason }] = binds;
+  const why = reason === "excluded" ? "" : ", which belongs to the node";
   return `= leaves out ${path}${why}: it has no copy and no backup, and keeps ${
     namesOf(binds).join(", ")
   } on its node`;
@@ -152,8 +154,8 @@ export function leftLine(binds: FolderPlan["staying"]): string {
 
 /** Returns the line of the question about a path that is sent with the application. */
 export function sentLine({ path, realPath, node, binds, state }: Sent): string {
-  const what = `${withTarget(path, realPath)} of ${node} (${namesOf(binds).join(", ")})`,
-    again = `root deploys on ${node}`;
+  const what = `${withTarget(path, realPath)} of ${node} (${namesOf(binds).join(", ")})`;
+  const again = `root deploys on ${node}`;
   return state === "kept"
     ? `= keeps ${what} as it was last sent; edits arrive when ${again} or, once that is lost or removed, on another node with this path`
     : `${

@@ -54,9 +54,11 @@ import { belongsToNode } from "./system_paths.ts";
 export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> {
   await requireLivePaths(given);
   useSharedVolumes(given);
-  const { project, project: { application } } = given, mounted = bindsOf(application.services);
+  const { project, project: { application } } = given;
+  const mounted = bindsOf(application.services);
   useKnownFolders(project, given);
-  const { known } = given, before = known.folders ?? create(AppFoldersSchema);
+  const { known } = given;
+  const before = known.folders ?? create(AppFoldersSchema);
   const { all: excluded, remembered } = exclusionsOf(given, {
     binds: mounted,
     before: before.excluded,
@@ -219,7 +221,8 @@ async function convert(
 
 /** Returns the task that tells the user where the data is, and asks before a folder becomes a volume. */
 function reportOf({ project, isDryRun }: Deployment, plan: FolderPlan): DeployTask {
-  const { wanted, conversions, sent, staying } = plan, { name, services } = project.application;
+  const { wanted, conversions, sent, staying } = plan;
+  const { name, services } = project.application;
   const isWanted = services.some((service) => isProtected(service, wanted));
   const data = isWanted && isDryRun ? dataOf(project, plan) : [];
   const left = staying.filter(({ mount, service }) =>

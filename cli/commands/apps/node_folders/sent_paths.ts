@@ -31,7 +31,8 @@ type Known = Pick<GetFoldersResponse, "folders" | "files">;
 export async function sendSmallPaths(
   deployment: Surveyor & { known: Known; wanted: Wanted; excluded: readonly string[] },
 ): Promise<Sent[]> {
-  const { project, known } = deployment, candidates = sendableBinds(deployment);
+  const { project, known } = deployment;
+  const candidates = sendableBinds(deployment);
   const { sent, stay } = await readOwnPaths(Map.groupBy(candidates, ({ path }) => path), deployment);
   const rest = candidates.filter(({ path }) =>
     !stay.includes(path) && !sent.some((each) => each.path === path)
@@ -49,7 +50,8 @@ export async function sendSmallPaths(
 export function sendableBinds(
   deployment: Surveyor & { wanted: Wanted; excluded: readonly string[] },
 ): Bind[] {
-  const { project, known, wanted, excluded } = deployment, before = known.folders?.sent ?? [];
+  const { project, known, wanted, excluded } = deployment;
+  const before = known.folders?.sent ?? [];
   const all = bindsOf(project.application.services);
   const written = all.filter(({ mount }) => !mount.readOnly).map(({ path }) => path);
   return dataBinds(all, excluded).filter(({ path, service }) =>
@@ -78,7 +80,9 @@ async function readOwnPaths(
   paths: ReadonlyMap<string, Bind[]>,
   deployment: Surveyor & { known: Known },
 ): Promise<{ sent: Sent[]; stay: string[] }> {
-  const { project, root, known, api, action, io } = deployment, sent: Sent[] = [], stay: string[] = [];
+  const { project, root, known, api, action, io } = deployment;
+  const sent: Sent[] = [];
+  const stay: string[] = [];
   if (root === undefined || paths.size === 0) return { sent, stay };
   const { nodes, called, missing } = await survey([...paths.keys()], deployment);
   const members = [...nodes.map(({ node }) => node), ...Object.keys(missing)];

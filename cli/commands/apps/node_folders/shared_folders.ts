@@ -19,8 +19,8 @@ type Known = Pick<GetFoldersResponse, "shared" | "homes">;
 /** Ties the services with such mounts to the node of the folder, and returns the mounts. */
 export function useSharedFolders({ application: { services } }: ComposeApplication, known: Known): Sharing[] {
   return bindsOf(services).flatMap((bind) => {
-    const folder = known.shared.find((each) => isMeant(each, { bind, known })),
-      template = bind.service.template!;
+    const folder = known.shared.find((each) => isMeant(each, { bind, known }));
+    const template = bind.service.template!;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
     if (namedNode(template) === undefined) template.constraints.push(`node.name=${folder.node}`);

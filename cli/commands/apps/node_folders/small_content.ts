@@ -24,7 +24,8 @@ export async function smallContent(archive: AsyncIterable<Uint8Array>): Promise<
     if ((bytes += chunk.length) > 4 * MAX_CONTENT_BYTES) return undefined;
     chunks.push(chunk);
   }
-  const reader = extract(), entries = [];
+  const reader = extract();
+  const entries = [];
   reader.end(Buffer.concat(chunks));
   for await (const entry of reader) {
     const { name, type, uid = 0, gid = 0, mode = 0 } = entry.header;

@@ -29,7 +29,8 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
   const { project: { application: { name: application, services } }, io } = leaving;
   const names = leaving.volumes.map(({ name }) => name).filter((name) => !isFolderVolume(name, application));
   if (names.length === 0) return [];
-  const { engine, info } = await localEngine(io), idMaps = idMapsOfEngine(info, io);
+  const { engine, info } = await localEngine(io);
+  const idMaps = idMapsOfEngine(info, io);
   await io.err("creating Docker's containers and volumes\n");
   for (
     const name of names.filter((name) =>
@@ -42,7 +43,8 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
     application,
     engine,
   });
-  const { docker, project } = await findDocker(leaving), found = new Map<string, Destination>();
+  const { docker, project } = await findDocker(leaving);
+  const found = new Map<string, Destination>();
   for (const service of services) {
     for (const [at, container] of containersOf(service, project).entries()) {
       for (const [target, { Name, Mountpoint, Driver, Options }] of volumesOf(container, docker)) {
@@ -55,7 +57,8 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
         if (Driver !== "local" || Object.keys(Options ?? {}).length > 0) {
           throw new Error(`Docker's volume ${Name} is no plain folder; remove it from Docker`);
         }
-        const path = await Deno.realPath(Mountpoint), isShifted = container.HostConfig.UsernsMode !== "host";
+        const path = await Deno.realPath(Mountpoint);
+        const isShifted = container.HostConfig.UsernsMode !== "host";
         found.set(path, {
           path,
           volume,
@@ -71,7 +74,8 @@ export async function volumeDestinations(leaving: Leaving, signal: AbortSignal):
 
 /** Throws if Docker runs a container of the project, or one that can write to these destinations. */
 export async function requireStopped(destinations: readonly Destination[], leaving: Leaving): Promise<void> {
-  const docker = await stateOf(leaving), own = projectOf(docker, leaving)?.containers ?? [];
+  const docker = await stateOf(leaving);
+  const own = projectOf(docker, leaving)?.containers ?? [];
   const paths = destinations.map(({ path }) => path);
   const running = docker.containers.filter((each) =>
     each.State.Running && (own.includes(each) || each.Mounts.some(({ Source }) => paths.includes(Source)) ||
@@ -84,9 +88,9 @@ export async function requireStopped(destinations: readonly Destination[], leavi
 
 /** Lets Docker's containers start again, with the restart policies of the Compose files, which the move has changed. */
 export async function restorePolicies(leaving: Leaving, signal: AbortSignal): Promise<void> {
-  const docker = await stateOf(leaving),
-    project = projectOf(docker, leaving),
-    engine = DockerEngine.find(leaving.io)!;
+  const docker = await stateOf(leaving);
+  const project = projectOf(docker, leaving);
+  const engine = DockerEngine.find(leaving.io)!;
   if (await engine?.answers()) await liftBarrier(leaving.project.application.name, engine);
   if (project === undefined) return;
   const { services } = JSON.parse(

@@ -48,18 +48,21 @@ export async function toDocker(
   options: TargetOptions & { yes?: true },
   terminal: Io,
 ): Promise<number> {
-  const project = await readProject({ ...options, services: [] }, terminal), { name } = project.application;
+  const project = await readProject({ ...options, services: [] }, terminal);
+  const { name } = project.application;
   if (given.some((each) => each !== name) || options.id !== undefined) {
     throw new UsageError(
       `--to-docker: it returns the whole project of this folder, "${name}"; name nothing else`,
     );
   }
-  const action = `Cannot return "${name}" to Docker`, root = rootAccess({ project, options, io: terminal });
+  const action = `Cannot return "${name}" to Docker`;
+  const root = rootAccess({ project, options, io: terminal });
   if (root === undefined) {
     throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
   }
   await using journal = new CommandJournal({ project, options, io: terminal });
-  const { io } = journal.output, api = connectApi(options, io);
+  const { io } = journal.output;
+  const api = connectApi(options, io);
   const fail = (error: Error): never => {
     if (error instanceof ConnectError) throw apiError(action, api, error);
     throw error.message.startsWith(action)
@@ -81,9 +84,10 @@ export async function toDocker(
 async function plan(
   command: Omit<Leaving, "known" | "node" | "nodeId" | "volumes">,
 ): Promise<{ leaving: Leaving; folders: Destination[] }> {
-  const { project, project: { application }, root, api } = command, binds = bindsOf(application.services);
-  const known = await knownFolders(project, command),
-    { nodeName: node, nodeId } = await api.client(NodeService).info({});
+  const { project, project: { application }, root, api } = command;
+  const binds = bindsOf(application.services);
+  const known = await knownFolders(project, command);
+  const { nodeName: node, nodeId } = await api.client(NodeService).info({});
   if (known.home !== undefined && !known.home.isLost && known.home.node !== node) {
     throw new Error(`its folders are in place on ${known.home.node}; run this command there`);
   }
@@ -93,8 +97,8 @@ async function plan(
   application.services = application.services.map((each) =>
     each.isGlobal ? onNode(each, { id: nodeId }) : each
   );
-  const { names, slots } = mountedVolumes(application, nodeId),
-    placed = (await root.places()).map(({ volume }) => volume);
+  const { names, slots } = mountedVolumes(application, nodeId);
+  const placed = (await root.places()).map(({ volume }) => volume);
   const leaving = {
     ...command,
     known,
@@ -226,10 +230,11 @@ async function openCopies(
   destinations: readonly Destination[],
   writing: Writing & { held: DisposableStack },
 ): Promise<PlainCopy[]> {
-  const { volumes, node, root, api, held, signal } = writing, copies: PlainCopy[] = [];
+  const { volumes, node, root, api, held, signal } = writing;
+  const copies: PlainCopy[] = [];
   for (const destination of destinations) {
-    const { volume: name } = destination,
-      isHere = volumes.some((each) => each.name === name && each.node === node);
+    const { volume: name } = destination;
+    const isHere = volumes.some((each) => each.name === name && each.node === node);
     const remote = isHere
       ? undefined
       : await api.client(VolumeService).list({ name, sizes: true }, { signal, timeoutMs: 0 });
@@ -315,7 +320,8 @@ async function report(
   destinations: readonly Destination[],
   { project, known, node, volumes, io }: Leaving,
 ): Promise<void> {
-  const { name, services } = project.application, written = new Set(destinations.map(({ volume }) => volume));
+  const { name, services } = project.application;
+  const written = new Set(destinations.map(({ volume }) => volume));
   const left = [
     ...(known.folders?.origins ?? []).filter((origin) =>
       !destinations.some((each) => isSamePart(each, origin))

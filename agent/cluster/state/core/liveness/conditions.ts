@@ -40,8 +40,8 @@ interface ConditionSource {
 
 /** Returns the conditions that a node has last reported; none if it is well. A node with any gets no new work. */
 export function conditionsOf({ header, hasBadLink }: ConditionSource): Condition[] {
-  const stated = header?.tags?.[TAG.conditions]?.split(",") ?? [],
-    names = stated.filter((name) => name !== "network");
+  const stated = header?.tags?.[TAG.conditions]?.split(",") ?? [];
+  const names = stated.filter((name) => name !== "network");
   if (hasBadLink ?? stated.includes("network")) names.push("network");
   return names.filter((name): name is Condition => Object.hasOwn(CONDITIONS, name));
 }

@@ -139,7 +139,8 @@ export class FailureDetector {
   /** Handles a watcher's doubt, including this node's own. */
   doubted({ nodeId, silentMs }: { nodeId: string; silentMs: number }): void {
     const { nowMs, table } = this.#context;
-    const view = table.get(nodeId), sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
+    const view = table.get(nodeId);
+    const sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
     if (view === undefined || !isWatchable(view)) return;
     // The refutation can overtake the doubt.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
@@ -267,7 +268,8 @@ export class FailureDetector {
 
   /** Asks a silent node for a heartbeat, or probes its machine. Adds the ids of the nodes to ask to `asked`. */
   #step(watch: Watch, asked: string[]): void {
-    const { nowMs } = this.#context, { id } = watch.view;
+    const { nowMs } = this.#context;
+    const { id } = watch.view;
     if (watch.step === "ask") {
       // While this node was stalled, it could not have heard the other one.
       watch.lookMs += nowMs - watch.stepMs;
@@ -299,7 +301,8 @@ export class FailureDetector {
   }
 
   #aftermathEndMs(): number {
-    const [firstMs] = this.#deathsMs, lastMs = this.#deathsMs.at(MANY_DEATHS - 1) ?? Infinity;
+    const [firstMs] = this.#deathsMs;
+    const lastMs = this.#deathsMs.at(MANY_DEATHS - 1) ?? Infinity;
     return lastMs - firstMs <= AFTERMATH_MS ? lastMs + AFTERMATH_MS : -Infinity;
   }
 

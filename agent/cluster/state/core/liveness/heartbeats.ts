@@ -55,7 +55,8 @@ export class Heartbeats {
     this.sent++;
     if (ring.others.length === 0) return;
     this.#turn = (this.#turn + STRIDE) % ring.others.length;
-    const receivers = new Set(ring.watchers()), extra = ring.others[this.#turn];
+    const receivers = new Set(ring.watchers());
+    const extra = ring.others[this.#turn];
     if (extra.life === "live") receivers.add(extra);
     const heartbeat = { ...own.heartbeat(), records: this.#options.records() };
     this.#send(Array.from(receivers, ({ id }) => id), { heartbeat, summary: table.summary.total(heartbeat) });
@@ -72,7 +73,8 @@ export class Heartbeats {
   }
 
   received(message: DirectMessage): void {
-    const { table, own } = this.#context, { tracker, detector } = this.#options;
+    const { table, own } = this.#context;
+    const { tracker, detector } = this.#options;
     const { heartbeat, summary } = message;
     // Until gossip reports a new member, its messages are neither wrong nor useful.
     if (heartbeat === undefined || table.get(heartbeat.nodeId)?.kind !== "hypercore") return;

@@ -39,7 +39,8 @@ export class LoneProxies {
 
   /** Must be called when a node has become reachable or unreachable, or was forgotten. `isSilent` says that its machine does not answer. */
   changed(view: NodeView, { isSilent = false } = {}): void {
-    const { table, nowMs } = this.#context, port = hopPortOf(view.member);
+    const { table, nowMs } = this.#context;
+    const port = hopPortOf(view.member);
     if (this.#relayed.has(view.id)) this.#touch(view.id);
     if (view.life === "live" || table.get(view.id) !== view) return void this.#proxies.delete(view.id);
     if (this.#proxies.has(view.id) || port === undefined || !view.state?.workloads.size) return;
@@ -52,7 +53,8 @@ export class LoneProxies {
 
   /** Takes a state that another node has relayed. That of a member whose agent went away before this one started counts only for routes. */
   learned(update: StateUpdate): void {
-    const { table, selfId } = this.#context, nodeId = update.state?.node?.id ?? "";
+    const { table, selfId } = this.#context;
+    const nodeId = update.state?.node?.id ?? "";
     if (nodeId === selfId || table.get(nodeId) !== undefined || this.#relayed.has(nodeId)) return;
     const address = this.lastProxyOf?.(nodeId);
     if (address === undefined || !table.isAuthentic(update)) return;
@@ -125,7 +127,8 @@ export class LoneProxies {
 
   /** Handles the result of the effect `probe-proxy`. Ignores one from an earlier absence. */
   probed(probe: ProxyProbe, isOpen: boolean): void {
-    const { nowMs, size } = this.#context, proxy = this.#proxies.get(probe.nodeId);
+    const { nowMs, size } = this.#context;
+    const proxy = this.#proxies.get(probe.nodeId);
     if (proxy?.probe?.atMs !== probe.atMs) return;
     if (isOpen !== this.isUp(probe.nodeId)) this.#touch(probe.nodeId);
     if (isOpen) proxy.answeredMs = nowMs;
@@ -157,7 +160,8 @@ export class LoneProxies {
   }
 
   #touch(nodeId: string): void {
-    const { table, absent, touched } = this.#context, view = table.get(nodeId);
+    const { table, absent, touched } = this.#context;
+    const view = table.get(nodeId);
     for (const id of this.#relayed.get(nodeId)?.keys() ?? []) touched.add(id);
     if (view?.state === undefined) absent.touch();
     else this.#context.touch(view);
