@@ -144,12 +144,17 @@ Deno.test("revisions of a removed application do not join its successor's", asyn
     nowMs: () => nowMs,
     disk: new PieceDisk([...member.options.disk.pieces]),
   });
+  await away.deploy(site("shop", MAX_REVISIONS + 1));
   await member.remove("shop");
   await member.deploy(site("shop", 1));
   nowMs += 2 * ORPHAN_MS;
   await member.sync.tick();
   await member.pull(away);
-  assert.equal(numbers(member, "shop").length, MAX_REVISIONS + 1);
+  assert.deepEqual(
+    numbers(member, "shop"),
+    [MAX_REVISIONS + 1, 1],
+    "only what the removal has missed arrives",
+  );
   await member.deploy(site("shop", 2));
   assert.deepEqual([numbers(member, "shop"), member.records.list("content/").length], [[2, 1], 2]);
 });
