@@ -197,5 +197,5 @@ function damage(machine: Machine): Promise<void> {
 
 function imageOn(machine: Machine): MemoryImage {
   const copies = copiesOf(machine.registers.find(({ name }) => name === VOLUME));
-  return machine.images.get(copies.find(({ nodeName }) => nodeName === machine.name)!.id)!;
+  return machine.dataPath.imageOf(copies.find(({ nodeName }) => nodeName === machine.name)!.id);
 }

@@ -61,6 +61,11 @@ export class DataPath extends MemoryBlockStore {
     host.kernel!.resources.add(() => network.delete(this));
   }
 
+  /** Returns the image of a copy on this machine. That of a restored one has the id of its draft. */
+  imageOf(id: string): MemoryImage {
+    return this.images.get(id) ?? this.#copies.get(id)!.copy.image;
+  }
+
   /** Lets each step of a transfer take time. A story can replace it, to hold a catch-up in the middle. */
   override beforeStep = () => sleep(between(...TRANSFER_MS));
 
