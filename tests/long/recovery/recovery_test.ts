@@ -89,7 +89,7 @@ Deno.test("an application of three destroyed nodes is recovered on a new machine
     const [set, backup, status] = await documented(n1, SET);
     assert.match(set.err, /Keep this recovery key/);
     key = set.out;
-    const withoutProgress = backup.err.replaceAll(/^\S+: [a-z ]+ on n\d, .*\n/gm, "");
+    const withoutProgress = backup.err.replaceAll(/^\S+: [a-z ]+ (on|from) n\d, .*\n/gm, "");
     assert.match(withoutProgress, /^hypercore: Cannot use target ".*": it is full \(.*\)\n$/);
     assert.match(status.out, /^backups +none\n/m);
     assert.deepEqual([set.code, backup.code, status.code], [0, 1, 1]);
