@@ -72,6 +72,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     contents,
     seeds: new Map(),
     keptFiles: new Map(),
+    hasRealPaths: input.hasRealPaths === true,
     localMounts: [],
     excludedFolders: [],
   };

@@ -45,6 +45,11 @@ export class Reaches {
     this.#isProject = !isShared;
   }
 
+  /** Reports whether an absolute path leads into the project's folder. A home directory or /tmp is no project. */
+  isInProject(path: string): boolean {
+    return this.#isProject && isWithin(realPath(path), this.folder);
+  }
+
   /** Adds a reach. `user` is the key of the Compose file, or the file, that causes it. */
   add(kind: Reach["kind"], name: string, user: string): void {
     const key = `${kind} ${name}`;

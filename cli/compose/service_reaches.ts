@@ -23,6 +23,7 @@ export function addServiceReaches(
   for (const { key, service } of services) {
     const user = `services.${key}`;
     for (const [kind, each] of usesOf(service.template!)) {
+      if (kind === "folder" && reaches.isInProject(each.replace(/:r[ow]$/, ""))) continue;
       const hasPrefix = each.startsWith(`${name}_`) || (kind === "volume" && each.startsWith(`${name}.`));
       const isOwn = hasPrefix &&
         (kind === "volume" || kind === "network" || (kind === "secret" && !isNamedByFiles));

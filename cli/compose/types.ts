@@ -22,6 +22,8 @@ export interface ComposeInput {
   environment: Readonly<Record<string, string>>;
   /** Absolute path of the working directory. */
   cwd: string;
+  /** Whether the paths of the project are bind mounts of this machine, like all others. */
+  hasRealPaths?: boolean;
   /** Folders that count as in place besides those that this machine has, because the command is about to put them there. */
   plannedInPlace?: readonly FolderInPlace[];
 }

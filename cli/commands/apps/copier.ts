@@ -13,7 +13,8 @@ import { importVolume } from "../volumes/volume.ts";
 import type { CopiedPart, Deployment, DeployTask, Filling } from "./deployment.ts";
 import { planSeedCopies } from "./folders/seed_copies.ts";
 import { copiesOf, type Wanted } from "./node_folders/binds.ts";
-import { entriesToRead, rootAccess, survey, type Surveyor } from "./node_folders/survey.ts";
+import { entriesToRead, survey, type Surveyor } from "./node_folders/survey.ts";
+import { rootAccess } from "./mounts/root.ts";
 import { protectionOf } from "./protection.ts";
 import type { Room } from "./room.ts";
 

@@ -33,6 +33,7 @@ import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
 import { buildFailure, readSettled } from "./in_place/mod.ts";
 import { checkChoices } from "./mount_sources.ts";
+import { isRootOnNode } from "./mounts/root.ts";
 import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
 import { NotePrinter } from "./notes.ts";
@@ -103,7 +104,8 @@ async function deploymentOf(
   const known = await knownFolders(project, { api, action });
   const outdated = outdatedProblem(known.folders);
   if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
-  return { ...command, project, known, isDryRun, action, notes };
+  const isAtHome = options.inPlace !== false && isRootOnNode(command);
+  return { ...command, project, known, isAtHome, isDryRun, action, notes };
 }
 
 /** Makes a dry run. Returns the exit code. */

@@ -54,6 +54,8 @@ export interface Deployment {
   options: DeployOptions;
   /** What the cluster remembers of the application's folders. */
   known: GetFoldersResponse;
+  /** Whether services get the real paths of the project: root deploys on a node, without `--no-in-place`. */
+  isAtHome: boolean;
   isDryRun: boolean;
   /** Prefix of error messages, such as `Cannot deploy "shop"`. */
   action: string;

@@ -3,6 +3,7 @@ import type { ComposeApplication } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
 import { composeInput } from "../project.ts";
 import type { DeployOptions } from "./deployment.ts";
+import { isRootOnNode } from "./mounts/root.ts";
 
 /** Reads the Compose files that the options select. */
 export function readProject(
@@ -12,6 +13,7 @@ export function readProject(
   return readApplication({
     ...composeInput(options, io),
     services: options.activeServices ?? options.services,
+    hasRealPaths: !options.printRequest && options.inPlace !== false && isRootOnNode({ options, io }),
     plannedInPlace: options.plannedInPlace,
   });
 }

@@ -18,6 +18,7 @@ export interface Project {
   reaches: Reaches;
   notes: Notes;
   contents: Contents;
+  hasRealPaths: boolean;
   localMounts: LocalMount[];
   excludedFolders: string[];
   seeds: Map<string, VolumeSeed>;

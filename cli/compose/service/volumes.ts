@@ -196,6 +196,9 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   if (!isBeside(source, { item, path }) && !TIME_ZONE_FILES.includes(path)) {
     return mountFromNode({ ...entry, source: path }, draft);
   }
+  if (draft.project.hasRealPaths && !TIME_ZONE_FILES.includes(path)) {
+    return addMount(draft, entry, { type: "bind", source: path, ...entry.bind });
+  }
   const live = enteredFolder(path, draft.project.reaches.inPlace);
   if (live !== undefined) return mountInPlace(path, { live, entry, draft });
   refuseAroundPlace(path, { item, project: draft.project });

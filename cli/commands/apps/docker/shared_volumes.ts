@@ -8,7 +8,7 @@ import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask, Planned } from "../deployment.ts";
 import { mountsOfOthers, sharedVolumePath } from "../in_place/shared_volumes.ts";
 import { bindsOf } from "../node_folders/binds.ts";
-import { rootAccess } from "../node_folders/survey.ts";
+import { rootAccess } from "../mounts/root.ts";
 import { volumeCopies } from "./choices.ts";
 import type { DockerState } from "./engine.ts";
 import type { PlannedMove } from "./places.ts";

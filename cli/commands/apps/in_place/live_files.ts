@@ -9,7 +9,7 @@ import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import { bindsOf } from "../node_folders/binds.ts";
-import { rootAccess } from "../node_folders/survey.ts";
+import { rootAccess } from "../mounts/root.ts";
 
 /** Takes the folders that are in place at the application's home out of those that a project sends, with a warning for each. */
 export function skipFoldersInPlace(project: ComposeApplication, { home }: GetFoldersResponse): void {

@@ -10,7 +10,7 @@ import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { stateFolder } from "../consent.ts";
 import type { Deployment } from "../deployment.ts";
-import { rootAccess } from "../node_folders/survey.ts";
+import { rootAccess } from "../mounts/root.ts";
 import type { Changes, Journal } from "./changes.ts";
 import { JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";

@@ -52,7 +52,7 @@ export async function planAllowances(
       text: formatLines([
         `! allows the application ${name} these paths of ${node}, like: ${command}`,
       ]),
-      needsConsent: true,
+      needsConsent: deployment.project.reaches.some(({ kind }) => kind === "folder"),
     },
     json: { allows: entries },
     accept: async () => void (withdraw = await root.allow(entries)),

@@ -3,7 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { NodeFolderService } from "../../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import type { Reach } from "../../../compose/types.ts";
 import type { Deployment } from "../deployment.ts";
-import { rootAccess } from "./survey.ts";
+import { rootAccess } from "../mounts/root.ts";
 
 /**
  * Returns a project's reaches, with the targets of the symbolic links in the paths of nodes. A node tells only those that the

@@ -47,7 +47,8 @@ import { exclusionsOf } from "./exclusions.ts";
 import { forgetUnmounted, useKnownFolders, useVolumes } from "./known_folders.ts";
 import { sendSmallPaths } from "./sent_paths.ts";
 import { planSharing, useSharedFolders } from "./shared_folders.ts";
-import { measure, rootAccess, survey, type Surveyor } from "./survey.ts";
+import { measure, survey, type Surveyor } from "./survey.ts";
+import { rootAccess } from "../mounts/root.ts";
 import { belongsToNode } from "./system_paths.ts";
 
 /** Replaces the folders in the project's application by their volumes or contents, and returns the tasks that lead there. */

@@ -1,7 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import { RootAccess } from "../../../../agent/node/root_access.ts";
+import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { NodeFolderService } from "../../../../proto/gen/hypercore/v1/node_folder_pb.ts";
-import { apiEndpoint, sshDestination, TOKEN_FILE } from "../../../client/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Deployment } from "../deployment.ts";
@@ -9,22 +8,6 @@ import { type Conversion, hasSource, type NodeView, type Situation } from "./con
 
 /** A deployment, with what its user can do on the called node. */
 export type Surveyor = Deployment & { root: RootAccess | undefined };
-
-/** Returns undefined unless the command calls the running agent of this machine with the token in its data directory. */
-export function rootAccess(
-  { project, options, io }: Pick<Deployment, "project" | "options" | "io">,
-): RootAccess | undefined {
-  if (options.token !== undefined || sshDestination(options) !== undefined) return undefined;
-  if (!apiEndpoint(options, io).isLocal) return undefined;
-  try {
-    const token = `${options.dataDir}/${TOKEN_FILE}`;
-    return io.readTextFile(token) !== "" && io.isLocked(token)
-      ? new RootAccess(options.dataDir, project.application.name)
-      : undefined;
-  } catch {
-    return undefined; // only root can open it
-  }
-}
 
 /** Asks all nodes what they have at these paths. Root sees what its own node does not allow yet. */
 export async function survey(

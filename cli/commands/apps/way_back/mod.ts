@@ -33,7 +33,7 @@ import { CommandJournal } from "../journal/mod.ts";
 import { undoChanges } from "../journal/undo.ts";
 import { bindsOf } from "../node_folders/binds.ts";
 import { knownFolders, useKnownFolders } from "../node_folders/known_folders.ts";
-import { rootAccess } from "../node_folders/survey.ts";
+import { rootAccess } from "../mounts/root.ts";
 import { ask } from "../question.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { folderDestinations } from "./folders.ts";
