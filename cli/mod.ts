@@ -8,6 +8,7 @@ import { type Command, CommanderError, type CommandUnknownOpts } from "@commande
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { programOf } from "./commands/program.ts";
+import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
 import { meantCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
@@ -74,6 +75,8 @@ function configure(command: Command | CommandUnknownOpts, pending: Promise<void>
 /** Matches an error message of Commander, with suggested names on an optional second line. */
 const ERROR = /^error: (.*?)(?:\n\(Did you mean (?:one of )?(.*)\?\))?\n$/s;
 const UNKNOWN_COMMAND = /^unknown command '(.*)'$/;
+/** Captures an unknown flag without its value, and without further letters after a short one. */
+const UNKNOWN_FLAG = /^unknown option '(--[^=']+|-\w)/;
 /**
  * Matches Commander's error for an invalid value. Captures the flag and the reason, but not the value: the reason already contains
  * it, unless it is secret.
@@ -84,6 +87,8 @@ const INVALID_VALUE =
 /** Converts an error message of Commander to a one-line message of this program. */
 function usageError(text: string, parent: CommandUnknownOpts): string {
   const [, message = text.trimEnd(), similar] = ERROR.exec(text) ?? [];
+  const refusal = refusalOf(message, parent);
+  if (refusal !== undefined) return `hypercore: ${refusal}\n`;
   const [, flag, invalid] = INVALID_VALUE.exec(message) ?? [];
   const error = invalid === undefined ? message : flag === undefined ? invalid : `${flag}: ${invalid}`;
   const command = UNKNOWN_COMMAND.exec(error)?.[1];
@@ -91,4 +96,18 @@ function usageError(text: string, parent: CommandUnknownOpts): string {
   const name = (command && meantCommand(parent, command)) ?? similar?.replace(/, (?=[^,]*$)/, " or ");
   const hint = name !== undefined ? `; did you mean ${name}?` : command !== undefined ? "; see --help" : "";
   return `hypercore: ${reason}${hint}\n`;
+}
+
+/** Returns what to say instead of Commander's message, if the word that it does not know is one of Docker Compose. */
+function refusalOf(message: string, command: CommandUnknownOpts): string | undefined {
+  if (command.parent?.parent) return undefined;
+  const word = UNKNOWN_COMMAND.exec(message)?.[1];
+  if (word !== undefined) return command.parent === null ? commandRefusal(word) : undefined;
+  const flag = UNKNOWN_FLAG.exec(message)?.[1];
+  if (flag === undefined) return undefined;
+  // Compose also takes a switch as --flag=false.
+  if (command.options.some(({ long }) => long === flag)) {
+    return `${flag} takes no value: give it alone, or leave it out`;
+  }
+  return flagRefusal([command.name(), ...command.aliases()], flag);
 }
