@@ -2,7 +2,7 @@
 
 import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { belongsToNode } from "../node_folders/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { portsOf } from "./choices.ts";
 import type { DockerContainer, DockerState } from "./engine.ts";
 import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf } from "./project.ts";

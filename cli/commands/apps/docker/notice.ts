@@ -8,7 +8,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { incompleteCopies, isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
 import type { DockerEngine } from "./engine.ts";
-import { belongsToNode } from "../node_folders/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { volumeCopies } from "./choices.ts";
 import { presentVolumes } from "./present.ts";
 import { type DockerProject, projectsIn, projectsNamed, projectsOf, writtenPaths } from "./project.ts";

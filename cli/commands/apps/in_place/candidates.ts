@@ -11,7 +11,7 @@ import { realPath } from "../../../compose/reaches.ts";
 import { isFileName } from "../../../compose/service/volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import type { Bind } from "../node_folders/binds.ts";
-import { belongsToNode } from "../node_folders/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 
 /** A mount of a path of the project or of a node, as the Compose file has it. */
 export interface PathMount {

@@ -5,7 +5,7 @@ import { groupsOf } from "../../../../agent/spec/service_groups.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Protection } from "../protection.ts";
-import { belongsToNode } from "./system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 
 /** A service's mount of a path of its node. */
 export interface Bind {

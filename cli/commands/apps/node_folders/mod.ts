@@ -49,7 +49,7 @@ import { sendSmallPaths } from "./sent_paths.ts";
 import { planSharing, useSharedFolders } from "./shared_folders.ts";
 import { measure, survey, type Surveyor } from "./survey.ts";
 import { rootAccess } from "../mounts/root.ts";
-import { belongsToNode } from "./system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 
 /** Replaces the folders in the project's application by their volumes or contents, and returns the tasks that lead there. */
 export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> {

@@ -11,7 +11,7 @@ import { FILE_NAMES, OVERRIDE_NAMES } from "../../../compose/model/default_files
 import { realPath } from "../../../compose/reaches.ts";
 import { ownSharedVolumes } from "../in_place/shared_volumes.ts";
 import type { Bind } from "../node_folders/binds.ts";
-import { belongsToNode } from "../node_folders/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Leaving } from "./leaving.ts";
 
 /** `binds` are the mounts of nodes' paths in the Compose files. Throws an Error with a reason. */

@@ -1,4 +1,4 @@
-import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
+import { isSystemPath, isWithin } from "./mounts.ts";
 
 /** Folders whose whole content the node's own programs provide or use. */
 const SYSTEM_TREES = (
