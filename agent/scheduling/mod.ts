@@ -149,7 +149,6 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     store: appStore,
     paths,
     sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
-    folderUpdates: options.storage.folderUpdates,
     cluster,
     network,
     enrolled,

@@ -35,7 +35,6 @@ import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
 import { Places, type PlacesOptions } from "./places/mod.ts";
 import { FolderSharers } from "./volumes/folder_sharers.ts";
-import { FolderUpdates } from "./volumes/folder_updates.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
 import { ReadFolders, type ReadFoldersOptions } from "./volumes/read_folders.ts";
@@ -146,7 +145,6 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   takeovers: Takeovers;
   groups: VolumeGroups;
   platforms: ImagePlatforms;
-  folderUpdates: FolderUpdates;
   /** See `Mirrors.failedVolumes`. */
   failedVolumes(): string[];
   /** See `Mirrors.outdatedVolumes`. */
@@ -234,11 +232,9 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
       log,
     }),
   );
-  const folderUpdates = new FolderUpdates({ records, manager, volumes, volumeRecords });
   stack.add(serveVolumes({
     nodeId,
     nodeName,
-    folderUpdates,
     manager,
     volumes,
     volumeRecords,
@@ -256,7 +252,6 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     ...disk,
     ...stored,
     backups,
-    folderUpdates,
     takeovers: mirrors.takeovers,
     failedVolumes: mirrors.failedVolumes,
     outdatedVolumes: mirrors.outdatedVolumes,

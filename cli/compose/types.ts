@@ -1,5 +1,4 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { SeededFile } from "../../agent/storage/volumes/core/folder_files.ts";
 import type { Note } from "../output/notes.ts";
 import type { VolumePart } from "../../agent/spec/volume_parts.ts";
 
@@ -91,7 +90,6 @@ export interface Reach {
 export interface KeptFile extends VolumePart {
   /** Absolute path here. The file has the same name in its part of the volume. */
   path: string;
-  file: SeededFile;
 }
 
 /** A part of a volume that is initialized with the files of a local folder. */
@@ -104,8 +102,6 @@ export interface VolumeSeed extends VolumePart {
   file?: string;
   /** Whether this deployment lets the node copy it, so that nothing is sent. */
   isCopied?: boolean;
-  /** Whether its existing volume covers the folder after this deployment, so that no later one sends edits. */
-  goesInPlace?: boolean;
   /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
   services: string[];
 }

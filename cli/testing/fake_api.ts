@@ -14,7 +14,6 @@ import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { IdentityService } from "../../proto/gen/hypercore/v1/identity_pb.ts";
 import { HistoryService } from "../../proto/gen/hypercore/v1/history_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
-import { FolderService } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
@@ -93,11 +92,6 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
           yield await Promise.resolve({});
         },
         ...fake.apps,
-      });
-      router.service(FolderService, {
-        getSummary: () => ({}),
-        async *listFiles() {},
-        update: (requests) => Array.fromAsync(requests).then(() => ({})),
       });
       router.service(NodeFolderService, { survey: () => ({}) });
       router.service(HistoryService, { listIncidents: () => ({}) });

@@ -8,8 +8,6 @@ import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { applyReceived, discardReceived, receiveFiles } from "../volumes/file_edits.ts";
-import { packFiles } from "../volumes/file_tools.ts";
 import { fillIfEmpty } from "../volumes/fill.ts";
 import { parseMountTable } from "../volumes/mount_table.ts";
 import { NodeSources } from "../volumes/node_sources.ts";
@@ -276,26 +274,10 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
   });
 });
 
-Deno.test("edits that are sent to a path in place bring no setuid file or device", async () => {
+Deno.test("copies keep setgid folders, though their programs cannot set that bit", async () => {
   await using site = await placedFolder();
-  const { signal } = new AbortController(),
-    part = { root: site.volume, subpath: "part" },
-    sent = `${site.dir}/sent`;
-  await shell('mkdir "$1"; cd "$1"; : >tool; chmod 6777 tool; mknod null c 1 3', sent);
-  await assert.rejects(receiveFiles(part, { archive: packFiles(sent, signal), signal }), /not permitted/);
-  await Deno.remove(`${sent}/null`);
-  await receiveFiles(part, { archive: packFiles(sent, signal), signal });
-  assert.equal(await shell('find "$1" -name tool -printf %m', site.volume), "777");
-});
-
-Deno.test("edits and copies keep setgid folders, though their programs cannot set that bit", async () => {
-  await using site = await placedFolder();
-  const { signal } = new AbortController(), { volume: root } = site, source = `${site.dir}/sent`;
-  await shell(
-    'mkdir -p "$1/shared"; : >"$1/shared/new"; install -d -m 2770 -g 33 "$2/part/shared"',
-    source,
-    root,
-  );
+  const { signal } = new AbortController(), { volume: root } = site;
+  await shell('install -d -m 2770 -g 33 "$1/part/shared"; : >"$1/new"; mv "$1/new" "$1/part/shared"', root);
   const modes = (subpath: string) =>
     shell('cd "$1"; stat -c "%a %g" shared shared/new photo', `${root}/${subpath}`);
   await using chmod = new FileHelper("chmod", ["2644", `${root}/part/photo`], {
@@ -304,16 +286,12 @@ Deno.test("edits and copies keep setgid folders, though their programs cannot se
     signal,
   });
   await chmod.end();
-  const part = { root, subpath: "part" };
-  await receiveFiles(part, { archive: packFiles(source, signal), signal });
-  await applyReceived(part, { paths: [], signal });
-  await discardReceived(part);
   using files = openRoot(root), copy = files.openOrCreate("copy");
   await copyInto(copy, { source: `${root}/part` });
   for (const name of ["part", "copy"]) assert.equal(await modes(name), "2770 33\n644 0\n644 0");
 });
 
-Deno.test("the programs of edits and copies cannot set a setuid bit or a capability", async () => {
+Deno.test("the programs of copies cannot set a setuid bit or a capability", async () => {
   await using site = await placedFolder();
   const { signal } = new AbortController(), path = `${site.volume}/part/photo`;
   const script = 'chmod 600 "$0"; chmod 4600 "$0"; ! setcap cap_wake_alarm=p "$0"';

@@ -1,10 +1,11 @@
 /** The first content of volumes: the files of an image, or a file of the project. */
 
+import { posix } from "node:path";
 import { createReadStream } from "node:fs";
 import { dirname } from "node:path";
 import { buffer } from "node:stream/consumers";
 import type { RamFile } from "../container_options.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {
@@ -121,11 +122,8 @@ export async function seedFile(
   volume: ForeignFile,
   { name, file, draft }: { name: string; file: RamFile; draft: string },
 ): Promise<void> {
-  using link = (await volume.stat(markName(name)))?.isSymlink
-    ? volume.openUnresolved(markName(name))
-    : undefined;
   using present = await volume.stat(name) && volume.openUnresolved(name);
-  const mark = link?.readLink() ?? "";
+  const mark = await readMark(volume, name);
   if (present !== undefined && mark.startsWith(markOf(file))) return;
   const found = present && await describe(present);
   const wasWritten = found !== undefined && isWritten(found, mark);
@@ -148,6 +146,21 @@ export async function seedFile(
   }
   await Deno.symlink(markOf(file, { wasWritten }), draft);
   await volume.moveIn(draft, markName(name));
+}
+
+/** Reports whether a container has written the file that {@linkcode seedFile} has put at `path` in the directory `root`. */
+export async function isFileWritten(root: string, path: string): Promise<boolean> {
+  const name = posix.basename(path);
+  using volume = openRoot(root);
+  using folder = volume.open(posix.dirname(path));
+  using file = await folder.stat(name) && folder.openUnresolved(name);
+  return file !== undefined && isWritten(await describe(file), await readMark(folder, name));
+}
+
+async function readMark(folder: ForeignFile, name: string): Promise<string> {
+  if (!(await folder.stat(markName(name)))?.isSymlink) return "";
+  using link = folder.openUnresolved(markName(name));
+  return link.readLink();
 }
 
 /** Returns what {@linkcode isWritten} needs. Opens nothing but a regular file. */

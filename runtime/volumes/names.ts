@@ -59,17 +59,6 @@ export function divergedFrom(name: string): string | undefined {
   return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
 }
 
-/** Returns `NAME-replaced-YYYYMMDD-HHMMSS`, the name of the volume with the files that a deploy has replaced or deleted in another. */
-export function replacedName(name: string, atMs: number): string {
-  const suffix = "-replaced";
-  return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
-}
-
-/** Reports whether a name has the form of {@linkcode replacedName}. */
-export function isReplacedName(name: string): boolean {
-  return /-replaced-\d{8}-\d{6}$/.test(name);
-}
-
 /** Maximum number of mounts of a container, besides its default mounts. A request beyond the limit gets `invalid_argument`. */
 export const MAX_MOUNTS = 64;
 /** Maximum length of a path in the container. */

@@ -6,14 +6,8 @@ import { allMethods } from "../../agent/api/testing/methods.ts";
 import type { ListedInstance } from "../../agent/cluster/state/core/reads.ts";
 import { callName } from "../../agent/rpc/access.ts";
 import { limitRequest, Scope } from "../../agent/rpc/scope.ts";
-import { folderFields } from "../../agent/storage/volumes/volume_scope.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DeployRequestSchema, UpdateImageRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import {
-  GetFolderSummaryRequestSchema,
-  ListFolderFilesRequestSchema,
-  UpdateFolderRequestSchema,
-} from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { ListVolumesRequestSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ExecRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -24,7 +18,7 @@ const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
   "CopyService",
-  "FolderVersionService",
+  "FilledFileService",
   "HistoryPeerService",
   "HomeService",
   "InstanceService",
@@ -280,11 +274,8 @@ Deno.test("a scope includes the volumes that its own images declare, and no othe
   }
 });
 
-Deno.test("a scope limits the volumes whose files can be listed and edited", () => {
+Deno.test("a scope limits the volumes that can be measured", () => {
   const requests = (volume: string) => [
-    () => limited(GetFolderSummaryRequestSchema, { volume }),
-    () => limited(ListFolderFilesRequestSchema, { volume }),
-    () => limited(UpdateFolderRequestSchema, { request: { case: "start", value: { volume } } }),
     () => limited(ListVolumesRequestSchema, { name: volume, sizes: true }),
   ];
   for (const send of ["shop.data", "shop_x"].flatMap(requests)) send();
@@ -295,13 +286,6 @@ Deno.test("a scope limits the volumes whose files can be listed and edited", () 
   ) {
     assert.throws(send, { code: "denied" });
   }
-  const shared = create(GetFolderSummaryRequestSchema, { volume: "shop.data" });
-  const user = { workload: { id: "ba9876543210" } } as ListedInstance;
-  const fields = folderFields({ withVolume: () => user });
-  assert.throws(
-    () => limitRequest(shared, { schema: GetFolderSummaryRequestSchema, fields, scope: scopeOf("shop") }),
-    /a workload outside the scope has it/,
-  );
 });
 
 Deno.test("an update is limited to the workloads and images of the scope", () => {

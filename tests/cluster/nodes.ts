@@ -8,7 +8,6 @@ import {
 } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
 import type { Notifier } from "../../agent/operations/alerts/notifier.ts";
-import type { AppEdits } from "../../agent/scheduling/apps/app_edits.ts";
 import type { ImageUpdates } from "../../agent/scheduling/apps/image_updates.ts";
 import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
@@ -71,7 +70,6 @@ interface Handles {
   scheduler: Scheduler;
   notifier: Notifier;
   imageUpdates: ImageUpdates;
-  edits: AppEdits;
   offsite: Offsite;
   offsiteRecords: OffsiteRecords;
   /** Returns the methods of an API service, to call them without a connection; see {@linkcode callContext}. */
@@ -248,7 +246,6 @@ export function handlesOf({ features }: RunningNode): Handles {
     volumeRecords: registers.records,
     notifier: having<Handles>("notifier").notifier,
     imageUpdates: having<Handles>("imageUpdates").imageUpdates,
-    edits: having<Handles>("edits").edits,
     scheduler: having<Handles>("scheduler").scheduler,
     offsite,
     offsiteRecords,

@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
 import { cpSync, readdirSync } from "node:fs";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { FolderService } from "../../proto/gen/hypercore/v1/folder_pb.ts";
 import { startMountingNodes } from "./habits/mounting_nodes.ts";
 import { write } from "./habits/site.ts";
-import { clientOf } from "./nodes.ts";
 
 Deno.test("the paths of one group of services are one volume", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1"]);
@@ -55,15 +53,6 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
     assert.equal(Deno.statSync(`${shared}/jobs`).mode! & 0o777, 0o700);
   });
 
-  await step("a conflict and --overwrite concern only their path", async () => {
-    for (const path of ["jobs/1", "state/state"]) write(`${shared}/${path}`, "written");
-    for (const path of ["pages/1", "jobs/1", "state"]) write(`${cwd}/${path}`, "edit");
-    assert.match(await cli("up --overwrite jobs --yes"), /the edits of \S+state are not sent/);
-    assert.equal(read("pages/1", "jobs/1", "state/state"), "edit,edit,written");
-    assert.match(await cli("up --overwrite state --yes"), /it first stops web$/m);
-    assert.equal(read("state/state"), "edit");
-  });
-
   await step("another checkout finds the layout, and a later path moves nothing", async () => {
     cpSync(cwd, cwd = `${dir}/clone/blog`, { recursive: true });
     define({ cron: [...site.cron, "./mail:/mail"], web: ["./pages:/pages"], db: site.db });
@@ -109,13 +98,5 @@ Deno.test("the paths of one group of services are one volume", async ({ step }) 
     cwd = dir;
     for (const path of ["blog.rows__d", `${dir}/blog/mail`]) await cli(`volume remove ${path}`);
     assert.doesNotMatch(volumes().join(), /rows|mail/);
-  });
-
-  await step("a subpath cannot leave its volume", async () => {
-    const request = { volume: "blog.web--files", subpath: "..", paths: ["."] };
-    await assert.rejects(
-      Array.fromAsync(clientOf(node, FolderService).listFiles(request)),
-      /not the folder of a path/,
-    );
   });
 });

@@ -59,7 +59,7 @@ const OPERATE = words(`
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
-  AppService/BeginCopy AppService/CancelCopy AppService/CancelEdits
+  AppService/BeginCopy AppService/CancelCopy
   NodeFolderService/CatchUp NodeFolderService/Fill NodeFolderService/Precopy NodeFolderService/Survey
   BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore
@@ -67,7 +67,6 @@ const OPERATE = words(`
   ClusterAdminService/Move
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
-  FolderService/GetSummary FolderService/ListFiles FolderService/Update
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
   LogService/Read
   MirrorService/Compare MirrorService/Set
@@ -83,7 +82,6 @@ const OPERATE = words(`
 
 /** Calls with which a token with a scope sends the folders and builds of its applications. */
 const OF_DEPLOYS = words(`
-  FolderService/GetSummary FolderService/ListFiles FolderService/Update
   ImageService/FindBlobs ImageService/Load VolumeService/Import VolumeService/List VolumeService/ListOperations
 `);
 

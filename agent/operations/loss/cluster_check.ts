@@ -81,7 +81,6 @@ export interface ClusterCheckOptions extends ProbeOptions {
   appStates: Pick<AppStates, "list">;
   appHomes: Pick<AppHomes, "of">;
   homes: Pick<HomeRecords, "all" | "former">;
-  staleFiles(application: string, signal: AbortSignal): Promise<Finding[]>;
   core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
   fitness: RefusalsOptions["fitness"];
@@ -101,7 +100,7 @@ export class ClusterCheck {
 
   /** Returns all findings, the most severe first. With `triesContainers`, each node starts a trial container. */
   async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Finding[]> {
-    const { snapshots, apps, appStates, core, staleFiles } = this.#options;
+    const { snapshots, appStates, core } = this.#options;
     const snapshot = snapshots.take();
     const applications = appStates.list("");
     const down = downFindings(applications, core.list());
@@ -117,7 +116,6 @@ export class ClusterCheck {
       ...withDown(ownerFindings(snapshot, fates.flat()), down),
       ...problemsOf(snapshot),
       ...this.#folderFindings(),
-      ...(await Promise.all(Array.from(apps.names, (name) => staleFiles(name, signal)))).flat(),
       ...entryFindings(snapshot, domains),
       ...settingFindings(this.#options.settings.differing()),
       ...omissions,
@@ -173,7 +171,6 @@ export class ClusterCheck {
       ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
       ...omissions,
       ...folders,
-      ...await this.#options.staleFiles(name, signal),
       ...firewalls.sort(compareFindings),
     ];
   }

@@ -25,7 +25,6 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     apps: { names: new Set() },
     homes: { all: () => [], former: () => [] },
     appHomes: { of: () => undefined },
-    staleFiles: () => Promise.resolve([]),
     appStates: { list: () => [] },
     core: { list: () => [] },
     settings: { differing: () => new Map() },

@@ -41,7 +41,6 @@ import { type LimitSources, limitUses } from "./limits.ts";
 import { lossPeerService, lossService, ownOutage, withoutRules } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
-import { staleFileFindings } from "./stale_files.ts";
 import { storeLimits } from "./store_limits.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 import type { ContainerTrial } from "../trial/mod.ts";
@@ -126,15 +125,6 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     snapshots,
     apps,
     appStates: options.appStates,
-    staleFiles: (name, signal) =>
-      staleFileFindings(name, {
-        store: apps,
-        volumeRecords: registers.records,
-        core,
-        network,
-        manager,
-        signal,
-      }),
     appHomes: options.appHomes,
     homes: registers.records.homes,
     core,

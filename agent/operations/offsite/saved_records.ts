@@ -19,7 +19,6 @@ const APP_PARTS = ["content/", "app-revision/"];
 const COPIED = [
   "secret/",
   "registry/",
-  "sent-folder/",
   "app-hostnames/",
   "app-folders/",
   "acme-account/",

@@ -56,7 +56,6 @@ import {
 } from "./check_application.ts";
 import type { AppsView } from "./core/apps_core.ts";
 import { isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
-import { differingFolders, type FolderVersions } from "./core/folder_versions.ts";
 import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
@@ -126,16 +125,12 @@ interface DeployOptions extends ChangeOptions, Pick<Next, "backup">, Pick<Choice
   only?: readonly string[];
   /** Names of services whose replicas are replaced even if nothing has changed. */
   recreated?: readonly string[];
-  /** Returns `AppRevision.folder_versions` for the revision that follows `before`. */
-  folderVersions?: (before?: AppRevision) => FolderVersions;
 }
 
 /** Result of a change: the plan, and the key of the revision to roll out. */
 export interface Change {
   plan: Plan;
   revision: string;
-  /** Whether that revision was the desired one before. */
-  isUnchanged?: boolean;
   /** Version of the routes' protections before a change that can alter them. Its rollout may end before the change returns. */
   protectionsBefore?: string;
   conversions?: EarlyConversion[];
@@ -151,8 +146,6 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "ke
   /** A new project, or the value of `AppRevision.project`. By default it stays. */
   project?: Project | string;
   folders?: Application["folders"];
-  /** By default they stay. */
-  folderVersions?: FolderVersions;
   /** Set for a deployment and a rollback, which can give mounts other sources. */
   sources?: MountSources;
   /** Reports whether they change a service; all by default. */
@@ -201,8 +194,7 @@ export class AppChanges {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, copies = 0, pullPolicy = "", only = [], recreated = [], folderVersions, ...options }:
-      DeployOptions = {},
+    { backup, copies = 0, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
@@ -236,7 +228,6 @@ export class AppChanges {
         contents,
         project: application.project ?? "",
         folders: application.folders,
-        folderVersions: folderVersions?.(baseOf(current)),
         sources: application.sources ?? create(MountSourcesSchema),
         isChosen,
         backup,
@@ -269,14 +260,12 @@ export class AppChanges {
   ): Promise<Change> {
     const action = `roll back "${name}"`;
     let before: Current | undefined;
-    let changesFiles = false;
     let notes: string[] = [];
     const change = await this.#change(name, { action, ...options }, (current) => {
       before = required(current, name);
       const earlier = this.#earlier(before, { name, number, action });
       const services = earlier.services.map(({ service }) => service!);
       options.check?.(services, servicesOf(current!));
-      changesFiles = differingFolders(earlier, baseOf(current)!.folderVersions).length > 0;
       const { choices = [] } = options;
       const problem = choiceProblem(choices, services);
       if (problem !== undefined) throw refusal(action, "invalid", problem);
@@ -286,18 +275,11 @@ export class AppChanges {
         services: kept.services,
         sources: create(MountSourcesSchema, { choices }),
         project: earlier.project,
-        folderVersions: earlier.folderVersions,
         cause: `rollback to ${earlier.number}`,
       };
     });
     change.plan.notes.push(...notes);
     if (!isNoChange(change.plan.changes)) return change;
-    if (changesFiles) {
-      change.plan.notes.push(
-        `only files change, and no service is restarted for this; "hypercore restart ${name}" does that`,
-      );
-      return change;
-    }
     const { key, rollout } = before!;
     const reason = `revision ${numberOf(rollout?.serving ?? "")} is already running with these settings`;
     const advice = `"hypercore apps ${name}" lists the other revisions`;
@@ -539,7 +521,7 @@ export class AppChanges {
         }
         if (!options.isDryRun) await store.putFolders(name, moved);
         isChanged = !options.isDryRun && (await images.commit() || asked.sources !== undefined);
-        return { plan, revision: key, isUnchanged: true };
+        return { plan, revision: key };
       }
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
         application: name,
@@ -709,9 +691,7 @@ export class AppChanges {
       // The placer would refuse it too, but only after the rollout has stopped other replicas.
       if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
     }
-    const folderVersions = next.folderVersions ?? baseOf(current)?.folderVersions ?? {};
     const isCurrent = current !== undefined && bases[0] === current.revision &&
-      differingFolders(current.revision, folderVersions).length === 0 &&
       isSameBackups(current.revision, { services, backup }) &&
       isSameCopies(current.revision, { services, copies });
     if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
@@ -728,7 +708,6 @@ export class AppChanges {
       copies,
       contentKey,
       project: project ? `content/${name}/${project.digest}` : earlierProject,
-      folderVersions,
       followsNodes,
       isWithheld: takeOver !== undefined,
       opensWith: takeOver?.opensWith,

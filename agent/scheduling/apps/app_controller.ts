@@ -19,7 +19,6 @@ import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import { hasLiveMajority } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
-import type { AppEdits } from "./app_edits.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
@@ -65,7 +64,6 @@ export interface AppControllerOptions {
   store: AppStore;
   view: AppsView;
   changes: Pick<AppChanges, "replace" | "followNodes">;
-  edits: Pick<AppEdits, "apply">;
   garbage: Pick<AppGarbage, "collect">;
   appVolumes: Pick<AppVolumes, "of">;
   placer: Pick<Placer, "place">;
@@ -175,8 +173,6 @@ export class AppController implements Disposable {
         if (from !== nodeId) await states.catchUp(from);
         return;
       }
-      case "files":
-        return await this.#options.edits.apply(application, { ...step, by });
       case "write":
         return await this.#write(application, step);
       case "replace":

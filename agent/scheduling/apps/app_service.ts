@@ -3,13 +3,7 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type {
-  Application,
-  AppRevision,
-  AppService,
-  Plan,
-  Service,
-} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Application, AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { CLIENT, clientName, scopeOf } from "../../rpc/principal.ts";
@@ -20,7 +14,6 @@ import type { Adoption } from "./adoption.ts";
 import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppHomes } from "./app_homes.ts";
-import type { AppEdits } from "./app_edits.ts";
 import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
 import { convertEarly } from "./early_conversions.ts";
@@ -46,7 +39,6 @@ export interface AppServiceOptions {
   suspensions: Suspensions;
   restarts: Restarts;
   jobs: ServiceJobs;
-  edits: Pick<AppEdits, "versions" | "cancel">;
   originCopies: OriginCopies;
   copies: FirstCopiesOptions;
 }
@@ -75,7 +67,6 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         services,
         recreated,
         takeOver,
-        folderVersions: sent,
       },
       context,
     ) {
@@ -94,8 +85,6 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         keepsBuilds,
         backup,
         copies,
-        folderVersions: (before?: AppRevision) =>
-          options.edits.versions(application.name, { services: application.services, sent, before }),
       };
       const protectionsBefore = rollouts.protections.wanted(application.name);
       let change = await changes.deploy(application, { ...asked, convertsFirst: !dryRun });
@@ -128,10 +117,6 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async markOutdated(request, context) {
       await options.originCopies.markOutdated(request, optionsOf(context));
       return {};
-    },
-    async cancelEdits({ application, folderVersions: sent }, context) {
-      checkAppName(application, `deploy "${application.slice(0, 64)}"`);
-      return { notes: await options.edits.cancel(application, { ...optionsOf(context), sent }) };
     },
     awaitCopies: async ({ application }, { signal }) => ({
       problems: await awaitFirstCopies(application, { ...options.copies, signal }),

@@ -9,7 +9,6 @@ import {
   ApplicationSchema,
   AppService,
   AwaitCopiesRequestSchema,
-  CancelEditsRequestSchema,
   ContentSchema,
   DependencySchema,
   DeployRequestSchema,
@@ -26,6 +25,7 @@ import {
   StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { FilledFileService } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { RouteService } from "../../../proto/gen/hypercore/v1/route_pb.ts";
 import { ProjectFileSchema, ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -57,7 +57,6 @@ import { onBehalfOf } from "../../rpc/principal.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseImage } from "../../spec/mod.ts";
-import type { FolderUpdates } from "../../storage/volumes/folder_updates.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -67,7 +66,6 @@ import { AppBackups } from "./app_backups.ts";
 import { AppChanges } from "./app_changes.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
 import { AppHomes } from "./app_homes.ts";
-import { AppEdits, EDIT_SWEEP_MS } from "./app_edits.ts";
 import { AppLocks } from "./app_locks.ts";
 import { appService } from "./app_service.ts";
 import { AppStates } from "./app_states.ts";
@@ -77,6 +75,7 @@ import { AppWatcher } from "./app_watcher.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
+import { inspectOwnFile } from "./origins/filled_files.ts";
 import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
 import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
@@ -110,7 +109,6 @@ export interface AppsOptions extends Pick<LeftVolumesOptions, "sendUnused"> {
   imageRecords: ImageRecords;
   workloadSecrets: WorkloadSecrets;
   volumes: NodeVolumes;
-  folderUpdates: FolderUpdates;
   registers: Registers;
   records: RecordStore;
   backups: NodeBackups;
@@ -131,7 +129,6 @@ export interface Apps extends Feature {
   states: AppStates;
   homes: AppHomes;
   imageUpdates: ImageUpdates;
-  edits: AppEdits;
 }
 
 /** Starts this node's application controller, and opens the service for applications. */
@@ -191,7 +188,7 @@ export function openApps(options: AppsOptions): Apps {
     nodeName,
     store,
     volumeRecords,
-    core,
+    nodeId,
     network,
     manager,
     paths: options.paths,
@@ -223,20 +220,6 @@ export function openApps(options: AppsOptions): Apps {
     newId,
     nowMs,
   });
-  const edits = new AppEdits({
-    nodeId,
-    nodeName,
-    store,
-    view: appsView,
-    locks: appLocks,
-    updates: options.folderUpdates,
-    volumeRecords,
-    network,
-    events,
-    signal,
-    log,
-  });
-  cluster.afterLeave.adopt(setInterval(() => void edits.sweep(nowMs()), EDIT_SWEEP_MS), clearInterval);
   const controller = cluster.afterLeave.use(
     new AppController({
       nodeId,
@@ -245,7 +228,6 @@ export function openApps(options: AppsOptions): Apps {
       view: appsView,
       changes,
       garbage,
-      edits,
       appVolumes,
       placer,
       checkReplacement: (replacement) =>
@@ -266,7 +248,6 @@ export function openApps(options: AppsOptions): Apps {
   const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({
     changes,
-    edits,
     adoption: new Adoption({
       store,
       core,
@@ -349,13 +330,15 @@ export function openApps(options: AppsOptions): Apps {
     states: appStates,
     homes,
     imageUpdates,
-    edits,
     clientApis: [appApi(service)],
-    peerApis: [peerApi(RouteService, {
-      methods: {
-        getProtections: async ({ application }) => ({ version: await protections.applied(application) }),
-      },
-    })],
+    peerApis: [
+      peerApi(FilledFileService, { methods: { inspect: (file) => inspectOwnFile(file, manager) } }),
+      peerApi(RouteService, {
+        methods: {
+          getProtections: async ({ application }) => ({ version: await protections.applied(application) }),
+        },
+      }),
+    ],
     recordKinds: { "app": describe, "app-revision": describe, "content": describe },
   };
 }
@@ -371,7 +354,6 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
-      cancelEdits: { ...CHANGE, recorded: { fields: ["application"] } },
       awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
@@ -400,7 +382,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...ORIGIN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds folderVersions"),
+        ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds"),
         pullPolicy: "free",
         takeOver: "refused",
       }),
@@ -422,7 +404,6 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       // Only the application's own volumes count.
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(GetFoldersRequestSchema, { application: ownApplication }),
-      rules(CancelEditsRequestSchema, { application: ownApplication, folderVersions: "free" }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free", choices: "nested" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),

@@ -13,7 +13,6 @@ import { type AppUrls, keptText } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import type { AppWatcher } from "./app_watcher.ts";
-import { differingFolders } from "./core/folder_versions.ts";
 import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
@@ -32,8 +31,6 @@ export const POLL_MS = 1_000;
 const RECOVERY_MS = 5_000;
 /** The same while a replica is starting or about to, as after a failed update. */
 const START_MS = 60_000;
-/** Time for which the outcome waits for files to be put back, milliseconds. */
-const FILES_MS = 30_000;
 
 export interface RolloutSources {
   store: AppStore;
@@ -50,7 +47,7 @@ export interface RolloutSources {
  */
 export async function* followRollout(
   name: string,
-  { plan, revision, isUnchanged, protectionsBefore: before }: Change,
+  { plan, revision, protectionsBefore: before }: Change,
   { sources, starts, signal }: {
     sources: RolloutSources;
     starts?: AsyncIterable<RolloutMessage>;
@@ -66,13 +63,12 @@ export async function* followRollout(
     yield* newSteps(name, { revision, known, sources });
     const end = outcomeOf(name, revision, store);
     if (end !== undefined) {
-      const fileNotes = isUnchanged ? [] : await awaitFiles(name, { revision, sources, signal });
       const result = end.problem === undefined
         ? await settle(name, { plan, revision }, { sources, signal })
         : { ...end, problem: end.problem + keptText(name, sources) };
       // The client may connect at once, and the rules of published ports take a moment.
       await sources.manager.syncRoutes();
-      const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, fileNotes, ...result });
+      const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, ...result });
       if (outcome.problem === "" && before !== undefined) {
         outcome.warnings.push(...await protections.confirm(name, { before, signal }));
       }
@@ -81,30 +77,6 @@ export async function* followRollout(
     await changed;
     signal.throwIfAborted();
   }
-}
-
-/** Waits until the folders have the files of the revision that serves after a rollout. Returns `RolloutOutcome.file_notes`. */
-async function awaitFiles(
-  name: string,
-  { revision, sources: { store, watcher }, signal }: {
-    revision: string;
-    sources: RolloutSources;
-    signal: AbortSignal;
-  },
-): Promise<string[]> {
-  const endMs = performance.now() + FILES_MS;
-  for (let rollout; (rollout = store.rollout(name)?.value)?.revision === revision;) {
-    const { serving, folderVersions, fileNotes } = rollout!;
-    const pending = differingFolders(store.revision(name, serving), folderVersions).map(({ volume }) =>
-      `the volume ${volume} does not have the files of revision ${
-        numberOf(serving)
-      } yet; the cluster keeps trying`
-    );
-    if (pending.length === 0 || performance.now() >= endMs) return [...fileNotes, ...new Set(pending)];
-    await watcher.next(name, { signal, timeoutMs: POLL_MS });
-    signal.throwIfAborted();
-  }
-  return [];
 }
 
 /**

@@ -4,7 +4,6 @@
  * that may have lost a volume. Moves and backups have their own folders.
  */
 
-import { FolderService, FolderVersionService } from "../../../proto/gen/hypercore/v1/folder_pb.ts";
 import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -12,18 +11,16 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { VOLUMES_DIR, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
-import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { RecordFile } from "../../cluster/records/record_file.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
-import { clusterFolders, type FoldersOptions, localFolders } from "./folder_service.ts";
 import { clusterNodeFolders, localNodeFolders, type NodeFoldersOptions } from "./node_folder_service.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
-import { folderFields, ownOperations, ownVolumes, VOLUME_FIELDS } from "./volume_scope.ts";
+import { ownOperations, ownVolumes, VOLUME_FIELDS } from "./volume_scope.ts";
 import {
   clusterVolumes,
   type ClusterVolumesOptions,
@@ -101,18 +98,14 @@ export async function openRegisters(
 
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
 export function serveVolumes(
-  options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions & NodeFoldersOptions & {
-    view: Pick<ClusterView, "withVolume">;
-  },
+  options: LocalVolumesOptions & ClusterVolumesOptions & NodeFoldersOptions,
 ): Feature {
-  const { nodeId, nodeName, manager, volumes, volumeRecords, core, view } = options;
+  const { nodeId, nodeName, manager, volumes, volumeRecords, core } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const all = clusterVolumes(local, options);
-  const folders = localFolders(options);
   const nodeFolders = localNodeFolders(options, all);
   const fill = { fields: ["volume", "parts"] };
   const precopy = { ...fill, isSession: true } as const;
-  const edit = { fields: ["volume"], isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
     clientApis: [
@@ -130,15 +123,6 @@ export function serveVolumes(
         },
         fields: VOLUME_FIELDS,
       }),
-      clientApi(FolderService, {
-        methods: clusterFolders(folders, options),
-        access: {
-          getSummary: { role: "operate", scope: "request" },
-          listFiles: { role: "operate", scope: "request" },
-          update: { role: "operate", scope: "request", recorded: edit },
-        },
-        fields: folderFields(view),
-      }),
       // Denied to tokens with a scope, which cannot mount folders either.
       clientApi(NodeFolderService, {
         methods: clusterNodeFolders(nodeFolders, options),
@@ -152,11 +136,6 @@ export function serveVolumes(
     ],
     peerApis: [
       peerApi(NodeFolderService, { methods: nodeFolders, recorded: { fill, precopy } }),
-      peerApi(FolderService, { methods: folders, recorded: { update: edit } }),
-      peerApi(FolderVersionService, {
-        methods: { restore: (request, { signal }) => options.folderUpdates.restore(request, signal) },
-        recorded: { restore: { fields: ["volume"] } },
-      }),
       peerApi(VolumeService, {
         methods: local,
         recorded: {

@@ -11,7 +11,6 @@ import {
   resolveSources,
 } from "../../../runtime/volumes/node_paths.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
-import { isReplacedName } from "../../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -35,8 +34,6 @@ import type { VolumeContent } from "./volume_content.ts";
 import { PLACE_PREFIX } from "../../../runtime/places/place_store.ts";
 import { inPlaceRefusal } from "../../../runtime/volumes/setuid_files.ts";
 
-/** Time for which the files that a deploy has replaced or deleted are kept, milliseconds (a week). */
-const REPLACED_KEPT_MS = 7 * 86_400_000;
 /** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
 const DELETE_MS = 2_000;
 
@@ -442,13 +439,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * volumes with files that a deploy has replaced, unless a workload has ever mounted them.
    */
   async removeAbandonedCopies(): Promise<void> {
-    const { store, users, nowMs } = this.#options;
-    const deleteData = await this.taken.clean(nowMs());
+    const deleteData = await this.taken.clean(this.#options.nowMs());
     await deleteData();
-    for (const { name, workload, createdAtMs } of await store.list()) {
-      if (!isReplacedName(name) || workload !== "" || nowMs() - createdAtMs <= REPLACED_KEPT_MS) continue;
-      if (!users().some(({ volumes }) => volumes.includes(name))) await this.remove(name);
-    }
   }
 
   /**

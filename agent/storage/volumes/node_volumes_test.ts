@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { replacedName } from "../../../runtime/volumes/names.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -110,26 +109,6 @@ Deno.test("copies of failed moves are deleted after a week, while the agent runs
   nowMs += 8 * 86_400_000;
   await volumes.removeAbandonedCopies();
   assert.deepEqual([...Deno.readDirSync(store.dir)], []);
-});
-
-Deno.test("files that a deploy has replaced expire after a week, unless they were mounted", async () => {
-  await using at = await scene();
-  let nowMs = Date.now();
-  const { volumes, store, cluster } = await at.open("n1", { nowMs: () => nowMs });
-  await volumes.join(cluster);
-  const names = [replacedName("expired", nowMs), replacedName("mounted", nowMs), "other"];
-  for (const name of names) {
-    await volumes.create(name, {
-      workload: name === names[1] ? "db" : "",
-      target: "",
-      fill: (dir) => Deno.mkdir(`${dir}/data`),
-    });
-  }
-  for (const expected of [names, names.slice(1)]) {
-    nowMs += 7 * 86_400_000;
-    await volumes.removeAbandonedCopies();
-    assert.deepEqual((await store.list()).map(({ name }) => name), expected);
-  }
 });
 
 Deno.test("only paths within the allowed ones can be mounted, and no links", async () => {

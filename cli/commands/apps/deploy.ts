@@ -1,4 +1,3 @@
-import { resolve } from "node:path";
 import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
 import { outdatedProblem } from "../../../agent/scheduling/apps/origins/mount_rules.ts";
 import { mountsPart, type VolumePart } from "../../../agent/spec/volume_parts.ts";
@@ -41,8 +40,6 @@ import { ask } from "./question.ts";
 import { readProject } from "./read_project.ts";
 import { followRollout } from "./rollout.ts";
 import { Room } from "./room.ts";
-import { editsTask } from "./folders/edits_task.ts";
-import { sourceOf } from "./folders/local_folder.ts";
 import { showProgress } from "../../client/operations.ts";
 
 /**
@@ -190,7 +187,6 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
     },
   }));
   const folders = await planNodeFolders(deployment);
-  const overwritten = overwrittenFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];
@@ -208,10 +204,6 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
     },
     ...await planCopyRecord(seeds, deployment),
     ...await withCopies([...folders, ...move], { ...deployment, seeds }),
-    ...overwritten.length > 0
-      ? [await (await import("./folders/overwrite.ts")).planOverwrite(overwritten, deployment)]
-      : [],
-    editsTask(deployment),
     httpsOffer(deployment),
     ...!joint && (options.inPlace || folders.some(({ inPlace }) => inPlace?.length))
       ? [{ finish: async () => await (await import("./docker/places.ts")).blockProject(deployment) }]
@@ -255,31 +247,30 @@ async function prepareData(plans: readonly Planned[]): Promise<void> {
   for (const task of all.toReversed().flatMap(({ tasks }) => tasks)) await task.stop?.(interrupt);
   for (const { task, volumeNodes } of steps) await task.fill?.({ interrupt, volumeNodes });
   for (const preparation of all) {
-    const { seeds, keptFiles } = neededBy(preparation.services, preparation.project);
-    if (seeds.length + keptFiles.length === 0) continue;
+    const { seeds } = neededBy(preparation.services, preparation.project);
+    if (seeds.length === 0) continue;
     const { sendFolders } = await import("./folders/mod.ts");
-    await sendFolders({ seeds, keptFiles }, preparation);
+    await sendFolders(seeds, preparation);
   }
 }
 
 /** Returns what the later steps need to know about a project; nothing if it has no data to prepare. */
 async function checkAndBuild(deployment: Planned, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
   const { project, tasks, services, options, isDryRun, notes } = deployment;
-  const { seeds, keptFiles, builds } = neededBy(services, project);
+  const { seeds, builds } = neededBy(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
-  const changesData = seeds.length + builds.length + (options.overwrite?.length ?? 0) > 0 ||
+  const changesData = seeds.length + builds.length > 0 ||
     tasks.some(({ record, stop, fill }) => record ?? stop ?? fill);
   const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
-  if (!isValidated && !changesData && keptFiles.length === 0) return [];
+  if (!isValidated && !changesData) return [];
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
     ...deployment,
     application: project.application,
-    overwritten: overwrittenFolders(deployment),
     pullPolicy: options.pull,
     copies: options.copies,
     ...fieldsOf(tasks),
@@ -338,20 +329,6 @@ function fieldsOf(tasks: readonly DeployTask[]): DeployFields {
   return Object.assign({}, ...tasks.map(({ request }) => request));
 }
 
-/** Returns the absolute paths that `--overwrite` names. Throws {@linkcode UsageError} for one that is not sent to a volume. */
-function overwrittenFolders({ project, services, options, io }: Deployment): string[] {
-  const { seeds, keptFiles } = neededBy(services, project);
-  const sources = [...seeds.map(sourceOf), ...keptFiles.map(({ path }) => path)];
-  const paths = (options.overwrite ?? []).map((folder) => resolve(io.cwd(), folder));
-  const unknown = paths.find((path) => !sources.includes(path));
-  if (unknown === undefined) return paths;
-  throw new UsageError(
-    `--overwrite: "${
-      printable(unknown)
-    }" is not a folder or file of the project that is kept in a volume; use the path from the warning`,
-  );
-}
-
 /** Returns the services with these names; all without names. Throws {@linkcode UsageError} for an unknown one. */
 export function selectServices({ name, services }: Application, given: readonly string[]): Service[] {
   return given.length === 0 ? services : given.map((text) => {
@@ -366,12 +343,11 @@ export function selectServices({ name, services }: Application, given: readonly 
 export function neededBy(
   names: readonly string[],
   project: ComposeApplication,
-): Pick<ComposeApplication, "seeds" | "keptFiles" | "builds"> {
+): Pick<ComposeApplication, "seeds" | "builds"> {
   const templates = selectServices(project.application, names).map(({ template }) => template!);
   const isMounted = (part: VolumePart) => templates.some((each) => mountsPart(each, part));
   return {
     seeds: project.seeds.filter(isMounted),
-    keptFiles: project.keptFiles.filter(isMounted),
     builds: project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image)),
   };
 }

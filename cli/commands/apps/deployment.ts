@@ -19,7 +19,6 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   forceRecreate?: true;
   backup?: BackupFields;
   copies?: number;
-  overwrite?: string[];
   /** False to start without Docker's data on purpose. */
   fromDocker?: boolean;
   /** Other projects of Docker that move too. */
@@ -115,7 +114,7 @@ export interface DeployTask {
 }
 
 export type DeployFields = Partial<
-  Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds" | "folderVersions">
+  Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds">
 >;
 
 /** Parameters for filling volumes. */

@@ -63,15 +63,6 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     )
     .addOption(
       onlyFlag(
-        collected(
-          "--overwrite <path>",
-          "send its edits even if they replace or delete what services wrote; asks first",
-          String,
-        ),
-      ),
-    )
-    .addOption(
-      onlyFlag(
         new Option("--from-docker", "stop this project in Docker, and take over its volumes and images")
           .conflicts("pull"),
       ),
@@ -104,7 +95,6 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
           "fromDocker",
           "with",
           "inPlace",
-          "overwrite",
           "excludeFolder",
           "includeFolder",
           "mountData",

@@ -7,13 +7,11 @@ import { claimsOf, depthIn } from "../../../agent/scheduling/apps/origins/claims
 import {
   choiceProblem,
   entryFor,
-  mountName,
-  type SourceChange,
   sourceChanges,
   sourceKey,
   withKeptSources,
 } from "../../../agent/spec/mount_sources.ts";
-import { isInPart, partName, partOf, pathInPart } from "../../../agent/spec/volume_parts.ts";
+import { partName } from "../../../agent/spec/volume_parts.ts";
 import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type GuardedMount,
@@ -60,7 +58,6 @@ export function describeSources(
     for (const change of kept) {
       const choice = entryFor(change, choices);
       if (choice !== undefined) choice.replaced = sourceKey(change.given);
-      redirectEdits(change, { project, folders });
     }
   }
   // A folder stays data while its writer is removed, or in an inactive profile.
@@ -107,29 +104,6 @@ function guardByPath(
   const subpath = join("/", claim.subpath, ...inner).slice(1);
   const mount = { type: "volume", source: volume, subpath, target, noCopy: true };
   return create(GuardedMountSchema, { service, volume, mount });
-}
-
-/** Sends the edits of a renamed folder to the volume that it keeps. Other paths have no common ancestor with their volumes. */
-function redirectEdits(
-  change: SourceChange,
-  { project, folders }: { project: ComposeApplication; folders: AppFolders },
-): void {
-  const local = entryFor(change, project.localMounts);
-  const kept = change.guard.mount!;
-  if (local === undefined) return;
-  const [seed, other] = [change.given, kept].map((mount) =>
-    project.seeds.find((each) => isInPart(mount, each))
-  );
-  const isRenamed = seed !== undefined && pathInPart(kept) === pathInPart(change.given) &&
-    (other ?? seed).folder === seed.folder &&
-    folders.origins.some((each) => isInPart(kept, each) && each.kind === "project");
-  if (isRenamed && other === undefined) project.seeds = [...project.seeds, { ...seed, ...partOf(kept) }];
-  if (isRenamed || enteredFolder(local.path, project.inPlace) || !existsSync(local.path)) return;
-  const text = printable(
-    `${mountName(change)} keeps its data in ${kept.source}, and gets no edits of ${local.path}`,
-    Infinity,
-  );
-  project.notes = [...project.notes, { kind: "action", text }];
 }
 
 /**

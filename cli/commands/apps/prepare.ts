@@ -8,8 +8,7 @@ import { printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
 import type { DeployFields } from "./deployment.ts";
-import { sendFolders } from "./folders/mod.ts";
-import type { FolderOptions } from "./folders/send_edits.ts";
+import { type FolderOptions, sendFolders } from "./folders/mod.ts";
 import type { NotePrinter } from "./notes.ts";
 
 /** Parameters for preparing an application's rollout. */
@@ -25,9 +24,9 @@ export interface Preparation extends FolderOptions, DeployFields {
 
 /** Validates the application with a dry run on the agent, then builds images and sends folders. */
 export async function prepare(
-  { seeds, keptFiles, builds }: Pick<
+  { seeds, builds }: Pick<
     ComposeApplication,
-    "seeds" | "keptFiles" | "builds"
+    "seeds" | "builds"
   >,
   preparation: Preparation,
 ): Promise<void> {
@@ -35,8 +34,8 @@ export async function prepare(
     ? {}
     : await validate(preparation);
   if (builds.length > 0 && !preparation.isDryRun) await build(builds, preparation);
-  if (seeds.length + keptFiles.length > 0) {
-    await sendFolders({ seeds, keptFiles }, { ...preparation, volumeNodes });
+  if (seeds.length > 0) {
+    await sendFolders(seeds, { ...preparation, volumeNodes });
   }
 }
 

@@ -10,7 +10,7 @@ import { type Api, apiError } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { formatLines, printable } from "../../output/mod.ts";
+import { printable } from "../../output/mod.ts";
 import { isWarning, type Note, type NoteKind } from "../../output/notes.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
 import { NotePrinter } from "./notes.ts";
@@ -70,7 +70,6 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     const text = `${failure.message}. The rollout continues; see "hypercore apps ${application}"`;
     throw new CommandError(text, failure.code, { cause: error });
   }
-  if (outcome?.fileNotes.length) await io.err(formatLines(outcome.fileNotes));
   await notes.print(notesOf("problem", outcome?.warnings ?? []));
   if (rollout.json) {
     await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome, notes: notes.all }), null, 2)}\n`);

@@ -71,7 +71,6 @@ export async function startServiceJob(
   if (Object.values(needed).some(({ length }) => length > 0)) {
     const notes = new NotePrinter({ io, isVerbose: options.verbose });
     await prepare(needed, {
-      overwritten: [],
       isDryRun: false,
       api,
       action,

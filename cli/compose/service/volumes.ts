@@ -390,7 +390,6 @@ function sendFile(
         volume: volumeOf(path, project),
         subpath: "",
         path,
-        file: { data, ...access },
       });
     }
   } catch (error) {

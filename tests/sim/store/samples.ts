@@ -1,6 +1,5 @@
 /** Records of ordinary size for nodes, volumes, certificates and the rest, encoded with the product's schemas. */
 
-import { MAX_OF_CLUSTER } from "../../../agent/storage/volumes/folder_history.ts";
 import { randomBytes } from "node:crypto";
 import { create, type DescMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { encodeEnd } from "../../../agent/network/tunnel/ends.ts";
@@ -174,10 +173,6 @@ export const SAMPLES = {
     ];
   },
   /** The request of a workload that can fail over. Ten of them share a node. */
-  delta: (n: number): Sample[] => [{
-    key: `folder-delta/${hex(n, 32)}/shop-${n}/${hex(n, 16)}/0`,
-    value: new Uint8Array(MAX_OF_CLUSTER.bytes / MAX_OF_CLUSTER.size),
-  }],
   request(n: number): Sample[] {
     const node = Math.floor(n / 10);
     return [sealed(`request/${nodeIdOf(node)}/${n % 10}`, RequestRecordSchema, {

@@ -11,7 +11,6 @@ import { MAX_SCHEDULES } from "../../../agent/scheduling/cron/schedule_service.t
 import { WARNING_SHARE } from "../../../agent/spec/limits.ts";
 import { MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
 import { StoreMember } from "./member.ts";
-import { MAX_OF_CLUSTER } from "../../../agent/storage/volumes/folder_history.ts";
 import { SAMPLES } from "./samples.ts";
 import { applicationOf, fileOf, runStoreScenario } from "./scenario.ts";
 
@@ -50,7 +49,6 @@ Deno.test("the maxima of all features fit into the record store together", async
     registry: MAX_REGISTRIES,
     image: MAX_LOADED_IMAGES,
     volume: PROMISED.volumes,
-    delta: MAX_OF_CLUSTER.size,
     request: PROMISED.requests,
   };
   for (const [name, count] of Object.entries(counts)) {

@@ -75,16 +75,10 @@ export const QUOTAS = {
     remedy: "remove unused applications, or move large files into images or volumes",
   },
   volumes: {
-    kinds: ["volume", "backup", "backup-key", "sent-folder"],
+    kinds: ["volume", "backup", "backup-key"],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "volumes and backups",
     remedy: "remove unused volumes and their backups",
-  },
-  deltas: {
-    kinds: ["folder-delta"],
-    limit: { size: 65_536, bytes: 32 * MIB },
-    what: "earlier files of folders",
-    remedy: "the oldest make way by themselves",
   },
   requests: {
     kinds: ["request"],

@@ -43,7 +43,6 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "proxy",
     "node-addresses",
     "read-folder",
-    "sent-folder",
     "subnet",
     "tunnel",
   ]

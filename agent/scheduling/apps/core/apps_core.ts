@@ -2,7 +2,6 @@ import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/h
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { AppMemory } from "./app_memory.ts";
-import { folderSteps, versionsAtBegin } from "./folder_versions.ts";
 import {
   ARRIVAL_MS,
   FEW_NODES,
@@ -188,7 +187,6 @@ export class AppsCore {
     const rollout = isBegun ? known : {
       ...begin(known, record.revision, nowMs),
       isWithheld: target.isWithheld,
-      folderVersions: versionsAtBegin(target, known?.folderVersions),
       opensWith: (known ?? target).opensWith,
     };
     if (rollout.opensWith !== "") {
@@ -225,9 +223,8 @@ export class AppsCore {
       );
       if (isReplaced) return [{ kind: "write", ...partialRevision(earlier, kept) }];
     }
-    const files = folderSteps(situation);
-    const steps = files.isAwaited ? [] : nextSteps(situation);
-    if (isBegun) return [...files.steps, ...steps];
+    const steps = nextSteps(situation);
+    if (isBegun) return steps;
     return steps.some(({ kind }) => kind === "write") ? steps : [{ kind: "write", rollout }, ...steps];
   }
 

@@ -20,7 +20,6 @@ import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import { conflicts } from "../../placement/uniqueness.ts";
 import { applicationAddresses } from "../check_application.ts";
-import { mountedParts } from "./folder_versions.ts";
 import { failureOf, isReady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
@@ -67,7 +66,6 @@ export function partialRevision(
     ...updated,
     ...serving.services.filter(({ service }) => !names.has(service!.name)),
   ]);
-  const parts = mountedParts(updated.map(({ service }) => service!));
   const partial = {
     ...target,
     services,
@@ -75,10 +73,6 @@ export function partialRevision(
     backup: serving.backup,
     // Either number would make the next repair convert the volumes of some services.
     copies: target.copies === serving.copies ? target.copies : undefined,
-    folderVersions: Object.fromEntries([
-      ...Object.entries(serving.folderVersions).filter(([name]) => !parts.has(name)),
-      ...Object.entries(target.folderVersions).filter(([name]) => parts.has(name)),
-    ]),
   };
   const ids = services.flatMap(({ replicaIds }) => replicaIds);
   const isOfOthers = (id: string) => !ids.includes(id);

@@ -19,7 +19,6 @@ import { publishedText } from "../../../spec/ports.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { declaredCopies } from "./copies.ts";
-import { differingFolders } from "./folder_versions.ts";
 import { replicaCount } from "./releases.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
@@ -199,10 +198,9 @@ export function earlierRevision(
     isPartial(key) || rollout?.failures.some(({ revision }) => revision === key);
   return revisions.find(({ key, value }) =>
     numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
-    (differingFolders(value, serving.value.folderVersions).length > 0 ||
-      changesBetween(declared(serving.value), declared(value)).some(({ action }) =>
-        !["keep", "recreate"].includes(action)
-      ))
+    changesBetween(declared(serving.value), declared(value)).some(({ action }) =>
+      !["keep", "recreate"].includes(action)
+    )
   )?.value;
 }
 

@@ -9,7 +9,6 @@ import type {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
-import type { VolumePart } from "../../../spec/volume_parts.ts";
 import type { AppMemory } from "./app_memory.ts";
 import { type LiveNode, onNode } from "./global_services.ts";
 
@@ -85,8 +84,6 @@ export type AppStep =
     /** Whether a rollout has stopped it on the node `to`, which takes it back although it is cordoned. */
     isReturning?: boolean;
   }
-  /** Gives folders of the project the files of these versions. */
-  | { kind: "files"; folders: readonly (VolumePart & { version: string })[] }
   /** Stops a workload permanently. */
   | { kind: "stop"; id: string }
   /** Stops a workload temporarily. It can start again with a higher generation number. */

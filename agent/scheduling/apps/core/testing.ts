@@ -69,8 +69,6 @@ export class AppBench implements AppsView {
   hasMirrors = false;
   /** Number of replicas for which the cluster has room. */
   room = Infinity;
-  /** Number of the next steps `files` that fail. */
-  failingRestores = 0;
   hasQuorum = true;
   isCurrent = true;
   readonly instances = new Map<string, ListedInstance>();
@@ -256,15 +254,6 @@ export class AppBench implements AppsView {
         if (step.partial !== undefined) this.revisions.set(step.rollout.serving, step.partial);
         this.latest = { value: step.rollout, ...this.#version() };
         return done();
-      case "files": {
-        if (this.failingRestores-- > 0) return done({ reason: "the disk is full", isFinal: false });
-        const folderVersions = Object.fromEntries(
-          step.folders.map(({ volume, version }) => [volume, version]),
-        );
-        this.log.push(`files ${Object.values(folderVersions)}`);
-        this.latest = { value: { ...this.latest!.value, folderVersions }, ...this.#version() };
-        return done();
-      }
       case "follow":
       case "replace":
         this.log.push(step.kind);

@@ -36,10 +36,11 @@ import {
 import { acceptedSources, nextRecord } from "./next_record.ts";
 import { outdatedWarning, type Overlap, ownerText, type PathGuard } from "./path_guard.ts";
 import { nameOf } from "./present_data.ts";
-import { type UnwrittenFilesOptions, withoutUnwrittenFiles } from "./unwritten_files.ts";
+import type { FilledFilesOptions } from "./filled_files.ts";
+import { withoutUnwrittenFiles } from "./unwritten_files.ts";
 import { splitWarnings } from "./layout.ts";
 
-export interface DataGuardOptions extends UnwrittenFilesOptions {
+export interface DataGuardOptions extends FilledFilesOptions {
   nodeName: string;
   store: Pick<AppStore, "releases">;
   paths: PathGuard;

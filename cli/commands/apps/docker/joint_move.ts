@@ -138,7 +138,7 @@ function sourceOf(project: DockerProject, { options, action, io }: Deployment): 
   const env: Record<string, string> = { ...Object.fromEntries(variables), PWD: cwd };
   const running = containers.filter(({ State, Config }) => State.Running && !isTraefikImage(Config.Image));
   // These name paths and services of the command's own project.
-  const unset = { profile: [], overwrite: [], excludeFolder: [], includeFolder: [], mountData: [] };
+  const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
   return {
     options: {
       ...options,

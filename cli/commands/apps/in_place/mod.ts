@@ -6,14 +6,14 @@
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { lateChangesText } from "../../../../agent/spec/home_text.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { partName, type VolumePart } from "../../../../agent/spec/volume_parts.ts";
+import type { VolumePart } from "../../../../agent/spec/volume_parts.ts";
 import { PlaceService, type PlaceStatus } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { statOf } from "../../../compose/local_files.ts";
-import type { ComposeApplication, FolderInPlace, VolumeSeed } from "../../../compose/types.ts";
+import type { ComposeApplication, FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
@@ -27,7 +27,6 @@ import type { Paragraph } from "../question.ts";
 import { type Candidate, presentPart } from "./candidates.ts";
 import { type Choice, chooseSharedVolumes } from "./choice.ts";
 import { planEnding } from "./ending.ts";
-import { requireSendableEdits } from "./hidden_edits.ts";
 import { createSharedParent } from "./shared_volumes.ts";
 
 /** Time for which the command waits until volumes come from other nodes, milliseconds. They also come afterwards. */
@@ -37,7 +36,7 @@ const POLL_MS = 500;
 /** A choice, and those of its folders whose volumes have data already. */
 type Plan = Choice & { older: readonly Candidate[] };
 
-/** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. Throws if edits would be lost. */
+/** Returns the tasks that carry out a choice, or `--no-in-place`. The mounts must have their final volumes. */
 export async function planInPlace(choice: Choice, { root, ...deployment }: Surveyor): Promise<DeployTask[]> {
   const { project, options } = deployment;
   const { declined } = choice;
@@ -50,10 +49,6 @@ export async function planInPlace(choice: Choice, { root, ...deployment }: Surve
     if (local.isInPlace) local.location!.node = choice.node;
   }
   const older = await withData(chosen, deployment);
-  for (const seed of older.flatMap((each) => seedOf(each, project) ?? [])) {
-    await requireSendableEdits(seed, deployment);
-    seed.goesInPlace = true;
-  }
   return [new Placing({ ...choice, chosen, older }, { ...deployment, root })];
 }
 
@@ -103,14 +98,6 @@ export function buildFailure({ project, known }: Deployment): (error: Error) => 
     }
     throw error;
   };
-}
-
-/** Returns the seed that sends a folder's edits. A renamed folder that keeps its data also has one for a volume that nothing mounts. */
-function seedOf(candidate: Candidate, { seeds }: ComposeApplication): VolumeSeed | undefined {
-  const part = partName(presentPart(candidate)!);
-  return seeds.find((each) =>
-    each.folder === candidate.path && each.file === undefined && partName(each) === part
-  );
 }
 
 /** Returns the folders whose volumes an earlier deployment has filled. */

@@ -2,8 +2,8 @@
 // @generated from file hypercore/v1/origin.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Mount } from "../../cluster/services/api/cluster_pb.ts";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
@@ -12,7 +12,50 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/origin.proto.
  */
 export const file_hypercore_v1_origin: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvb3JpZ2luLnByb3RvEgxoeXBlcmNvcmUudjEiqQEKDFZvbHVtZU9yaWdpbhIOCgZ2b2x1bWUYASABKAkSDAoEa2luZBgCIAEoCRIpCglsb2NhdGlvbnMYAyADKAsyFi5oeXBlcmNvcmUudjEuTG9jYXRpb24SFQoNZG9ja2VyX3ZvbHVtZRgEIAEoCRIVCg1pc19pbmNvbXBsZXRlGAUgASgIEhEKCWlzX3NoYXJlZBgGIAEoCBIPCgdzdWJwYXRoGBQgASgJIj4KDUNvbnZlcnRlZFBhdGgSDgoGdm9sdW1lGAEgASgJEg8KB3N1YnBhdGgYAiABKAkSDAoEcGF0aBgDIAEoCSJuCghMb2NhdGlvbhIMCgRwYXRoGAEgASgJEgwKBG5vZGUYAiABKAkSDAoEaG9zdBgDIAEoCRIUCgxwcm9qZWN0X3BhdGgYBCABKAkSEQoJaXNfc2NvcGVkGAUgASgIEg8KB2ZpbGVfaWQYBiABKAkibAoMR3VhcmRlZE1vdW50Eg8KB3NlcnZpY2UYASABKAkSKgoFbW91bnQYAiABKAsyGy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Nb3VudBIOCgZ2b2x1bWUYAyABKAkSDwoHYWxpYXNlcxgEIAMoCSKAAgoMTW91bnRTb3VyY2VzEi4KDGxvY2FsX21vdW50cxgBIAMoCzIYLmh5cGVyY29yZS52MS5Mb2NhbE1vdW50EioKBmNvcGllcxgCIAMoCzIaLmh5cGVyY29yZS52MS5Wb2x1bWVPcmlnaW4SLAoIZGVjbGFyZWQYAyADKAsyGi5oeXBlcmNvcmUudjEuR3VhcmRlZE1vdW50EioKB2Nob2ljZXMYBCADKAsyGS5oeXBlcmNvcmUudjEuTW91bnRDaG9pY2USDwoHY29weV9pZBgFIAEoCRIVCg1hYmFuZG9uc19tb3ZlGAYgASgIEhIKCmlzX29uX25vZGUYByABKAgibAoKTG9jYWxNb3VudBIPCgdzZXJ2aWNlGAEgASgJEg4KBnRhcmdldBgCIAEoCRIoCghsb2NhdGlvbhgDIAEoCzIWLmh5cGVyY29yZS52MS5Mb2NhdGlvbhITCgtpc19pbl9wbGFjZRgEIAEoCCJPCgtNb3VudENob2ljZRIPCgdzZXJ2aWNlGAEgASgJEg4KBnRhcmdldBgCIAEoCRINCgVrZWVwcxgDIAEoCBIQCghyZXBsYWNlZBgEIAEoCSJPCgtDb3B5UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIrCgdzb3VyY2VzGAIgASgLMhouaHlwZXJjb3JlLnYxLk1vdW50U291cmNlcyIkChFCZWdpbkNvcHlSZXNwb25zZRIPCgdjb3B5X2lkGAEgASgJIhQKEkNhbmNlbENvcHlSZXNwb25zZSI7ChNNYXJrT3V0ZGF0ZWRSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg8KB3ZvbHVtZXMYAiADKAkiFgoUTWFya091dGRhdGVkUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvb3JpZ2luLnByb3RvEgxoeXBlcmNvcmUudjEiMgoSSW5zcGVjdEZpbGVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCRIMCgRwYXRoGAIgASgJIikKE0luc3BlY3RGaWxlUmVzcG9uc2USEgoKaXNfd3JpdHRlbhgBIAEoCCKpAQoMVm9sdW1lT3JpZ2luEg4KBnZvbHVtZRgBIAEoCRIMCgRraW5kGAIgASgJEikKCWxvY2F0aW9ucxgDIAMoCzIWLmh5cGVyY29yZS52MS5Mb2NhdGlvbhIVCg1kb2NrZXJfdm9sdW1lGAQgASgJEhUKDWlzX2luY29tcGxldGUYBSABKAgSEQoJaXNfc2hhcmVkGAYgASgIEg8KB3N1YnBhdGgYFCABKAkiPgoNQ29udmVydGVkUGF0aBIOCgZ2b2x1bWUYASABKAkSDwoHc3VicGF0aBgCIAEoCRIMCgRwYXRoGAMgASgJIm4KCExvY2F0aW9uEgwKBHBhdGgYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRob3N0GAMgASgJEhQKDHByb2plY3RfcGF0aBgEIAEoCRIRCglpc19zY29wZWQYBSABKAgSDwoHZmlsZV9pZBgGIAEoCSJsCgxHdWFyZGVkTW91bnQSDwoHc2VydmljZRgBIAEoCRIqCgVtb3VudBgCIAEoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50Eg4KBnZvbHVtZRgDIAEoCRIPCgdhbGlhc2VzGAQgAygJIoACCgxNb3VudFNvdXJjZXMSLgoMbG9jYWxfbW91bnRzGAEgAygLMhguaHlwZXJjb3JlLnYxLkxvY2FsTW91bnQSKgoGY29waWVzGAIgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZU9yaWdpbhIsCghkZWNsYXJlZBgDIAMoCzIaLmh5cGVyY29yZS52MS5HdWFyZGVkTW91bnQSKgoHY2hvaWNlcxgEIAMoCzIZLmh5cGVyY29yZS52MS5Nb3VudENob2ljZRIPCgdjb3B5X2lkGAUgASgJEhUKDWFiYW5kb25zX21vdmUYBiABKAgSEgoKaXNfb25fbm9kZRgHIAEoCCJsCgpMb2NhbE1vdW50Eg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEigKCGxvY2F0aW9uGAMgASgLMhYuaHlwZXJjb3JlLnYxLkxvY2F0aW9uEhMKC2lzX2luX3BsYWNlGAQgASgIIk8KC01vdW50Q2hvaWNlEg8KB3NlcnZpY2UYASABKAkSDgoGdGFyZ2V0GAIgASgJEg0KBWtlZXBzGAMgASgIEhAKCHJlcGxhY2VkGAQgASgJIk8KC0NvcHlSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEisKB3NvdXJjZXMYAiABKAsyGi5oeXBlcmNvcmUudjEuTW91bnRTb3VyY2VzIiQKEUJlZ2luQ29weVJlc3BvbnNlEg8KB2NvcHlfaWQYASABKAkiFAoSQ2FuY2VsQ29weVJlc3BvbnNlIjsKE01hcmtPdXRkYXRlZFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHdm9sdW1lcxgCIAMoCSIWChRNYXJrT3V0ZGF0ZWRSZXNwb25zZTJjChFGaWxsZWRGaWxlU2VydmljZRJOCgdJbnNwZWN0EiAuaHlwZXJjb3JlLnYxLkluc3BlY3RGaWxlUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnNwZWN0RmlsZVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
+
+/**
+ * @generated from message hypercore.v1.InspectFileRequest
+ */
+export type InspectFileRequest = Message<"hypercore.v1.InspectFileRequest"> & {
+  /**
+   * @generated from field: string volume = 1;
+   */
+  volume: string;
+
+  /**
+   * Relative to the volume.
+   *
+   * @generated from field: string path = 2;
+   */
+  path: string;
+};
+
+/**
+ * Describes the message hypercore.v1.InspectFileRequest.
+ * Use `create(InspectFileRequestSchema)` to create a new message.
+ */
+export const InspectFileRequestSchema: GenMessage<InspectFileRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_origin, 0);
+
+/**
+ * @generated from message hypercore.v1.InspectFileResponse
+ */
+export type InspectFileResponse = Message<"hypercore.v1.InspectFileResponse"> & {
+  /**
+   * Whether a service has written it.
+   *
+   * @generated from field: bool is_written = 1;
+   */
+  isWritten: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.InspectFileResponse.
+ * Use `create(InspectFileResponseSchema)` to create a new message.
+ */
+export const InspectFileResponseSchema: GenMessage<InspectFileResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_origin, 1);
 
 /**
  * What a volume has taken the place of.
@@ -73,7 +116,7 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
  * Use `create(VolumeOriginSchema)` to create a new message.
  */
 export const VolumeOriginSchema: GenMessage<VolumeOrigin> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 0);
+  messageDesc(file_hypercore_v1_origin, 2);
 
 /**
  * A file or folder whose data is in a volume. See agent/spec/volume_parts.ts.
@@ -106,7 +149,7 @@ export type ConvertedPath = Message<"hypercore.v1.ConvertedPath"> & {
  * Use `create(ConvertedPathSchema)` to create a new message.
  */
 export const ConvertedPathSchema: GenMessage<ConvertedPath> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 1);
+  messageDesc(file_hypercore_v1_origin, 3);
 
 /**
  * A file or folder of a machine.
@@ -160,7 +203,7 @@ export type Location = Message<"hypercore.v1.Location"> & {
  * Use `create(LocationSchema)` to create a new message.
  */
 export const LocationSchema: GenMessage<Location> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 2);
+  messageDesc(file_hypercore_v1_origin, 4);
 
 /**
  * A mount whose source changes only by a choice of the user.
@@ -200,7 +243,7 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
  * Use `create(GuardedMountSchema)` to create a new message.
  */
 export const GuardedMountSchema: GenMessage<GuardedMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 3);
+  messageDesc(file_hypercore_v1_origin, 5);
 
 /**
  * What only the client knows about the mounts of a deployment or job.
@@ -259,7 +302,7 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
  * Use `create(MountSourcesSchema)` to create a new message.
  */
 export const MountSourcesSchema: GenMessage<MountSources> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 4);
+  messageDesc(file_hypercore_v1_origin, 6);
 
 /**
  * A mount that the client has made of a path of its machine.
@@ -295,7 +338,7 @@ export type LocalMount = Message<"hypercore.v1.LocalMount"> & {
  * Use `create(LocalMountSchema)` to create a new message.
  */
 export const LocalMountSchema: GenMessage<LocalMount> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 5);
+  messageDesc(file_hypercore_v1_origin, 7);
 
 /**
  * A flag --mount-data.
@@ -333,7 +376,7 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
  * Use `create(MountChoiceSchema)` to create a new message.
  */
 export const MountChoiceSchema: GenMessage<MountChoice> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 6);
+  messageDesc(file_hypercore_v1_origin, 8);
 
 /**
  * @generated from message hypercore.v1.CopyRequest
@@ -355,7 +398,7 @@ export type CopyRequest = Message<"hypercore.v1.CopyRequest"> & {
  * Use `create(CopyRequestSchema)` to create a new message.
  */
 export const CopyRequestSchema: GenMessage<CopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 7);
+  messageDesc(file_hypercore_v1_origin, 9);
 
 /**
  * @generated from message hypercore.v1.BeginCopyResponse
@@ -372,7 +415,7 @@ export type BeginCopyResponse = Message<"hypercore.v1.BeginCopyResponse"> & {
  * Use `create(BeginCopyResponseSchema)` to create a new message.
  */
 export const BeginCopyResponseSchema: GenMessage<BeginCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 8);
+  messageDesc(file_hypercore_v1_origin, 10);
 
 /**
  * @generated from message hypercore.v1.CancelCopyResponse
@@ -385,7 +428,7 @@ export type CancelCopyResponse = Message<"hypercore.v1.CancelCopyResponse"> & {
  * Use `create(CancelCopyResponseSchema)` to create a new message.
  */
 export const CancelCopyResponseSchema: GenMessage<CancelCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 9);
+  messageDesc(file_hypercore_v1_origin, 11);
 
 /**
  * @generated from message hypercore.v1.MarkOutdatedRequest
@@ -407,7 +450,7 @@ export type MarkOutdatedRequest = Message<"hypercore.v1.MarkOutdatedRequest"> & 
  * Use `create(MarkOutdatedRequestSchema)` to create a new message.
  */
 export const MarkOutdatedRequestSchema: GenMessage<MarkOutdatedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 10);
+  messageDesc(file_hypercore_v1_origin, 12);
 
 /**
  * @generated from message hypercore.v1.MarkOutdatedResponse
@@ -420,5 +463,24 @@ export type MarkOutdatedResponse = Message<"hypercore.v1.MarkOutdatedResponse"> 
  * Use `create(MarkOutdatedResponseSchema)` to create a new message.
  */
 export const MarkOutdatedResponseSchema: GenMessage<MarkOutdatedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_origin, 11);
+  messageDesc(file_hypercore_v1_origin, 13);
+
+/**
+ * Only for members. Implemented in agent/scheduling/apps/origins/filled_files.ts.
+ *
+ * @generated from service hypercore.v1.FilledFileService
+ */
+export const FilledFileService: GenService<{
+  /**
+   * Compares a small file in a volume of the callee with what was last deployed to it.
+   *
+   * @generated from rpc hypercore.v1.FilledFileService.Inspect
+   */
+  inspect: {
+    methodKind: "unary";
+    input: typeof InspectFileRequestSchema;
+    output: typeof InspectFileResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_origin, 0);
 
