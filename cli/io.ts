@@ -2,6 +2,7 @@ import { dirname } from "node:path";
 import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
+import { enterAnew, presentDirectory } from "../runtime/lib/working_directory.ts";
 import { CommandError, exitCode } from "./exit.ts";
 
 /**
@@ -25,7 +26,7 @@ export interface Io {
   env(name: string): string | undefined;
   /** Returns all environment variables. */
   environment(): Record<string, string>;
-  /** Returns the absolute path of the working directory. */
+  /** Returns the absolute path of the working directory, and enters that anew: its folder may have been covered meanwhile. */
   cwd(): string;
   /** Calls `listener` on a signal. Returns a function that removes it. */
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
@@ -47,8 +48,11 @@ export interface Io {
   onReady?(): Promise<void>;
 }
 
-/** Returns the {@linkcode Io} of the real process. */
+/** Returns the {@linkcode Io} of the real process, and enters its working directory anew. */
 export function denoIo(): Io {
+  const given = presentDirectory() ?? Deno.env.get("PWD") ?? "/";
+  enterAnew(given);
+  const directory = presentDirectory() ?? given;
   const streams: Pick<Io, "out" | "err"> = {
     out: (text) => print(Deno.stdout, text),
     err: (text) => print(Deno.stderr, text),
@@ -71,11 +75,8 @@ export function denoIo(): Io {
     env: (name) => Deno.env.get(name),
     environment: () => Deno.env.toObject(),
     cwd() {
-      try {
-        return Deno.cwd();
-      } catch {
-        return "/"; // it was deleted
-      }
+      enterAnew(directory);
+      return directory;
     },
     onSignal(signal, listener) {
       Deno.addSignalListener(signal, listener);

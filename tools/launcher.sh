@@ -18,12 +18,28 @@ if [ "$field" != Uid: ]; then
   [ "$(uname -s)" = Linux ] || fail "this file runs only on Linux; copy it to a server or a virtual machine with Debian 12 or 13"
   uid=$(id -u)
 fi
+
+# Prints the path that a deleted or unmounted working directory had. The kernel may know only its last name, and sh and sudo both drop PWD.
+former_directory() {
+  known=$(readlink /proc/self/cwd)
+  known=${known% (deleted)}
+  for process in $$ "$PPID"; do
+    path=$(tr '\0' '\n' 2>/dev/null <"/proc/$process/environ" | sed -n 's/^PWD=//p')
+    case $path in /*) ;; *) continue ;; esac
+    case $(readlink -m -- "$path") in *"${known##*/}") known=$path && break ;; esac
+  done
+  printf '%s\n' "$known"
+}
+
+former=
+# shellcheck disable=SC3013
+[ "${PWD:-}" -ef . ] || env pwd -P >/dev/null 2>&1 || former=$(former_directory)
 if [ -n "${HYPERCORE_CACHE_DIR:-}" ]; then cache=$HYPERCORE_CACHE_DIR
 elif [ "$uid" = 0 ]; then cache=/var/cache/hypercore
 elif [ -n "${XDG_CACHE_HOME:-}" ]; then cache=$XDG_CACHE_HOME/hypercore
 elif [ -n "${HOME:-}" ] && [ -d "$HOME" ] && [ -w "$HOME" ]; then cache=$HOME/.cache/hypercore
 else cache=/var/tmp/hypercore-$uid; fi
-case $cache in /*) ;; *) cache=$PWD/$cache ;; esac
+case $cache in /*) ;; *) cache=${former:-$PWD}/$cache ;; esac
 hint="set HYPERCORE_CACHE_DIR to a directory of your own that is writable and not mounted noexec"
 
 expected="@FILES@"
@@ -131,4 +147,6 @@ room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac
 # Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
 case ${1:-} in agent | cluster) export DENO_TOKIO_EVENT_INTERVAL=1 ;; esac
+# Deno does not start in such a directory. The program enters the path anew; see runtime/lib/working_directory.ts.
+[ -z "$former" ] || { cd /proc/fs && export PWD="$former"; }
 exec "$dir/hypercore" run @FLAGS@ "$dir/main.js" "$@"

@@ -12,6 +12,7 @@ import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
 import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
+import { awayFolder } from "./away_folder.ts";
 
 /** The command for which names are resolved. */
 export interface Lookup {
@@ -46,10 +47,14 @@ export function composeFlags(options: ClientOptions & ProjectOptions, io: Io): s
   return Object.entries(flags).flatMap(([flag, values]) => values.map((value) => `--${flag}=${value}`));
 }
 
-/** Returns the project of the Compose files; undefined if there are none. Throws {@linkcode UsageError} for invalid ones. */
+/** Returns the project of the Compose files, also while they are away; undefined if there are none. Throws {@linkcode UsageError} for invalid ones. */
 export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const { grpcBindAddr, dataDir, project } = options;
   const input = composeInput({ grpcBindAddr, dataDir, project }, io);
+  const away = awayFolder(input);
+  if (away !== undefined) {
+    return await deployedOutline(givenName({ options, io }) ?? away.application, { options, io });
+  }
   if (input.files.length > 0 || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)) {
     return (await import("../compose/mod.ts")).readOutline(input);
   }
@@ -59,9 +64,16 @@ export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOu
 export async function findProject({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const outline = await outlineOfFiles({ options, io });
   if (outline !== undefined) return outline;
+  const name = givenName({ options, io });
+  return name === undefined ? undefined : await deployedOutline(name, { options, io });
+}
+
+function givenName({ options, io }: Lookup): string | undefined {
   const given = options.project?.projectName ?? io.env("COMPOSE_PROJECT_NAME");
-  if (!given) return undefined;
-  const name = serviceNameOf(given);
+  return given ? serviceNameOf(given) : undefined;
+}
+
+async function deployedOutline(name: string, { options, io }: Lookup): Promise<ProjectOutline> {
   const { findApplication } = await import("../client/names.ts");
   const { services = [] } = await findApplication(connectApi(options, io), name) ?? {};
   return { name, services: new Map(services.map(({ name }) => [name, name])) };

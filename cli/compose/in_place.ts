@@ -4,7 +4,7 @@
  */
 
 import { dirname, join, resolve } from "node:path";
-import { isFailingMount, readMountTable } from "../../runtime/volumes/mount_table.ts";
+import { placeMounts } from "../../runtime/volumes/place_mounts.ts";
 import { isLink } from "./local_files.ts";
 import type { FolderInPlace } from "./types.ts";
 
@@ -14,10 +14,7 @@ const MAX_LINKS = 40;
 /** Returns the folders of all applications. Any user can tell them by the failing mounts below their volumes. */
 export function foldersInPlace(): FolderInPlace[] {
   if (Deno.build.os !== "linux") return [];
-  return readMountTable().filter(isFailingMount).map(({ path, source }) => ({
-    path,
-    application: source.replace("hypercore:", ""),
-  }));
+  return placeMounts().map(({ path, application }) => ({ path, application }));
 }
 
 /**

@@ -1,6 +1,7 @@
 import { AbortScope, allDone, sleep } from "./async.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
 import { whileProgressing } from "./progress.ts";
+import { directoryForChild } from "./working_directory.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
@@ -62,7 +63,7 @@ export const runCommand: RunCommand = async (request) => {
       args: [...args],
       env: { ...helperEnvironment(), ...request.env },
       clearEnv: true,
-      cwd: request.cwd,
+      cwd: request.cwd ?? directoryForChild(),
       stdin: request.stdin === undefined ? "null" : "piped",
       stdout: "piped",
       stderr: "piped",

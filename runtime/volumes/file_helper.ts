@@ -1,5 +1,6 @@
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
+import { directoryForChild } from "../lib/working_directory.ts";
 import { type Access, sandboxed } from "./sandbox.ts";
 
 /** Maximum number of characters to keep of a process's error output. Earlier output is discarded. */
@@ -28,6 +29,7 @@ export class FileHelper implements AsyncDisposable {
       args: [...command.args],
       env: { ...helperEnvironment(), LC_ALL: "C" },
       clearEnv: true,
+      cwd: directoryForChild(),
       stdin: "piped",
       stdout: "piped",
       stderr: "piped",

@@ -61,6 +61,19 @@ export function isFailingMount({ type, superOptions }: HostMount): boolean {
   return type.startsWith("fuse.place_") && superOptions.includes("user_id=0");
 }
 
+/** Reports whether the path of a mount leads elsewhere, because something was mounted on it or on a folder around it. */
+export function isHidden(mount: HostMount, table: readonly HostMount[]): boolean {
+  const below = new Set([mount]);
+  for (const { parentId } of below) below.add(table.find(({ id }) => id === parentId) ?? mount);
+  const chain = [...below];
+  // A mount on "/" does not change the root of a process.
+  return table.some((other) => {
+    const at = chain.findIndex(({ id }) => id === other.parentId);
+    return at >= 0 && !below.has(other) && other.path !== "/" &&
+      isWithin(chain[Math.max(at - 1, 0)].path, other.path);
+  });
+}
+
 /** Returns a mount, followed by all mounts below it. */
 export function mountTree(table: readonly HostMount[], rootId: string): HostMount[] {
   const tree = table.filter(({ id }) => id === rootId);

@@ -2,22 +2,38 @@
 
 import { posix } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";
-import { type HostMount, isFailingMount, readMountTable } from "./mount_table.ts";
+import {
+  honorsSetuidOrDevices,
+  type HostMount,
+  isFailingMount,
+  isHidden,
+  readMountTable,
+} from "./mount_table.ts";
 import { isSystemPath, isWithin, volumePart } from "./names.ts";
 
 /** A folder in place. */
 export interface PlaceMount {
   path: string;
+  application: string;
+  /** The mount on which every access fails. */
+  failing: HostMount;
   /** The mount of the live files; absent while they are away. */
   cover?: HostMount;
 }
 
-/** Returns the folders in place in a mount table. Touches none of them. */
+/** Returns the covered folders in a mount table, except those that a later mount hides. Touches none of them. */
 export function placeMounts(table = readMountTable()): PlaceMount[] {
-  return table.filter(isFailingMount).map(({ id, path }) => ({
-    path,
-    cover: table.find(({ parentId }) => parentId === id),
-  }));
+  return table.filter(isFailingMount).map((failing) => ({
+    path: failing.path,
+    application: failing.source.replace("hypercore:", ""),
+    failing,
+    cover: table.find((each) => each.parentId === failing.id && mayBeCover(each)),
+  })).filter(({ failing, cover = failing }) => !isHidden(cover, table));
+}
+
+/** Tells a cover from a disk that was mounted on a failing mount. A volume's files are never the root of their file system. */
+export function mayBeCover(mount: HostMount): boolean {
+  return mount.root !== "/" && !honorsSetuidOrDevices(mount);
 }
 
 /** Reports whether a bind mount of the real path `source` needs the files of a place. One of all of `/` only watches the machine. */

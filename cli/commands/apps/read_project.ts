@@ -1,17 +1,20 @@
 import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
+import { requireFilesHere } from "../away_folder.ts";
 import { composeInput } from "../project.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 
 /** Reads the Compose files that the options select. */
-export function readProject(
+export async function readProject(
   options: DeployOptions & { services: readonly string[] },
   io: Io,
 ): Promise<ComposeApplication> {
-  return readApplication({
-    ...composeInput(options, io),
+  const input = composeInput(options, io);
+  await requireFilesHere(input, { options, io });
+  return await readApplication({
+    ...input,
     services: options.activeServices ?? options.services,
     hasRealPaths: !options.printRequest && options.inPlace !== false && isRootOnNode({ options, io }),
     plannedInPlace: options.plannedInPlace,

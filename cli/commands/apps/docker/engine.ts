@@ -79,13 +79,13 @@ export interface DockerInfo {
 
 /** Docker's engine, through the program `docker`, which knows the user's contexts and DOCKER_HOST. Failures are {@linkcode CommandError}s. */
 export class DockerEngine {
-  private constructor(private readonly env: Record<string, string>) {}
+  private constructor(private readonly env: Record<string, string>, private readonly cwd: Io["cwd"]) {}
 
   /** Returns undefined if the user's PATH has no `docker`. Starts no process. */
-  static find(io: Pick<Io, "environment">): DockerEngine | undefined {
+  static find(io: Pick<Io, "environment" | "cwd">): DockerEngine | undefined {
     const env = io.environment();
     return (env.PATH ?? "").split(":").some((dir) => isFile(`${dir}/docker`))
-      ? new DockerEngine(env)
+      ? new DockerEngine(env, () => io.cwd())
       : undefined;
   }
 
@@ -151,6 +151,7 @@ export class DockerEngine {
       program: "docker",
       args: ["compose", ...args],
       env: this.env,
+      cwd: this.cwd(),
       ...limits,
     });
     if (code === 0) return stdout;

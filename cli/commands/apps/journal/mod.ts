@@ -60,7 +60,12 @@ export class CommandJournal implements Journal, AsyncDisposable {
       this.output.logTo(this.#held.use(await lockLog(path)));
       this.#file = {
         path,
-        content: { applications, options, env: dockerVariables(io), changes: this.changes },
+        content: {
+          applications,
+          options: { ...options, dataDir: resolve(options.dataDir) },
+          env: dockerVariables(io),
+          changes: this.changes,
+        },
       };
       await this.save();
       await startGuard(path, io);

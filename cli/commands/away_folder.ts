@@ -1,0 +1,39 @@
+/** While the volume of a covered project is away, so are its Compose files. The failing mount at its path still names the application. */
+
+import { resolve } from "node:path";
+import { connectApi } from "../client/mod.ts";
+import { enteredFolder } from "../compose/in_place.ts";
+import type { ComposeInput } from "../compose/types.ts";
+import { CommandError } from "../exit.ts";
+import type { Io } from "../io.ts";
+import type { ClientOptions } from "../options/mod.ts";
+import { printable } from "../output/mod.ts";
+import { type PlaceMount, placeMounts } from "../../runtime/volumes/place_mounts.ts";
+
+/** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
+export function awayFolder({ files, cwd }: ComposeInput): PlaceMount | undefined {
+  if (Deno.build.os !== "linux") return undefined;
+  return enteredFolder(resolve(cwd, files.at(0) ?? "."), placeMounts().filter(({ cover }) => !cover));
+}
+
+/** Throws a {@linkcode CommandError} that says where the Compose files are, if they are away. */
+export async function requireFilesHere(
+  input: ComposeInput,
+  { options, io }: { options: ClientOptions; io: Io },
+): Promise<void> {
+  const away = awayFolder(input);
+  if (away === undefined) return;
+  const { path, application } = away;
+  const action = `Cannot read the covered folder ${printable(path, Infinity)}`;
+  const { AppService } = await import("../../proto/gen/hypercore/v1/app_pb.ts");
+  const { NodeService } = await import("../../proto/gen/hypercore/v1/node_pb.ts");
+  const api = connectApi(options, io);
+  const { home } = await api.client(AppService).getFolders({ application }).catch(api.failure(action));
+  const { nodeId } = await api.client(NodeService).info({}).catch(api.failure(action));
+  const own = home?.nodeId === nodeId ? home.folders.find(({ folder }) => folder!.path === path) : undefined;
+  const reason = own !== undefined
+    ? own.absence || "its volume is not mounted yet; try again"
+    : `it is no longer the home of "${application}"${home ? `, which is on ${home.node}` : ""}; ` +
+      `"hypercore checkout ${application} ${path}" takes the project back, and "hypercore volume remove ${path}" releases only the path`;
+  throw new CommandError(`${action}: ${printable(reason, Infinity)}`);
+}
