@@ -1,9 +1,11 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { requestedVolumes } from "./mounts.ts";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { isWithin, requestedVolumes } from "./mounts.ts";
 import { isPublicPath, isSystemPath } from "../../runtime/volumes/names.ts";
 import { entryFor } from "../../runtime/allowlist.ts";
 import { owningApplication } from "./replica_name.ts";
+import { belongsToNode } from "./system_paths.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 
@@ -20,6 +22,23 @@ export function pinnedFolders({ mounts }: Mounting): string[] {
 /** Returns the pinned folders to which a workload can write. Its successor must not start before it has stopped. */
 export function writtenFolders({ mounts }: Mounting): string[] {
   return pinnedFolders({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
+}
+
+/** Like {@linkcode writtenFolders}, without sockets and the other paths of the system. */
+export function dataPaths(request: Mounting): string[] {
+  return writtenFolders(request).filter((path) => !belongsToNode(path));
+}
+
+/** Returns the real paths that services write, except for those that they exclude, and those in the `settled` folders. */
+export function unprotectedPaths(services: readonly Service[], settled: readonly string[]): string[] {
+  const left = [...settled, ...services.flatMap(({ excludedFolders }) => excludedFolders)];
+  return [...new Set(services.flatMap(({ template }) => dataPaths(template!)))]
+    .filter((path) => !left.some((folder) => isWithin(path, folder)));
+}
+
+/** Returns the choices about a real path that offsite backups lack, for messages. */
+export function howToSave(path: string): string {
+  return `"hypercore up --backup every=1h" includes the project's files, and "hypercore up --exclude-folder ${path}" leaves that path out`;
 }
 
 /** Returns the paths that a workload needs on any node to which it goes, besides those that all nodes allow. */

@@ -74,7 +74,6 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     keptFiles: new Map(),
     hasRealPaths: input.hasRealPaths === true,
     localMounts: [],
-    excludedFolders: [],
   };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
@@ -122,7 +121,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     }),
     notes: notes.all,
     localMounts: project.localMounts,
-    excludedFolders: project.excludedFolders,
+    excludedFolders: services.flatMap(({ service }) => service.excludedFolders),
     seeds: [...project.seeds.values()],
     keptFiles: [...project.keptFiles.values()],
     builds,

@@ -180,7 +180,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   await t.step("neither a move nor a drain takes it away, but naming another node does", async () => {
     const [id] = (await apps.list({})).applications[0].services[0].workloadIds;
     const reason = new RegExp(
-      `folder "${dir}/db".*copy the data there and deploy it with the placement constraint`,
+      `${dir}/db is unprotected, and only on node "${home}".*hypercore up --copies 2`,
     );
     await assert.rejects(Array.fromAsync(admin.move({ id, to: away })), reason);
     const steps = await Array.fromAsync(admin.drain({ node: home }));

@@ -7,9 +7,9 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
+import { OFFSITE_SETTINGS } from "../../storage/backups/backup_records.ts";
 import type { Target } from "./target.ts";
 
-const SETTINGS = "offsite/settings";
 const PROGRESS = "offsite/progress";
 const RECOVERY = "offsite/recovery";
 
@@ -35,7 +35,7 @@ export class OffsiteRecords {
    * Throws `unavailable` if they cannot be decrypted.
    */
   settings(): Settings | undefined {
-    const record = this.#records.table.get(SETTINGS);
+    const record = this.#records.table.get(OFFSITE_SETTINGS);
     return record?.value && fromBinary(OffsiteSettingsSchema, this.#records.open(record)) as Settings;
   }
 
@@ -45,7 +45,7 @@ export class OffsiteRecords {
   }
 
   get #revokedWriter(): string | undefined {
-    const record = this.#records.table.get(SETTINGS);
+    const record = this.#records.table.get(OFFSITE_SETTINGS);
     return record && this.#records.writers.unconfirmedWriter(record);
   }
 
@@ -67,17 +67,17 @@ export class OffsiteRecords {
   /** Stores the settings. Suspended ones stay so. */
   async putSettings(settings: Settings): Promise<void> {
     const value = toBinary(OffsiteSettingsSchema, create(OffsiteSettingsSchema, settings));
-    await this.#records.put(SETTINGS, value, { isSecret: true, revokedWriter: this.#revokedWriter });
+    await this.#records.put(OFFSITE_SETTINGS, value, { isSecret: true, revokedWriter: this.#revokedWriter });
   }
 
   async removeSettings(): Promise<void> {
-    await this.#records.remove(SETTINGS);
+    await this.#records.remove(OFFSITE_SETTINGS);
     await this.#records.remove(PROGRESS);
   }
 
   /** Calls `changed` when any member changes or removes the settings. Returns a function that removes the listener. */
   listen(changed: () => void): () => void {
-    return this.#records.listen(SETTINGS, changed);
+    return this.#records.listen(OFFSITE_SETTINGS, changed);
   }
 
   /** Returns what is known about the backups in a target. */

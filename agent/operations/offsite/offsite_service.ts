@@ -21,6 +21,8 @@ export interface OffsiteServiceOptions {
   nodeName: string;
   offsite: Offsite;
   offsiteRecords: OffsiteRecords;
+  /** See `UnprotectedPath`. */
+  unprotected: () => { application: string; path: string }[];
   coordinator: Pick<Coordinator, "nodeId" | "backUp">;
   recovery: Pick<Recovery, "run">;
   network: Pick<PeerNetwork, "client">;
@@ -71,6 +73,7 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       verifiedAtMs,
       problem,
       isLate,
+      unprotected: options.unprotected(),
     };
   };
   return {

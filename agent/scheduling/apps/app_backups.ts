@@ -15,6 +15,7 @@ import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
 import { notFound, refusal } from "./check_application.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 
+const ONLY_OFFSITE = "a single machine has only offsite backups";
 const WAY_OUT = `bring it back, or if it does not return, ${adviseNodeLost()}`;
 
 export interface AppBackupsOptions {
@@ -24,7 +25,7 @@ export interface AppBackupsOptions {
   appVolumes: Pick<AppVolumes, "used">;
   locks: Pick<AppLocks, "take">;
   core: Pick<ClusterCore, "unreachable">;
-  backups: Pick<Backups, "lead">;
+  backups: Pick<Backups, "lead" | "isOnlyOffsite">;
   inPlace: Pick<InPlaceRestores, "lead">;
   repositories: Pick<VolumeRepositories, "catalogs">;
   backupRecords: Pick<BackupRecords, "places">;
@@ -52,12 +53,20 @@ export class AppBackups {
     this.#options = options;
   }
 
+  /** See {@linkcode Backups.isOnlyOffsite}. */
+  get isOnlyOffsite(): boolean {
+    return this.#options.backups.isOnlyOffsite;
+  }
+
   /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
   async backUp(
     name: string,
     signal: AbortSignal,
   ): Promise<RestorePoint & { folders: string[]; warnings: string[] }> {
     const action = `back up "${name}"`;
+    if (this.isOnlyOffsite) {
+      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore offsite backup"`);
+    }
     const volumes = this.#reachable(name, action);
     const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
       signal,
@@ -107,6 +116,10 @@ export class AppBackups {
       const { restorePoints, unreachable } = await this.#restorePoints(all, signal);
       if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0]);
       const restorePoint = restorePoints.findLast((each) => each.atMs <= atMs);
+      if (restorePoint === undefined && this.isOnlyOffsite) {
+        const ways = '"hypercore cp --at" fetches files from them, and "hypercore offsite restore" a volume';
+        throw refusal(action, "not-found", `${ONLY_OFFSITE}; ${ways}`);
+      }
       if (restorePoint === undefined) {
         throw refusal(action, "not-found", noRestorePoint(name, restorePoints.at(0)));
       }

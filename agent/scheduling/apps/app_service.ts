@@ -33,7 +33,7 @@ export interface AppServiceOptions {
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   homes: AppHomes;
-  backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
+  backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   rollouts: RolloutSources;
   suspensions: Suspensions;
@@ -185,7 +185,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     async listBackups({ application }, { signal }) {
       const { restorePoints, unreachable } = await backups.list(application, signal);
-      return { moments: restorePoints.map((point) => ({ ...point, atMs: BigInt(point.atMs) })), unreachable };
+      return {
+        moments: restorePoints.map((point) => ({ ...point, atMs: BigInt(point.atMs) })),
+        unreachable,
+        isOnlyOffsite: backups.isOnlyOffsite,
+      };
     },
     async restore({ application, atMs }, context) {
       const restored = await backups.restore(application, {

@@ -395,6 +395,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
         ...all("nested", "template dependsOn declaredBackup"),
         ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes declaredCopies"),
+        ...all("free", "excludedFolders"),
       }),
       // Only `checkout` reads a project, and does not trust it.
       rules(ProjectSchema, { files: "nested", ...all("free", "folder arguments missing dataFolders") }),

@@ -20,7 +20,7 @@ import type { Evictions } from "../placement/eviction.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
 import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
-import { howToLeave, pinnedFolders } from "../../spec/folders.ts";
+import { dataPaths, howToLeave, pinnedFolders } from "../../spec/folders.ts";
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -515,6 +515,11 @@ function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedIns
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
+  const written = sourceRequest?.replica ? dataPaths(sourceRequest) : [];
+  if (written.length > 0) {
+    return `its data in ${written.join(", ")} is unprotected, and only on node "${nodeName}"; ` +
+      `it can move after "hypercore up --copies 2" or "--backup every=1h", as root in the project's folder there`;
+  }
   const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
   return folder &&
     `its data is in the folder "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;

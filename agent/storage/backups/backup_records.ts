@@ -15,6 +15,9 @@ export interface RepositoryKey {
   password: string;
 }
 
+/** Key of the record with the offsite target. */
+export const OFFSITE_SETTINGS = "offsite/settings";
+
 /** A node that stores backups of a volume. */
 export interface BackupPlace {
   /** Id of the volume. */
@@ -45,6 +48,10 @@ export class BackupRecords {
     const { password } = fromBinary(BackupKeySchema, this.#records.open(record));
     const keyId = createHash("sha256").update(password).digest("hex").slice(0, 16);
     return { repository: `${volume}@${keyId}`, password };
+  }
+
+  get hasOffsiteTarget(): boolean {
+    return this.#records.get(OFFSITE_SETTINGS) !== undefined;
   }
 
   hasKey(volume: string): boolean {

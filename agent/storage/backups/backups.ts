@@ -42,7 +42,8 @@ export interface BackupScope {
 export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
   manager: BackupRunsOptions["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
   repositories: VolumeRepositories;
-  backupRecords: Pick<BackupRecords, "key" | "places">;
+  backupRecords: Pick<BackupRecords, "key" | "places" | "hasOffsiteTarget">;
+  core: Pick<ClusterCore, "nodes" | "headcount">;
   /** Returns the volumes of a workload's group, and those of its application that are due with them. */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   connect: Connect;
@@ -91,6 +92,11 @@ export class Backups implements AsyncDisposable {
       log,
     });
     this.#lostPlaces = new LostPlaces({ nodeId, core, enrolled, backupRecords, volumeRecords });
+  }
+
+  /** Whether the cluster is a single machine with an offsite target. Its periodic backups wait for a second member to store them. */
+  get isOnlyOffsite(): boolean {
+    return this.#options.backupRecords.hasOffsiteTarget && this.#options.core.headcount.known === 1;
   }
 
   /** Starts the periodic backups. */
@@ -273,6 +279,7 @@ export class Backups implements AsyncDisposable {
   }
 
   #scheduled(): ScheduledWorkload[] {
+    if (this.isOnlyOffsite) return [];
     return this.#options.manager.list().flatMap((workload) => {
       const { id, spec: { backup: plan, mounts, replica }, record, phase } = workload;
       if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];

@@ -13,6 +13,7 @@ import type { Note } from "../../output/notes.ts";
 import { serviceNameOf } from "../../parse/values.ts";
 import { printForecast } from "../cluster/check.ts";
 import { awaitCopies } from "./await_copies.ts";
+import { offerBackup } from "./backup_offer.ts";
 import { Consent, statePath } from "./consent.ts";
 import { withCopies } from "./copier.ts";
 import { planCopyRecord } from "./copy_record.ts";
@@ -24,9 +25,10 @@ import type {
   Planned,
   ProjectSource,
 } from "./deployment.ts";
-import { raiseBarriers } from "./docker/barrier.ts";
+import { liftUnneededBarrier, raiseBarriers } from "./docker/barrier.ts";
 import { DockerEngine } from "./docker/engine.ts";
 import type { JointMove } from "./docker/survey.ts";
+import { barDocker, planBarrier } from "./docker/writers.ts";
 import { httpsOffer } from "./https_offer.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
@@ -69,12 +71,18 @@ export async function deployProject(
   const command = { services, recreated, journal, api: connectApi(options, output.io) };
   try {
     const own = await deploymentOf(project, { ...command, options, io: output.io });
+    const unbarred = own.isAtHome && !options.fromDocker ? await planBarrier(own) : [];
     const read = async ({ options, io }: ProjectSource) =>
       await deploymentOf(await readProject({ ...options, services }, io), { ...command, options, io });
     const plans = options.fromDocker
       ? await (await import("./docker/joint_move.ts")).planJointMove(own, { read, plan })
       : [{ ...own, tasks: await plan(own) }];
     await confirm(plans, own);
+    await using barred = new AsyncDisposableStack();
+    if (unbarred.length > 0 && !own.isDryRun) {
+      await barDocker(unbarred, own);
+      barred.defer(() => liftUnneededBarrier(project.application.name, own));
+    }
     const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans, journal));
     for (const { notes } of plans) await notes.summarize();
     return code;
@@ -102,7 +110,8 @@ async function deploymentOf(
   const outdated = outdatedProblem(known.folders);
   if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
   const isAtHome = options.inPlace !== false && isRootOnNode(command);
-  return { ...command, project, known, isAtHome, isDryRun, action, notes };
+  const deployment = { ...command, project, known, isAtHome, isDryRun, action, notes };
+  return { ...deployment, options: { ...options, backup: options.backup ?? await offerBackup(deployment) } };
 }
 
 /** Makes a dry run. Returns the exit code. */
@@ -205,9 +214,6 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
     ...await planCopyRecord(seeds, deployment),
     ...await withCopies([...folders, ...move], { ...deployment, seeds }),
     httpsOffer(deployment),
-    ...!joint && (options.inPlace || folders.some(({ inPlace }) => inPlace?.length))
-      ? [{ finish: async () => await (await import("./docker/places.ts")).blockProject(deployment) }]
-      : [],
   ];
 }
 

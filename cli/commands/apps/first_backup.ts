@@ -3,17 +3,22 @@ import { apiError } from "../../client/mod.ts";
 import { CommandError } from "../../exit.ts";
 import type { Deployment } from "./deployment.ts";
 
+const ONLY_OFFSITE =
+  "a single machine has only offsite backups, at their own interval; the next one has this data, " +
+  'and "hypercore offsite backup" makes it now';
+
 /**
  * Backs a deployed application up unless it has a restore point with these volumes. So a deployment that is repeated after a failure
  * does not end before its data is protected either. Throws {@linkcode CommandError}.
  */
 export async function takeFirstBackup(
   volumes: readonly string[],
-  { project: { application: { name: application } }, api }: Deployment,
+  { project: { application: { name: application } }, notes, api }: Deployment,
 ): Promise<void> {
   const client = api.client(AppService);
   try {
-    const { moments, unreachable } = await client.listBackups({ application });
+    const { moments, unreachable, isOnlyOffsite } = await client.listBackups({ application });
+    if (isOnlyOffsite) return await notes.print([{ kind: "warning", text: ONLY_OFFSITE }]);
     const exists = moments.some((moment) => volumes.every((name) => moment.volumes.includes(name)));
     // A deployment must be possible while the node with the backups is down.
     if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });

@@ -21,6 +21,8 @@ import { readProject } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { useDeployedFolders } from "./node_folders/known_folders.ts";
+import { refuseDockerWriters } from "./docker/writers.ts";
+import { isRootOnNode } from "./mounts/root.ts";
 import { NotePrinter } from "./notes.ts";
 import { prepare } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
@@ -47,6 +49,13 @@ export async function startServiceJob(
   const project = await readProject({ ...options, services: [name] }, io);
   const { application } = project;
   const action = `Cannot run "${application.name}/${name}"`;
+  if (isRootOnNode({ options, io })) {
+    const job = selectServices(application, [name]).map((each) => ({
+      ...each,
+      template: withFlags(each.template!, flags),
+    }));
+    await refuseDockerWriters([...application.services, ...job], { project, options, action, io });
+  }
   checkChoices(
     application.services.map((each) =>
       each.name === name ? { ...each, template: withFlags(each.template!, flags) } : each

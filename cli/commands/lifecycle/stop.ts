@@ -6,6 +6,7 @@ import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
+import { liftUnneededBarrier } from "../apps/docker/barrier.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
 import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
 
@@ -43,6 +44,7 @@ export async function down(given: readonly string[], options: TargetOptions, io:
       `Cannot delete the volumes of "${name}": it is not deployed; use "hypercore volume list" and "hypercore volume remove"`,
     );
   }
+  await liftUnneededBarrier(name, { options, api, io });
   await io.err(`note: there is no application "${name}"\n`);
   return exitCode.ok;
 }
@@ -64,7 +66,7 @@ export async function remove(given: readonly string[], options: TargetOptions, i
     }
   }
   const apps = targets.api.client(AppService);
-  return await perform(targets, {
+  const code = await perform(targets, {
     async *onServices({ application, services }, call) {
       if (options.grace !== undefined) {
         await Array.fromAsync(apps.stop({ application, services, graceMs: options.grace }, call));
@@ -76,6 +78,8 @@ export async function remove(given: readonly string[], options: TargetOptions, i
     },
     onWorkload: (id) => removeWorkload(id, targets),
   });
+  for (const { application } of targets.selections) await liftUnneededBarrier(application, targets);
+  return code;
 }
 
 /** Returns the timeout of a call that ends a process. Without `--grace`, the workload's own grace period applies. */

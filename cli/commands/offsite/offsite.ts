@@ -1,5 +1,6 @@
 import { MAX_CREDENTIAL_BYTES } from "../../../agent/operations/offsite/limits.ts";
 import { parseTargetAddress, type Target } from "../../../agent/operations/offsite/target.ts";
+import { howToSave } from "../../../agent/spec/folders.ts";
 import {
   OffsiteService,
   type OffsiteStatusResponse,
@@ -40,6 +41,7 @@ export async function offsiteSet(
   }
   const next = 'The next backup begins in a minute; "hypercore offsite backup" makes one now.';
   await io.err(`The cluster is backed up to ${printable(status!.target, MAX_TEXT_LENGTH)}. ${next}\n`);
+  await warnOfUnprotected(status!, io);
   if (newRecoveryKey === "") return exitCode.ok;
   await io.err(
     "Keep this recovery key outside the cluster, with the target and its credentials. " +
@@ -49,7 +51,7 @@ export async function offsiteSet(
   return exitCode.ok;
 }
 
-/** Runs `hypercore offsite status`. Fails without a target, and if the latest backup has a problem or is late, or the target is damaged. */
+/** Runs `hypercore offsite status`. Fails without a target, and if the latest backup has a problem, is late or lacks a path, or the target is damaged. */
 export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -71,7 +73,16 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
     options.json ? `${JSON.stringify(json, null, 2)}\n` : Object.entries(lines)
       .map(([name, text]) => `${name.padEnd(10)}${printable(text, MAX_TEXT_LENGTH)}\n`).join(""),
   );
-  return late || problem ? exitCode.failed : exitCode.ok;
+  await warnOfUnprotected(status, io);
+  return late || problem || status.unprotected.length > 0 ? exitCode.failed : exitCode.ok;
+}
+
+async function warnOfUnprotected({ unprotected }: OffsiteStatusResponse, io: Io): Promise<void> {
+  for (const [application, all] of Map.groupBy(unprotected, ({ application }) => application)) {
+    const paths = all.map(({ path }) => path);
+    const lack = `offsite backups lack ${paths.join(", ")} of ${application}`;
+    await io.err(formatLines([`warning: ${lack}; as root in its folder, ${howToSave(paths[0])}`]));
+  }
 }
 
 /** Runs `hypercore offsite backup`. */
@@ -138,6 +149,7 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
     verifiedAt: status.verifiedAtMs === 0n ? undefined : formatTime(status.verifiedAtMs),
     late: status.isLate,
     problem: status.problem || undefined,
+    unprotected: status.unprotected.map(({ application, path }) => ({ application, path })),
     backups: status.backupsAtMs.map(formatTime),
   };
 }

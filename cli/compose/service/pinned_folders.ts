@@ -18,7 +18,7 @@ export function readSharedFolders(value: Value, { template }: ServiceDraft): voi
 }
 
 /** Reads `x-hypercore.excluded_folders`: folders that stay on their node, for all services, despite copies and backups. */
-export function readExcludedFolders(value: Value, { template, project }: ServiceDraft): void {
+export function readExcludedFolders(value: Value, { template, service }: ServiceDraft): void {
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
     if (!template.mounts.some(({ type, source }) => type === "bind" && overlaps(source, path))) {
@@ -27,7 +27,7 @@ export function readExcludedFolders(value: Value, { template, project }: Service
         `the service mounts no folder of its node at, in or around "${printable(textOf(item))}"`,
       );
     }
-    project.excludedFolders.push(path);
+    service.excludedFolders.push(path);
   }
 }
 

@@ -20,7 +20,6 @@ export interface Project {
   contents: Contents;
   hasRealPaths: boolean;
   localMounts: LocalMount[];
-  excludedFolders: string[];
   seeds: Map<string, VolumeSeed>;
   keptFiles: Map<string, KeptFile>;
 }

@@ -384,7 +384,9 @@ function versions(live: readonly NodeInfo[]): Finding[] {
 }
 
 /** Reports the workloads of live nodes whose backups are late or fail. */
-export function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
+export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Snapshot): Finding[] {
+  // A single machine has only offsite backups.
+  if (offsite !== undefined && headcount.known === 1) return [];
   return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;
     if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];

@@ -26,6 +26,7 @@ import {
   type Resources,
   resourcesOf,
   type Snapshot,
+  someOf,
   type VolumeInfo,
   type WorkloadInfo,
 } from "./snapshot.ts";
@@ -140,10 +141,10 @@ export class Forecast {
   ): Fate {
     const { state, request, volumes } = workload;
     const nodeId = workload.nodeId!;
-    const [folder] = writtenFolders(request);
-    if (folder !== undefined) {
-      const reason = `no backup contains its folder ${folder}`;
-      return { workload, nodeId, outcome: "lost", reason, remedy: "use a volume with backups in its place" };
+    // The forecast of its owner tells what becomes of a covered folder.
+    const written = workload.folderOwner === undefined ? writtenFolders(request) : [];
+    if (written.length > 0) {
+      return { workload, nodeId, outcome: "lost", ...this.#unprotected(workload, written) };
     }
     if (
       volumes.length > 0 && volumes.every(({ register }) => liveMirrors(this.#snapshot, register).length > 0)
@@ -241,6 +242,17 @@ export class Forecast {
   #isCovered(workload: WorkloadInfo): boolean {
     const nodeIds = this.#serving.get(serviceOf(workload) ?? "") ?? new Set();
     return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
+  }
+
+  #unprotected({ request, lacksCopies }: WorkloadInfo, paths: readonly string[]): Obstacle {
+    const reason = `its data in ${someOf(paths)} is unprotected`;
+    if (request.replica === undefined) return { reason, remedy: "use a volume with backups in its place" };
+    const needsTarget = this.#live.length === 1 && this.#snapshot.offsite === undefined;
+    const first = needsTarget ? '"hypercore offsite set TARGET", and ' : "";
+    const flag = lacksCopies && request.backup === undefined
+      ? "--backup every=1h"
+      : `--include-folder ${paths[0]}`;
+    return { reason, remedy: `run ${first}"hypercore up ${flag}" as root in the project's folder` };
   }
 
   #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Obstacle {

@@ -1,15 +1,19 @@
 /**
- * Keeps a habitual `docker compose up` from starting a second database on a folder in place, also where Docker can bind an unbindable mount.
+ * Keeps a habitual `docker compose up` from starting a second database on an application's real paths or covered folders.
  * The stopped containers stay, for the way back. They join a network that does not exist, so they cannot start, and placeholders take the
  * names that Compose needs to replace them. network_barrier.ts holds once they are pruned.
  */
 
+import { RootAccess } from "../../../../agent/node/root_access.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import type { Barrier } from "../journal/changes.ts";
-import { DockerEngine, type DockerState } from "./engine.ts";
+import { isRootOnNode } from "../mounts/root.ts";
+import { type DockerContainer, DockerEngine, type DockerState, isEngineStopped } from "./engine.ts";
 import {
   blockNetwork,
   LABEL,
@@ -25,15 +29,21 @@ const SUFFIX = "-moved";
 
 /** Returns what to block, lest Docker write to the `live` folders. `project` is what it has of the application. */
 export async function barrierOf(
-  deployment: Deployment,
-  { live, project, docker }: { live: readonly string[]; project?: DockerProject; docker: DockerState },
+  deployment: Pick<Deployment, "project" | "options" | "io">,
+  { live, project, docker }: {
+    live: readonly string[];
+    project?: Pick<DockerProject, "containers">;
+    docker: Pick<DockerState, "containers">;
+  },
 ): Promise<Barrier> {
-  const writers = (project?.containers ?? []).filter((each) =>
-    !each.NetworkSettings?.Networks?.[NETWORK] &&
+  const own = project?.containers ?? [];
+  const others = docker.containers.filter(({ Id }) => !own.some((each) => each.Id === Id));
+  const writers = own.filter((each) =>
+    !isBlocked(each) &&
     writtenPaths([each]).some((path) => reachesLiveFiles(path, live))
   );
   const application = deployment.project.application.name;
-  const networks = await networksToBlock(deployment, { live, containers: docker.containers })
+  const networks = await networksToBlock(deployment, { live, others })
     .catch(warnUnblocked(application, deployment.io));
   return {
     application,
@@ -42,7 +52,11 @@ export async function barrierOf(
   };
 }
 
-/** Blocks projects once their applications serve. Can be repeated, and reports what it cannot do. */
+export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
+  return NetworkSettings?.Networks?.[NETWORK] !== undefined;
+}
+
+/** Blocks projects. Can be repeated, and reports what it cannot do. */
 export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<void> {
   for (const { application, writers, networks } of barriers) {
     const owner = { application, engine: DockerEngine.find(io)! };
@@ -52,7 +66,7 @@ export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promi
 }
 
 /** Returns a handler for the error that leaves a project or container without its barrier. */
-export function warnUnblocked(name: string, io: Io): (error: Error) => Promise<void> {
+function warnUnblocked(name: string, io: Io): (error: Error) => Promise<void> {
   return ({ message }) =>
     io.err(formatLines([`warning: Docker may be able to start ${name} on the live files: ${message}`]));
 }
@@ -94,23 +108,44 @@ export async function withoutBarrier(
   }
 }
 
+/**
+ * Lets Docker have the real paths of an application that no longer exists. The barrier of a covered folder stays until that is released.
+ * Does nothing unless root calls the agent of this machine, and reports what fails.
+ */
+export async function liftUnneededBarrier(
+  application: string,
+  { options, api, io }: Pick<Deployment, "options" | "api" | "io">,
+): Promise<void> {
+  const engine = DockerEngine.find(io);
+  if (engine === undefined || !isRootOnNode({ options, io })) return;
+  try {
+    if ((await new RootAccess(options.dataDir, application).places()).length > 0) return;
+    if (await findApplication(api, application) === undefined) await liftBarrier(application, engine);
+  } catch (error) {
+    // Compose's error then advises "hypercore down", which tries again.
+    if (isEngineStopped(error as Error)) return;
+    await io.err(formatLines([`warning: Docker may be unable to start ${application}: ${reasonOf(error)}`]));
+  }
+}
+
 /** Lets Docker run the project of an application again, and returns the names of the containers and networks that were taken. Can be repeated. Throws `CommandError`. */
 export async function liftBarrier(
   application: string,
   engine: DockerEngine,
 ): Promise<{ names: string[]; networks: string[] }> {
-  const { containers } = await engine.state();
+  const containers = await engine.containers();
   const placeholders = containers.filter(({ Config }) => Config.Labels?.[LABEL] === application);
   if (placeholders.length > 0) await engine.change(["rm", "--volumes", ...placeholders.map(({ Id }) => Id)]);
   for (
     const container of containers.filter((each) =>
-      normalizedName(labelOf(each, "project") ?? "") === application
+      normalizedName(labelOf(each, "project") ?? "") === application ||
+      placeholders.some(({ Name }) => Name + SUFFIX === each.Name)
     )
   ) {
-    const { Id, NetworkSettings } = container;
+    const { Id } = container;
     const name = nameOf(container);
     if (name.endsWith(SUFFIX)) await engine.change(["rename", Id, name.slice(0, -SUFFIX.length)]);
-    if (NetworkSettings?.Networks?.[NETWORK]) {
+    if (isBlocked(container)) {
       await engine.change(["network", "disconnect", "--force", NETWORK, Id]);
     }
   }

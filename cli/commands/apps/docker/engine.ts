@@ -4,6 +4,8 @@ import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 
+const DAEMON_CONFIG = "/etc/docker/daemon.json";
+const DEFAULT_ROOT = "/var/lib/docker";
 /** Time for an answer that needs no work of the engine, milliseconds. */
 const ANSWER_MS = 30_000;
 /** Maximum size of an answer, bytes. */
@@ -109,9 +111,14 @@ export class DockerEngine {
     return names.split("\n").filter(Boolean);
   }
 
+  /** Returns all containers, also the stopped ones. */
+  async containers(): Promise<DockerContainer[]> {
+    return await this.inspect("container", await this.#list(["ps", "--all"]));
+  }
+
   async state(): Promise<DockerState> {
     const [containers, volumes] = await Promise.all([
-      this.#list(["ps", "--all"]).then((ids) => this.inspect("container", ids)),
+      this.containers(),
       this.#list(["volume", "ls"]).then((names) => this.inspect("volume", names)),
     ]);
     return { containers, volumes };
@@ -187,6 +194,15 @@ export class DockerEngine {
 /** Reports whether a call of {@linkcode DockerEngine} has failed because no engine runs. */
 export function isEngineStopped({ message }: Error): boolean {
   return /(cannot|failed to) connect to the docker/i.test(message);
+}
+
+/** Returns the folder in which this machine's engine stores its data. */
+export function dataRoot(io: Pick<Io, "readTextFile">): string {
+  try {
+    return JSON.parse(io.readTextFile(DAEMON_CONFIG))["data-root"] || DEFAULT_ROOT;
+  } catch {
+    return DEFAULT_ROOT; // most machines have no such file
+  }
 }
 
 function parse<T>(json: string): T {

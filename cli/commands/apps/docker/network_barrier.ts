@@ -15,13 +15,12 @@ import { labelOf } from "./project.ts";
 /** Label of a placeholder, with the name of the application. */
 export const LABEL = "hypercore.moved";
 /** Compose's error shows this. */
-const HINT = "moved to Hypercore: use hypercore up, or hypercore down --to-docker";
+const HINT = "moved to Hypercore: use hypercore up, or hypercore down [--to-docker]";
 /** Time for Compose to read a project, milliseconds. */
 const CONFIG_MS = 30_000;
 
 /** The part of `docker compose config` that a barrier needs. */
 interface ComposeConfig {
-  name: string;
   services: Record<string, { volumes?: { type: string; source: string; read_only?: boolean }[] }>;
   networks?: Record<string, { name: string; external?: boolean }>;
 }
@@ -33,12 +32,12 @@ export function reachesLiveFiles(source: string, live: readonly string[]): boole
 }
 
 /**
- * Returns the names of a project's own networks that none of the other `containers` has joined. Returns none unless it writes to one of
+ * Returns the names of a project's own networks that none of the `others` has joined. Returns none unless it writes to one of
  * the `live` folders. Throws if Compose cannot read the project.
  */
 export async function networksToBlock(
   source: ProjectSource,
-  { live, containers }: { live: readonly string[]; containers: readonly DockerContainer[] },
+  { live, others }: { live: readonly string[]; others: readonly DockerContainer[] },
 ): Promise<string[]> {
   if (live.length === 0) return [];
   const args = [...composeFlags(source.options, source.io), "--profile=*", "config", "--format=json"];
@@ -47,7 +46,7 @@ export async function networksToBlock(
   const writes = Object.values(config.services).flatMap(({ volumes = [] }) => volumes)
     .some((each) => each.type === "bind" && !each.read_only && reachesLiveFiles(each.source, live));
   if (!writes) return [];
-  const joined = containers.filter((each) => labelOf(each, "project") !== config.name)
+  const joined = others.filter((each) => each.State.Running || labelOf(each, "oneoff") !== "True")
     .flatMap(({ NetworkSettings }) => Object.keys(NetworkSettings?.Networks ?? {}));
   return Object.values(config.networks ?? {}).filter(({ name, external }) =>
     !external && !joined.includes(name)

@@ -1,5 +1,6 @@
 /** Keeps the first deployment of a project from starting empty while Docker has its data. */
 
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
@@ -7,13 +8,10 @@ import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { incompleteCopies, isIncomplete } from "../copy_record.ts";
 import type { Deployment } from "../deployment.ts";
-import type { DockerEngine } from "./engine.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { dataRoot, type DockerEngine } from "./engine.ts";
 import { volumeCopies } from "./choices.ts";
 import { presentVolumes } from "./present.ts";
 import { type DockerProject, projectsIn, projectsNamed, projectsOf, writtenPaths } from "./project.ts";
-
-const DAEMON_CONFIG = "/etc/docker/daemon.json", DEFAULT_ROOT = "/var/lib/docker";
 
 /** Data of a project that is in Docker. */
 interface Finding {
@@ -69,15 +67,15 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const named = projectsNamed(application.name, { projects, folders });
   // Who gives another name wants a second instance.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
-  const dataOf = (project: DockerProject) => [
-    ...volumeCopies({ application, project, docker }).map(({ volume, source: { Name } }) =>
+  const dataOf = (
+    project: DockerProject,
+  ) => [
+    volumeCopies({ application, project, docker }).map(({ volume, source: { Name } }) =>
       volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
-    // A copy of such files could be damaged, and so could the files if a second database opens them.
-    ...writtenPaths(project.containers.filter(({ State }) => State.Running)).filter((path) =>
-      !belongsToNode(path)
-    )
-      .map((path) => `${path}, which it can still write`),
+    // A copy of such files could be damaged. writers.ts guards real paths.
+    ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isAtHome))
+      .filter((path) => !belongsToNode(path)).map((path) => `${path}, which it can still write`),
   ];
   const project = [...named, ...others].find((each) => dataOf(each).length > 0);
   return project && {
@@ -119,14 +117,6 @@ async function searchDisk(
     await io.err(
       formatLines([`warning: Docker may have data of this project, which only root can find out: ${reason}`]),
     );
-  }
-}
-
-function dataRoot(io: Deployment["io"]): string {
-  try {
-    return JSON.parse(io.readTextFile(DAEMON_CONFIG))["data-root"] || DEFAULT_ROOT;
-  } catch {
-    return DEFAULT_ROOT; // most machines have no such file
   }
 }
 

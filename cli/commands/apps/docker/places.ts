@@ -5,18 +5,15 @@ import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { type SharedFolder, SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
-import { foldersInPlace } from "../../../compose/in_place.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { FolderInPlace } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask, Planned } from "../deployment.ts";
-import { barrierOf, raiseBarriers, warnUnblocked } from "./barrier.ts";
-import { DockerEngine, type DockerState } from "./engine.ts";
+import { barrierOf } from "./barrier.ts";
+import type { DockerState } from "./engine.ts";
 import { tiesOf } from "./neighbors.ts";
-import { projectFolders } from "./notice.ts";
-import { type DockerProject, projectsNamed, projectsOf } from "./project.ts";
-import { localEngine } from "./survey.ts";
+import type { DockerProject } from "./project.ts";
 
 /** A planned deployment, and the project of Docker that it replaces. */
 export interface PlannedMove extends Planned {
@@ -57,21 +54,6 @@ export function planPlaceRecord(
       await move.journal.add("places", { ...barrier, paths: placesOf(move).map(({ path }) => path) });
     },
   };
-}
-
-/** Keeps Docker, if it runs on this machine, from starting a project whose folders have gone in place without a move. */
-export async function blockProject(deployment: Deployment): Promise<void> {
-  const { project: { application }, io } = deployment;
-  if (DockerEngine.find(io) === undefined) return;
-  const { docker } = await localEngine(io).catch(warnUnblocked(application.name, io)) ?? {};
-  if (docker === undefined) return;
-  const [project] = projectsNamed(application.name, {
-    projects: projectsOf(docker),
-    folders: projectFolders(deployment),
-  });
-  const live = foldersInPlace().map(({ path }) => path);
-  if (project) project.containers = project.containers.filter(({ State }) => !State.Running);
-  await raiseBarriers([await barrierOf(deployment, { live, project, docker })], io);
 }
 
 /** Throws {@linkcode CommandError} if two projects would no longer see the same files. `moves` are in the order of their rollouts. */

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/offsite.proto.
  */
 export const file_hypercore_v1_offsite: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvb2Zmc2l0ZS5wcm90bxIMaHlwZXJjb3JlLnYxIswBCg1PZmZzaXRlVGFyZ2V0EgsKA3VybBgBIAEoCRJBCgtjcmVkZW50aWFscxgCIAMoCzIsLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0LkNyZWRlbnRpYWxzRW50cnkSDwoHc3NoX2tleRgDIAEoCRIQCghob3N0X2tleRgEIAEoCRIUCgxyZWNvdmVyeV9rZXkYBSABKAkaMgoQQ3JlZGVudGlhbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqABChFTZXRPZmZzaXRlUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SFwoKa2VlcF9kYWlseRgEIAEoDUgAiAEBEhEKCXRha2Vfb3ZlchgFIAEoCEINCgtfa2VlcF9kYWlseSJjChJTZXRPZmZzaXRlUmVzcG9uc2USMwoGc3RhdHVzGAEgASgLMiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRIYChBuZXdfcmVjb3Zlcnlfa2V5GAIgASgJIhYKFFJlbW92ZU9mZnNpdGVSZXF1ZXN0IicKFVJlbW92ZU9mZnNpdGVSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkiFgoUT2Zmc2l0ZVN0YXR1c1JlcXVlc3QiyQEKFU9mZnNpdGVTdGF0dXNSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SFgoOY29tcGxldGVfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIPCgdpc19sYXRlGAcgASgIEhUKDWJhY2t1cHNfYXRfbXMYCCADKAMSFgoOdmVyaWZpZWRfYXRfbXMYCSABKAMiGAoWU2hvd1JlY292ZXJ5S2V5UmVxdWVzdCIvChdTaG93UmVjb3ZlcnlLZXlSZXNwb25zZRIUCgxyZWNvdmVyeV9rZXkYASABKAkiFgoUQmFja1VwT2Zmc2l0ZVJlcXVlc3QiRwoVQmFja1VwT2Zmc2l0ZVJlc3BvbnNlEg0KBWF0X21zGAEgASgDEg8KB3ZvbHVtZXMYAiABKA0SDgoGaW1hZ2VzGAMgASgNIkgKFVJlc3RvcmVPZmZzaXRlUmVxdWVzdBIOCgZ2b2x1bWUYASABKAkSDQoFYXRfbXMYAiABKAMSEAoIbmV3X25hbWUYAyABKAkiRQoWUmVzdG9yZU9mZnNpdGVSZXNwb25zZRIOCgZ2b2x1bWUYASABKAkSDAoEbm9kZRgCIAEoCRINCgVhdF9tcxgDIAEoAyJfCg5SZWNvdmVyUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBINCgVhdF9tcxgCIAEoAxIRCglyZWFkX29ubHkYAyABKAgiWAoMUmVjb3ZlckV2ZW50Eg4KBHN0ZXAYASABKAlIABIvCgdvdXRjb21lGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlY292ZXJPdXRjb21lSABCBwoFZXZlbnQi3AEKDlJlY292ZXJPdXRjb21lEg0KBWF0X21zGAEgASgDEkQKDXZvbHVtZXNfYXRfbXMYAiADKAsyLS5oeXBlcmNvcmUudjEuUmVjb3Zlck91dGNvbWUuVm9sdW1lc0F0TXNFbnRyeRIPCgdydW5uaW5nGAMgAygJEgwKBHVybHMYBCADKAkSEAoId2FybmluZ3MYBSADKAkSEAoIcHJvYmxlbXMYBiADKAkaMgoQVm9sdW1lc0F0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIiUKFFVwbG9hZFZvbHVtZXNSZXF1ZXN0Eg0KBWxhYmVsGAEgASgJIoUBChVVcGxvYWRWb2x1bWVzUmVzcG9uc2USKgoHdm9sdW1lcxgBIAMoCzIZLmh5cGVyY29yZS52MS5TYXZlZFZvbHVtZRIuCgl3b3JrbG9hZHMYAiADKAsyGy5oeXBlcmNvcmUudjEuU2F2ZWRXb3JrbG9hZBIQCghwcm9ibGVtcxgDIAMoCSKwAQoPT2Zmc2l0ZVNldHRpbmdzEisKBnRhcmdldBgBIAEoCzIbLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0EhUKDWV2ZXJ5X3NlY29uZHMYAiABKA0SDAoEa2VlcBgDIAEoDRISCgprZWVwX2RhaWx5GAQgASgNEhEKCXNldF9hdF9tcxgFIAEoAxINCgVvd25lchgGIAEoCRIVCg1mb3JtZXJfb3duZXJzGAcgAygJIuICCg9PZmZzaXRlUHJvZ3Jlc3MSCwoDdXJsGAEgASgJEhUKDWF0dGVtcHRfYXRfbXMYAiABKAMSEAoIZmFpbHVyZXMYAyABKA0SDwoHcHJvYmxlbRgEIAEoCRIWCg5jb21wbGV0ZV9hdF9tcxgFIAEoAxIUCgxwcnVuZWRfYXRfbXMYBiABKAMSDQoFbGFiZWwYByABKAkSRQoNdm9sdW1lc19hdF9tcxgIIAMoCzIuLmh5cGVyY29yZS52MS5PZmZzaXRlUHJvZ3Jlc3MuVm9sdW1lc0F0TXNFbnRyeRIVCg1iYWNrdXBzX2F0X21zGAkgAygDEhEKCXJlYWRfcGFydBgKIAEoDRISCgpyZWFkX2F0X21zGAsgASgDEhIKCmlzX2RhbWFnZWQYDCABKAgaMgoQVm9sdW1lc0F0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIpoCCgxTYXZlZENsdXN0ZXISDQoFYXRfbXMYASABKAMSKgoHcmVjb3JkcxgCIAMoCzIZLmh5cGVyY29yZS52MS5TYXZlZFJlY29yZBIqCgd2b2x1bWVzGAMgAygLMhkuaHlwZXJjb3JlLnYxLlNhdmVkVm9sdW1lEigKBmltYWdlcxgEIAMoCzIYLmh5cGVyY29yZS52MS5TYXZlZEltYWdlEi4KCXdvcmtsb2FkcxgFIAMoCzIbLmh5cGVyY29yZS52MS5TYXZlZFdvcmtsb2FkEhUKDWV2ZXJ5X3NlY29uZHMYBiABKA0SDAoEa2VlcBgHIAEoDRISCgprZWVwX2RhaWx5GAggASgNEhAKCHByb2JsZW1zGAkgAygJIlQKC1NhdmVkUmVjb3JkEgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDBIRCglpc19zZWNyZXQYAyABKAgSFgoOcmV2b2tlZF93cml0ZXIYBCABKAkizwEKC1NhdmVkVm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSEAoIc25hcHNob3QYAyABKAkSDQoFYXRfbXMYBCABKAMSEAoId29ya2xvYWQYBSABKAkSDgoGdGFyZ2V0GAYgASgJEg8KB2lzX3VzZWQYByABKAgSEgoKZ2VuZXJhdGlvbhgIIAEoDRINCgVlcG9jaBgJIAEoDRIvCgltaXJyb3JpbmcYCiABKAsyHC5oeXBlcmNvcmUudjEuU2F2ZWRNaXJyb3JpbmcirQEKDlNhdmVkTWlycm9yaW5nEg4KBndhbnRlZBgBIAEoDRIRCglyZXF1ZXN0ZWQYAiABKA0SEgoKc2l6ZV9ieXRlcxgDIAEoBBISCgptaW5fY29waWVzGAQgASgNEhUKDXJlcXVlc3RlZF9taW4YBSABKA0SEwoLbGltaXRfYnl0ZXMYBiABKAQSFgoJc25hcHNob3RzGAcgASgISACIAQFCDAoKX3NuYXBzaG90cyI9CgpTYXZlZEltYWdlEg4KBmRpZ2VzdBgBIAEoCRINCgVuYW1lcxgCIAMoCRIQCghzbmFwc2hvdBgDIAEoCSJSCg1TYXZlZFdvcmtsb2FkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdDLIBAoOT2Zmc2l0ZVNlcnZpY2USSAoDU2V0Eh8uaHlwZXJjb3JlLnYxLlNldE9mZnNpdGVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlNldE9mZnNpdGVSZXNwb25zZRJRCgZSZW1vdmUSIi5oeXBlcmNvcmUudjEuUmVtb3ZlT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuUmVtb3ZlT2Zmc2l0ZVJlc3BvbnNlElEKBlN0YXR1cxIiLmh5cGVyY29yZS52MS5PZmZzaXRlU3RhdHVzUmVxdWVzdBojLmh5cGVyY29yZS52MS5PZmZzaXRlU3RhdHVzUmVzcG9uc2USVgoHU2hvd0tleRIkLmh5cGVyY29yZS52MS5TaG93UmVjb3ZlcnlLZXlSZXF1ZXN0GiUuaHlwZXJjb3JlLnYxLlNob3dSZWNvdmVyeUtleVJlc3BvbnNlElEKBkJhY2tVcBIiLmh5cGVyY29yZS52MS5CYWNrVXBPZmZzaXRlUmVxdWVzdBojLmh5cGVyY29yZS52MS5CYWNrVXBPZmZzaXRlUmVzcG9uc2USVAoHUmVzdG9yZRIjLmh5cGVyY29yZS52MS5SZXN0b3JlT2Zmc2l0ZVJlcXVlc3QaJC5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZnNpdGVSZXNwb25zZRJFCgdSZWNvdmVyEhwuaHlwZXJjb3JlLnYxLlJlY292ZXJSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJlY292ZXJFdmVudDABMoACChJPZmZzaXRlTm9kZVNlcnZpY2USVQoKQ29vcmRpbmF0ZRIiLmh5cGVyY29yZS52MS5CYWNrVXBPZmZzaXRlUmVxdWVzdBojLmh5cGVyY29yZS52MS5CYWNrVXBPZmZzaXRlUmVzcG9uc2USQAoFU3RhZ2USGC5oeXBlcmNvcmUudjEuSm9pbnRPcmRlchoZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCgBMAESUQoGVXBsb2FkEiIuaHlwZXJjb3JlLnYxLlVwbG9hZFZvbHVtZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlVwbG9hZFZvbHVtZXNSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_joint]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvb2Zmc2l0ZS5wcm90bxIMaHlwZXJjb3JlLnYxIswBCg1PZmZzaXRlVGFyZ2V0EgsKA3VybBgBIAEoCRJBCgtjcmVkZW50aWFscxgCIAMoCzIsLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0LkNyZWRlbnRpYWxzRW50cnkSDwoHc3NoX2tleRgDIAEoCRIQCghob3N0X2tleRgEIAEoCRIUCgxyZWNvdmVyeV9rZXkYBSABKAkaMgoQQ3JlZGVudGlhbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqABChFTZXRPZmZzaXRlUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SFwoKa2VlcF9kYWlseRgEIAEoDUgAiAEBEhEKCXRha2Vfb3ZlchgFIAEoCEINCgtfa2VlcF9kYWlseSJjChJTZXRPZmZzaXRlUmVzcG9uc2USMwoGc3RhdHVzGAEgASgLMiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRIYChBuZXdfcmVjb3Zlcnlfa2V5GAIgASgJIhYKFFJlbW92ZU9mZnNpdGVSZXF1ZXN0IicKFVJlbW92ZU9mZnNpdGVSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkiFgoUT2Zmc2l0ZVN0YXR1c1JlcXVlc3Qi/QEKFU9mZnNpdGVTdGF0dXNSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SFgoOY29tcGxldGVfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIPCgdpc19sYXRlGAcgASgIEhUKDWJhY2t1cHNfYXRfbXMYCCADKAMSFgoOdmVyaWZpZWRfYXRfbXMYCSABKAMSMgoLdW5wcm90ZWN0ZWQYCiADKAsyHS5oeXBlcmNvcmUudjEuVW5wcm90ZWN0ZWRQYXRoIjQKD1VucHJvdGVjdGVkUGF0aBITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRwYXRoGAIgASgJIhgKFlNob3dSZWNvdmVyeUtleVJlcXVlc3QiLwoXU2hvd1JlY292ZXJ5S2V5UmVzcG9uc2USFAoMcmVjb3Zlcnlfa2V5GAEgASgJIhYKFEJhY2tVcE9mZnNpdGVSZXF1ZXN0IkcKFUJhY2tVcE9mZnNpdGVSZXNwb25zZRINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgASgNEg4KBmltYWdlcxgDIAEoDSJIChVSZXN0b3JlT2Zmc2l0ZVJlcXVlc3QSDgoGdm9sdW1lGAEgASgJEg0KBWF0X21zGAIgASgDEhAKCG5ld19uYW1lGAMgASgJIkUKFlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USDgoGdm9sdW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDQoFYXRfbXMYAyABKAMiXwoOUmVjb3ZlclJlcXVlc3QSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLk9mZnNpdGVUYXJnZXQSDQoFYXRfbXMYAiABKAMSEQoJcmVhZF9vbmx5GAMgASgIIlgKDFJlY292ZXJFdmVudBIOCgRzdGVwGAEgASgJSAASLwoHb3V0Y29tZRgCIAEoCzIcLmh5cGVyY29yZS52MS5SZWNvdmVyT3V0Y29tZUgAQgcKBWV2ZW50ItwBCg5SZWNvdmVyT3V0Y29tZRINCgVhdF9tcxgBIAEoAxJECg12b2x1bWVzX2F0X21zGAIgAygLMi0uaHlwZXJjb3JlLnYxLlJlY292ZXJPdXRjb21lLlZvbHVtZXNBdE1zRW50cnkSDwoHcnVubmluZxgDIAMoCRIMCgR1cmxzGAQgAygJEhAKCHdhcm5pbmdzGAUgAygJEhAKCHByb2JsZW1zGAYgAygJGjIKEFZvbHVtZXNBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASIlChRVcGxvYWRWb2x1bWVzUmVxdWVzdBINCgVsYWJlbBgBIAEoCSKFAQoVVXBsb2FkVm9sdW1lc1Jlc3BvbnNlEioKB3ZvbHVtZXMYASADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRWb2x1bWUSLgoJd29ya2xvYWRzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNhdmVkV29ya2xvYWQSEAoIcHJvYmxlbXMYAyADKAkisAEKD09mZnNpdGVTZXR0aW5ncxIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SEgoKa2VlcF9kYWlseRgEIAEoDRIRCglzZXRfYXRfbXMYBSABKAMSDQoFb3duZXIYBiABKAkSFQoNZm9ybWVyX293bmVycxgHIAMoCSLiAgoPT2Zmc2l0ZVByb2dyZXNzEgsKA3VybBgBIAEoCRIVCg1hdHRlbXB0X2F0X21zGAIgASgDEhAKCGZhaWx1cmVzGAMgASgNEg8KB3Byb2JsZW0YBCABKAkSFgoOY29tcGxldGVfYXRfbXMYBSABKAMSFAoMcHJ1bmVkX2F0X21zGAYgASgDEg0KBWxhYmVsGAcgASgJEkUKDXZvbHVtZXNfYXRfbXMYCCADKAsyLi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVByb2dyZXNzLlZvbHVtZXNBdE1zRW50cnkSFQoNYmFja3Vwc19hdF9tcxgJIAMoAxIRCglyZWFkX3BhcnQYCiABKA0SEgoKcmVhZF9hdF9tcxgLIAEoAxISCgppc19kYW1hZ2VkGAwgASgIGjIKEFZvbHVtZXNBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ASKaAgoMU2F2ZWRDbHVzdGVyEg0KBWF0X21zGAEgASgDEioKB3JlY29yZHMYAiADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRSZWNvcmQSKgoHdm9sdW1lcxgDIAMoCzIZLmh5cGVyY29yZS52MS5TYXZlZFZvbHVtZRIoCgZpbWFnZXMYBCADKAsyGC5oeXBlcmNvcmUudjEuU2F2ZWRJbWFnZRIuCgl3b3JrbG9hZHMYBSADKAsyGy5oeXBlcmNvcmUudjEuU2F2ZWRXb3JrbG9hZBIVCg1ldmVyeV9zZWNvbmRzGAYgASgNEgwKBGtlZXAYByABKA0SEgoKa2VlcF9kYWlseRgIIAEoDRIQCghwcm9ibGVtcxgJIAMoCSJUCgtTYXZlZFJlY29yZBILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAwSEQoJaXNfc2VjcmV0GAMgASgIEhYKDnJldm9rZWRfd3JpdGVyGAQgASgJIs8BCgtTYXZlZFZvbHVtZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhAKCHNuYXBzaG90GAMgASgJEg0KBWF0X21zGAQgASgDEhAKCHdvcmtsb2FkGAUgASgJEg4KBnRhcmdldBgGIAEoCRIPCgdpc191c2VkGAcgASgIEhIKCmdlbmVyYXRpb24YCCABKA0SDQoFZXBvY2gYCSABKA0SLwoJbWlycm9yaW5nGAogASgLMhwuaHlwZXJjb3JlLnYxLlNhdmVkTWlycm9yaW5nIq0BCg5TYXZlZE1pcnJvcmluZxIOCgZ3YW50ZWQYASABKA0SEQoJcmVxdWVzdGVkGAIgASgNEhIKCnNpemVfYnl0ZXMYAyABKAQSEgoKbWluX2NvcGllcxgEIAEoDRIVCg1yZXF1ZXN0ZWRfbWluGAUgASgNEhMKC2xpbWl0X2J5dGVzGAYgASgEEhYKCXNuYXBzaG90cxgHIAEoCEgAiAEBQgwKCl9zbmFwc2hvdHMiPQoKU2F2ZWRJbWFnZRIOCgZkaWdlc3QYASABKAkSDQoFbmFtZXMYAiADKAkSEAoIc25hcHNob3QYAyABKAkiUgoNU2F2ZWRXb3JrbG9hZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QyyAQKDk9mZnNpdGVTZXJ2aWNlEkgKA1NldBIfLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVzcG9uc2USUQoGUmVtb3ZlEiIuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXNwb25zZRJRCgZTdGF0dXMSIi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1Jlc3BvbnNlElYKB1Nob3dLZXkSJC5oeXBlcmNvcmUudjEuU2hvd1JlY292ZXJ5S2V5UmVxdWVzdBolLmh5cGVyY29yZS52MS5TaG93UmVjb3ZlcnlLZXlSZXNwb25zZRJRCgZCYWNrVXASIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlElQKB1Jlc3RvcmUSIy5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZnNpdGVSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USRQoHUmVjb3ZlchIcLmh5cGVyY29yZS52MS5SZWNvdmVyUmVxdWVzdBoaLmh5cGVyY29yZS52MS5SZWNvdmVyRXZlbnQwATKAAgoST2Zmc2l0ZU5vZGVTZXJ2aWNlElUKCkNvb3JkaW5hdGUSIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlEkAKBVN0YWdlEhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABElEKBlVwbG9hZBIiLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVxdWVzdBojLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_joint]);
 
 /**
  * A restic repository, and what it takes to use it.
@@ -233,6 +233,11 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
    * @generated from field: int64 verified_at_ms = 9;
    */
   verifiedAtMs: bigint;
+
+  /**
+   * @generated from field: repeated hypercore.v1.UnprotectedPath unprotected = 10;
+   */
+  unprotected: UnprotectedPath[];
 };
 
 /**
@@ -241,6 +246,30 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
  */
 export const OffsiteStatusResponseSchema: GenMessage<OffsiteStatusResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 6);
+
+/**
+ * A path of a node that a service writes, and that is neither covered nor excluded. No backup has it.
+ *
+ * @generated from message hypercore.v1.UnprotectedPath
+ */
+export type UnprotectedPath = Message<"hypercore.v1.UnprotectedPath"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * @generated from field: string path = 2;
+   */
+  path: string;
+};
+
+/**
+ * Describes the message hypercore.v1.UnprotectedPath.
+ * Use `create(UnprotectedPathSchema)` to create a new message.
+ */
+export const UnprotectedPathSchema: GenMessage<UnprotectedPath> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_offsite, 7);
 
 /**
  * @generated from message hypercore.v1.ShowRecoveryKeyRequest
@@ -253,7 +282,7 @@ export type ShowRecoveryKeyRequest = Message<"hypercore.v1.ShowRecoveryKeyReques
  * Use `create(ShowRecoveryKeyRequestSchema)` to create a new message.
  */
 export const ShowRecoveryKeyRequestSchema: GenMessage<ShowRecoveryKeyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 7);
+  messageDesc(file_hypercore_v1_offsite, 8);
 
 /**
  * @generated from message hypercore.v1.ShowRecoveryKeyResponse
@@ -270,7 +299,7 @@ export type ShowRecoveryKeyResponse = Message<"hypercore.v1.ShowRecoveryKeyRespo
  * Use `create(ShowRecoveryKeyResponseSchema)` to create a new message.
  */
 export const ShowRecoveryKeyResponseSchema: GenMessage<ShowRecoveryKeyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 8);
+  messageDesc(file_hypercore_v1_offsite, 9);
 
 /**
  * @generated from message hypercore.v1.BackUpOffsiteRequest
@@ -283,7 +312,7 @@ export type BackUpOffsiteRequest = Message<"hypercore.v1.BackUpOffsiteRequest"> 
  * Use `create(BackUpOffsiteRequestSchema)` to create a new message.
  */
 export const BackUpOffsiteRequestSchema: GenMessage<BackUpOffsiteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 9);
+  messageDesc(file_hypercore_v1_offsite, 10);
 
 /**
  * @generated from message hypercore.v1.BackUpOffsiteResponse
@@ -312,7 +341,7 @@ export type BackUpOffsiteResponse = Message<"hypercore.v1.BackUpOffsiteResponse"
  * Use `create(BackUpOffsiteResponseSchema)` to create a new message.
  */
 export const BackUpOffsiteResponseSchema: GenMessage<BackUpOffsiteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 10);
+  messageDesc(file_hypercore_v1_offsite, 11);
 
 /**
  * @generated from message hypercore.v1.RestoreOffsiteRequest
@@ -345,7 +374,7 @@ export type RestoreOffsiteRequest = Message<"hypercore.v1.RestoreOffsiteRequest"
  * Use `create(RestoreOffsiteRequestSchema)` to create a new message.
  */
 export const RestoreOffsiteRequestSchema: GenMessage<RestoreOffsiteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 11);
+  messageDesc(file_hypercore_v1_offsite, 12);
 
 /**
  * @generated from message hypercore.v1.RestoreOffsiteResponse
@@ -374,7 +403,7 @@ export type RestoreOffsiteResponse = Message<"hypercore.v1.RestoreOffsiteRespons
  * Use `create(RestoreOffsiteResponseSchema)` to create a new message.
  */
 export const RestoreOffsiteResponseSchema: GenMessage<RestoreOffsiteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 12);
+  messageDesc(file_hypercore_v1_offsite, 13);
 
 /**
  * @generated from message hypercore.v1.RecoverRequest
@@ -405,7 +434,7 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
  * Use `create(RecoverRequestSchema)` to create a new message.
  */
 export const RecoverRequestSchema: GenMessage<RecoverRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 13);
+  messageDesc(file_hypercore_v1_offsite, 14);
 
 /**
  * @generated from message hypercore.v1.RecoverEvent
@@ -436,7 +465,7 @@ export type RecoverEvent = Message<"hypercore.v1.RecoverEvent"> & {
  * Use `create(RecoverEventSchema)` to create a new message.
  */
 export const RecoverEventSchema: GenMessage<RecoverEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 14);
+  messageDesc(file_hypercore_v1_offsite, 15);
 
 /**
  * @generated from message hypercore.v1.RecoverOutcome
@@ -486,7 +515,7 @@ export type RecoverOutcome = Message<"hypercore.v1.RecoverOutcome"> & {
  * Use `create(RecoverOutcomeSchema)` to create a new message.
  */
 export const RecoverOutcomeSchema: GenMessage<RecoverOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 15);
+  messageDesc(file_hypercore_v1_offsite, 16);
 
 /**
  * @generated from message hypercore.v1.UploadVolumesRequest
@@ -505,7 +534,7 @@ export type UploadVolumesRequest = Message<"hypercore.v1.UploadVolumesRequest"> 
  * Use `create(UploadVolumesRequestSchema)` to create a new message.
  */
 export const UploadVolumesRequestSchema: GenMessage<UploadVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 16);
+  messageDesc(file_hypercore_v1_offsite, 17);
 
 /**
  * @generated from message hypercore.v1.UploadVolumesResponse
@@ -536,7 +565,7 @@ export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"
  * Use `create(UploadVolumesResponseSchema)` to create a new message.
  */
 export const UploadVolumesResponseSchema: GenMessage<UploadVolumesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 17);
+  messageDesc(file_hypercore_v1_offsite, 18);
 
 /**
  * Value of the sealed record offsite/settings.
@@ -589,7 +618,7 @@ export type OffsiteSettings = Message<"hypercore.v1.OffsiteSettings"> & {
  * Use `create(OffsiteSettingsSchema)` to create a new message.
  */
 export const OffsiteSettingsSchema: GenMessage<OffsiteSettings> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 18);
+  messageDesc(file_hypercore_v1_offsite, 19);
 
 /**
  * Value of the record offsite/progress, written after each attempt.
@@ -677,7 +706,7 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
  * Use `create(OffsiteProgressSchema)` to create a new message.
  */
 export const OffsiteProgressSchema: GenMessage<OffsiteProgress> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 19);
+  messageDesc(file_hypercore_v1_offsite, 20);
 
 /**
  * A backup: as JSON, the file cluster.json of the snapshot with the tag "cluster".
@@ -740,7 +769,7 @@ export type SavedCluster = Message<"hypercore.v1.SavedCluster"> & {
  * Use `create(SavedClusterSchema)` to create a new message.
  */
 export const SavedClusterSchema: GenMessage<SavedCluster> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 20);
+  messageDesc(file_hypercore_v1_offsite, 21);
 
 /**
  * @generated from message hypercore.v1.SavedRecord
@@ -776,7 +805,7 @@ export type SavedRecord = Message<"hypercore.v1.SavedRecord"> & {
  * Use `create(SavedRecordSchema)` to create a new message.
  */
 export const SavedRecordSchema: GenMessage<SavedRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 21);
+  messageDesc(file_hypercore_v1_offsite, 22);
 
 /**
  * @generated from message hypercore.v1.SavedVolume
@@ -848,7 +877,7 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
  * Use `create(SavedVolumeSchema)` to create a new message.
  */
 export const SavedVolumeSchema: GenMessage<SavedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 22);
+  messageDesc(file_hypercore_v1_offsite, 23);
 
 /**
  * The mirror settings of a volume.
@@ -905,7 +934,7 @@ export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
  * Use `create(SavedMirroringSchema)` to create a new message.
  */
 export const SavedMirroringSchema: GenMessage<SavedMirroring> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 23);
+  messageDesc(file_hypercore_v1_offsite, 24);
 
 /**
  * An image that was loaded from an archive.
@@ -938,7 +967,7 @@ export type SavedImage = Message<"hypercore.v1.SavedImage"> & {
  * Use `create(SavedImageSchema)` to create a new message.
  */
 export const SavedImageSchema: GenMessage<SavedImage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 24);
+  messageDesc(file_hypercore_v1_offsite, 25);
 
 /**
  * A workload that belongs to no application or schedule.
@@ -962,7 +991,7 @@ export type SavedWorkload = Message<"hypercore.v1.SavedWorkload"> & {
  * Use `create(SavedWorkloadSchema)` to create a new message.
  */
 export const SavedWorkloadSchema: GenMessage<SavedWorkload> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 25);
+  messageDesc(file_hypercore_v1_offsite, 26);
 
 /**
  * Backups of the whole cluster in a restic repository outside it, for clients. Implemented in agent/operations/offsite/offsite_service.ts.

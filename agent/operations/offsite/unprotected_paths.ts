@@ -1,0 +1,19 @@
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { namedNode, unprotectedPaths } from "../../spec/folders.ts";
+import type { HomeRecords } from "../../storage/volumes/home_records.ts";
+
+/** Returns the paths of nodes that applications write, and that are neither covered nor excluded. No offsite backup has them. */
+export function allUnprotectedPaths(
+  apps: Pick<AppStore, "names" | "releases" | "folders">,
+  homes: Pick<HomeRecords, "all">,
+): { application: string; path: string }[] {
+  return [...apps.names].sort().flatMap((application) => {
+    const services = apps.releases(application).map(({ service }) => service!);
+    const shared = homes.all().filter(({ node }) =>
+      services.some(({ template }) => namedNode(template!) === node)
+    )
+      .flatMap(({ folders }) => folders.map(({ path }) => path));
+    return unprotectedPaths(services, [...apps.folders(application).excluded, ...shared])
+      .map((path) => ({ application, path }));
+  });
+}
