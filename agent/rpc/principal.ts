@@ -37,6 +37,11 @@ export function hasRole({ role }: Principal, needed: Role): boolean {
   return ROLES.indexOf(role) >= ROLES.indexOf(needed);
 }
 
+/** Reports whether a client is root on this node: nobody else can read the token in the data directory, and no other node accepts it. */
+export function isRoot(client: Principal): boolean {
+  return client === LOCAL || client === ANYONE;
+}
+
 /** Client of a call. */
 export interface ApiClient {
   principal: Principal;

@@ -126,6 +126,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     keptFiles: [...project.keptFiles.values()],
     builds,
     folder: reaches.folder,
+    ownsFolder: reaches.isInProject(reaches.folder),
     reaches: reaches.all,
     ownIfNew,
     realPaths: reaches.realPaths,

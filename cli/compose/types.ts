@@ -49,6 +49,8 @@ export interface ComposeApplication {
   builds: readonly ImageBuild[];
   /** Real path of the project's folder. */
   folder: string;
+  /** False for a home directory or /tmp, whose other files are not the project's. */
+  ownsFolder: boolean;
   /** Everything that the files reach outside the project or the application. */
   reaches: readonly Reach[];
   /** The application, its volumes and its networks, if the files have chosen its name. Those that exist already are reaches too. */

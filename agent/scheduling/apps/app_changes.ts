@@ -27,7 +27,7 @@ import { isPartial, numberOf, revisionKey } from "../../cluster/state/core/revis
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
-import type { OnBehalf, Principal } from "../../rpc/principal.ts";
+import { hasRole, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
@@ -79,6 +79,7 @@ import { withLiveFolders } from "./origins/live_folders.ts";
 import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
+import { ProjectGuard, requireRoot } from "./project_guard.ts";
 
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
@@ -99,6 +100,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
+  nodeName: string;
   newId: () => string;
   /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
@@ -146,6 +148,12 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "ke
   /** A new project, or the value of `AppRevision.project`. By default it stays. */
   project?: Project | string;
   folders?: Application["folders"];
+  /** Set for a deployment. */
+  deployed?: Application;
+  /** Name of the service whose image `update` sets. */
+  updated?: string;
+  /** The revision to which a rollback returns. */
+  restored?: AppRevision;
   /** Set for a deployment and a rollback, which can give mounts other sources. */
   sources?: MountSources;
   /** Reports whether they change a service; all by default. */
@@ -186,9 +194,11 @@ interface Current {
  */
 export class AppChanges {
   readonly #options: AppChangesOptions;
+  readonly #projects: ProjectGuard;
 
   constructor(options: AppChangesOptions) {
     this.#options = options;
+    this.#projects = new ProjectGuard(options);
   }
 
   /** Deploys an application. Replicas of unchanged services are kept. */
@@ -216,6 +226,8 @@ export class AppChanges {
     }
     const isChosen = (service: string) => only.length === 0 || only.includes(service);
     return await this.#change(name, { action, ...options }, (current) => {
+      const folders = new AppFolders(this.#options).ofNodes(name);
+      this.#projects.requireHome(application, { ...options, folders, action, only, isJob: false });
       const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
       const all = [...others, ...services.filter(({ name }) => isChosen(name))];
       if (only.length > 0) checkApplication({ name, services: all, contents: [] }, action);
@@ -226,6 +238,7 @@ export class AppChanges {
       return {
         services: all,
         contents,
+        deployed: application,
         project: application.project ?? "",
         folders: application.folders,
         sources: application.sources ?? create(MountSourcesSchema),
@@ -274,6 +287,7 @@ export class AppChanges {
       return {
         services: kept.services,
         sources: create(MountSourcesSchema, { choices }),
+        restored: earlier,
         project: earlier.project,
         cause: `rollback to ${earlier.number}`,
       };
@@ -298,7 +312,13 @@ export class AppChanges {
       const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
       const folders = new AppFolders(this.#options).of(name);
       const releases = folders.sent.length > 0 ? this.#options.store.releases(name) : [];
+      const { store, nodeId, nodeName } = this.#options;
+      const isDeployed = store.record(name)?.isRemoving === false;
       return create(GetFoldersResponseSchema, {
+        node: nodeName,
+        nodeId,
+        isDeployed,
+        updatedImages: isDeployed ? baseOf(this.#current(name, `deploy "${name}"`))!.updatedImages : {},
         folders,
         files: releases.flatMap(({ service }) =>
           service!.template!.files.map((file) => ({ service: service!.name, file }))
@@ -307,6 +327,24 @@ export class AppChanges {
       });
     } finally {
       await lock.release();
+    }
+  }
+
+  /** Makes a folder of this node the home of an application, if that has one. Throws `denied` for a token. */
+  async takeHome(name: string, folder: string, options: ChangeOptions): Promise<void> {
+    const { store, locks, nodeId, nodeName: node } = this.#options;
+    const action = `check out "${name}"`;
+    requireRoot(options.client, action);
+    const lock = await locks.take(name, { action, ...options });
+    try {
+      const folders = store.folders(name);
+      if (folders.home === undefined) return;
+      await store.putFolders(name, {
+        ...folders,
+        home: { ...folders.home, node, nodeId, folder, fileId: "" },
+      });
+    } finally {
+      await lock.release(nodeId);
     }
   }
 
@@ -376,7 +414,7 @@ export class AppChanges {
       );
       checkApplication({ name, services, contents: [] }, action);
       const policyOf = (each: Service) => each.name === service ? updatePolicy(each) : undefined;
-      return { services, policyOf, cause: `update ${service}` };
+      return { services, policyOf, updated: service, cause: `update ${service}` };
     });
   }
 
@@ -516,7 +554,8 @@ export class AppChanges {
         );
       }
       if (!isNew) {
-        if (!options.isDryRun && project !== undefined) {
+        const isAdmin = options.client === undefined || hasRole(options.client, "admin");
+        if (!options.isDryRun && project !== undefined && isAdmin) {
           await this.#keepProject(name, { key, project }, options);
         }
         if (!options.isDryRun) await store.putFolders(name, moved);
@@ -596,8 +635,8 @@ export class AppChanges {
   /** Returns the services of a change with their current data. Refuses only a deployment or a rollback. */
   async #guard(
     application: string,
-    { services, folders: given, sources, isChosen = () => true }: Next,
-    { action, scope, isDryRun, signal }: ChangeOptions & { action: string },
+    { services, folders: given, deployed, sources, isChosen = () => true }: Next,
+    { action, client, scope, isDryRun, signal }: ChangeOptions & { action: string },
   ): Promise<Guarded> {
     const known = new AppFolders(this.#options);
     const folders = sources ? known.after(application, { given, action }) : known.ofNodes(application);
@@ -609,7 +648,14 @@ export class AppChanges {
       { application, services: chosen, sources, folders, action, scope, isDryRun },
       signal,
     );
-    return { ...guarded, services: all.map((each) => guarded.services[chosen.indexOf(each)] ?? each) };
+    const result = {
+      ...guarded,
+      services: all.map((each) => guarded.services[chosen.indexOf(each)] ?? each),
+    };
+    const asking = { ...result, client, action, isChosen };
+    if (deployed !== undefined) return { ...result, folders: this.#projects.afterDeploy(deployed, asking) };
+    this.#projects.checkRollback(result.services, asking);
+    return result;
   }
 
   /**
@@ -687,7 +733,10 @@ export class AppChanges {
     for (const release of releases) {
       const template = release.service!.template!;
       const isStarted = startsReplicas(release, earlier);
-      if (isStarted || changesTemplate(release, earlier)) checkHostRole(template, client);
+      if (isStarted || changesTemplate(release, earlier)) {
+        checkHostRole(template, client);
+        this.#projects.checkRole(template, { folders: this.#options.store.folders(name), client });
+      }
       // The placer would refuse it too, but only after the rollout has stopped other replicas.
       if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
     }
@@ -709,6 +758,7 @@ export class AppChanges {
       contentKey,
       project: project ? `content/${name}/${project.digest}` : earlierProject,
       followsNodes,
+      updatedImages: updatedImages(baseOf(current), next),
       isWithheld: takeOver !== undefined,
       opensWith: takeOver?.opensWith,
       previous: current?.key ?? "",
@@ -779,6 +829,18 @@ export class AppChanges {
       : "no earlier revision with other settings has received requests";
     throw refusal(action, "precondition", reason);
   }
+}
+
+/** Returns `AppRevision.updated_images` after a change. */
+function updatedImages(before: AppRevision | undefined, next: Next): Record<string, string> {
+  const images = next.services.map(({ name, template }) => [name, template!.imageRef]);
+  return Object.fromEntries(images.filter(([name, image]) => {
+    if (next.deployed !== undefined && next.isChosen!(name)) return false;
+    const previous = before?.services.find(({ service }) => service!.name === name)?.service?.template
+      ?.imageRef;
+    return (name === next.updated && image !== previous) ||
+      (next.restored ?? before)?.updatedImages[name] === image;
+  }));
 }
 
 /** Returns the pull policy for a command that asks for the newest image. */

@@ -28,7 +28,16 @@ import type { Suspensions } from "./suspensions.ts";
 export interface AppServiceOptions {
   changes: Pick<
     AppChanges,
-    "deploy" | "protection" | "rollback" | "scale" | "revive" | "setImage" | "remove" | "folders" | "project"
+    | "deploy"
+    | "protection"
+    | "rollback"
+    | "scale"
+    | "revive"
+    | "setImage"
+    | "remove"
+    | "folders"
+    | "project"
+    | "takeHome"
   >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
@@ -105,8 +114,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         sharedVolumes: scopeOf(context) === undefined ? homes.volumesSharedWith(application) : [],
       };
     },
-    getProject({ application }) {
+    async getProject({ application, homeFolder }, context) {
       checkAppName(application, `check out "${application.slice(0, 64)}"`);
+      if (homeFolder !== "") await changes.takeHome(application, homeFolder, optionsOf(context));
       return changes.project(application);
     },
     beginCopy: (request, context) => options.originCopies.begin(request, optionsOf(context)),

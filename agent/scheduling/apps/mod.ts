@@ -194,6 +194,7 @@ export function openApps(options: AppsOptions): Apps {
     paths: options.paths,
   });
   const changes = new AppChanges({
+    nodeName,
     dataGuard,
     garbage,
     view: appsView,
@@ -290,6 +291,7 @@ export function openApps(options: AppsOptions): Apps {
       newId,
     }),
     jobs: new ServiceJobs({
+      nodeName,
       dataGuard,
       volumeRecords,
       locks: appLocks,
@@ -350,7 +352,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       deploy: { ...CHANGE, stores: "deploy" },
       getProtection: { role: "read", scope: "request" },
       getFolders: { role: "operate", scope: "request" },
-      getProject: changes("admin", "application"),
+      getProject: changes("admin", "application", "homeFolder"),
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
@@ -389,7 +391,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents sources project"),
-        folders: "refused",
+        ...all("refused", "folders home trustsTokens"),
       }),
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),

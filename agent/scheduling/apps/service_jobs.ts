@@ -38,10 +38,12 @@ import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import { nameOf } from "./origins/present_data.ts";
+import { ProjectGuard } from "./project_guard.ts";
 import { jobName } from "../../spec/replica_name.ts";
 
 export interface ServiceJobsOptions extends AppFoldersOptions {
   nodeId: string;
+  nodeName: string;
   store: AppStore;
   locks: Pick<AppLocks, "take">;
   dataGuard: Pick<DataGuard, "check">;
@@ -121,23 +123,27 @@ export class ServiceJobs {
 
   /** Checks the job's mounts, and records the volumes that it is the first to write. Its choices hold only for itself. */
   async #guard(
-    { name: application, services: given, sources = create(MountSourcesSchema) }: Application,
+    asked: Application,
     options: ChangeOptions & { action: string },
   ): Promise<Guarded> {
+    const { name: application, services: given, sources = create(MountSourcesSchema) } = asked;
+    const projects = new ProjectGuard(this.#options);
     const { store, locks, dataGuard, nodeId } = this.#options;
     const { action, scope, signal } = options;
     const lock = await locks.take(application, options);
     try {
       const folders = new AppFolders(this.#options).of(application);
+      projects.requireHome(asked, { ...options, folders, only: [], isJob: true });
       const services = given.map((each) => withFolderVolumes(each, folders.volumes));
       const guarded = await dataGuard.check(
         { application, services, sources, folders, action, scope },
         signal,
       );
+      const next = projects.afterJob(asked, { ...options, ...guarded });
       // Mounts that only flags add do not belong to the service.
       const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
       const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
-      if (sources.choices.length === 0) await store.putFolders(application, { ...guarded.folders, mounts });
+      if (sources.choices.length === 0) await store.putFolders(application, { ...next, mounts });
       return guarded;
     } finally {
       await lock.release(nodeId);

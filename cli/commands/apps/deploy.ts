@@ -34,6 +34,7 @@ import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
 import { buildFailure, readSettled } from "./in_place/mod.ts";
 import { checkChoices } from "./mount_sources.ts";
+import { planHome } from "./mounts/home.ts";
 import { isRootOnNode } from "./mounts/root.ts";
 import { knownFolders } from "./node_folders/known_folders.ts";
 import { planNodeFolders } from "./node_folders/mod.ts";
@@ -107,6 +108,8 @@ async function deploymentOf(
   if (options.fromDocker) (await import("./docker/mod.ts")).checkMove({ ...command, project });
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownFolders(project, { api, action });
+  project.application.home = planHome({ ...command, project, known, action });
+  project.application.trustsTokens = options.trustTokens;
   const outdated = outdatedProblem(known.folders);
   if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);
   const isAtHome = options.inPlace !== false && isRootOnNode(command);

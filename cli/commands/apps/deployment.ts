@@ -31,6 +31,8 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   plannedInPlace?: readonly FolderInPlace[];
   /** No flag: the volumes that later projects of a move mount too. */
   sharedVolumes?: readonly string[];
+  /** See `Application.trusts_tokens`. */
+  trustTokens?: boolean;
   mountData?: MountData[];
   excludeFolder?: string[];
   includeFolder?: string[];

@@ -74,6 +74,10 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       onlyFlag(new Option("--no-from-docker", "start without the data that Docker has of this project")),
     )
     .addOption(
+      onlyFlag(new Option("--trust-tokens", "let the role operate use services that write to real paths")),
+    )
+    .addOption(onlyFlag(new Option("--no-trust-tokens", "leave those services to the role admin again")))
+    .addOption(
       onlyFlag(new Option("--in-place", "keep the live files of its folders at their paths on this node")),
     )
     .addOption(onlyFlag(new Option("--no-in-place", "decline or end that; the data stays in the cluster")))

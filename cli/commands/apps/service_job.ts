@@ -20,9 +20,10 @@ import { deployProject, neededBy, selectServices } from "./deploy.ts";
 import { readProject } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { checkChoices } from "./mount_sources.ts";
-import { useDeployedFolders } from "./node_folders/known_folders.ts";
 import { refuseDockerWriters } from "./docker/writers.ts";
 import { isRootOnNode } from "./mounts/root.ts";
+import { planHome } from "./mounts/home.ts";
+import { knownFolders, useDeployedFolders } from "./node_folders/known_folders.ts";
 import { NotePrinter } from "./notes.ts";
 import { prepare } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
@@ -62,6 +63,8 @@ export async function startServiceJob(
     ),
     options,
   );
+  const known = await knownFolders(project, { api, action });
+  application.home = planHome({ project, known, services: [], options, action, io, isJob: true });
   await useDeployedFolders(project, { api, action, options, io });
   const consent = await Consent.of({ project, options, api, action, io });
   if (consent.isNeeded && !options.yes) await consent.ask(action, io);

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/project.proto.
  */
 export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIn0KB1Byb2plY3QSDgoGZm9sZGVyGAEgASgJEigKBWZpbGVzGAIgAygLMhkuaHlwZXJjb3JlLnYxLlByb2plY3RGaWxlEhEKCWFyZ3VtZW50cxgDIAMoCRIPCgdtaXNzaW5nGAQgAygJEhQKDGRhdGFfZm9sZGVycxgFIAMoCSKjAQoLUHJvamVjdEZpbGUSDAoEcGF0aBgBIAEoCRIRCgRkYXRhGAIgASgMSACIAQESFAoMaXNfZGlyZWN0b3J5GAMgASgIEgwKBG1vZGUYBCABKA0SEAoDdWlkGAUgASgNSAGIAQESCwoDZ2lkGAYgASgNEg8KB3NlcnZpY2UYByABKAkSDgoGdGFyZ2V0GAggASgJQgcKBV9kYXRhQgYKBF91aWQiKAoRR2V0UHJvamVjdFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiXQoSR2V0UHJvamVjdFJlc3BvbnNlEiYKB3Byb2plY3QYASABKAsyFS5oeXBlcmNvcmUudjEuUHJvamVjdBIQCghyZXZpc2lvbhgCIAEoBBINCgVjYXVzZRgDIAEoCWIGcHJvdG8z");
+  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIn0KB1Byb2plY3QSDgoGZm9sZGVyGAEgASgJEigKBWZpbGVzGAIgAygLMhkuaHlwZXJjb3JlLnYxLlByb2plY3RGaWxlEhEKCWFyZ3VtZW50cxgDIAMoCRIPCgdtaXNzaW5nGAQgAygJEhQKDGRhdGFfZm9sZGVycxgFIAMoCSKjAQoLUHJvamVjdEZpbGUSDAoEcGF0aBgBIAEoCRIRCgRkYXRhGAIgASgMSACIAQESFAoMaXNfZGlyZWN0b3J5GAMgASgIEgwKBG1vZGUYBCABKA0SEAoDdWlkGAUgASgNSAGIAQESCwoDZ2lkGAYgASgNEg8KB3NlcnZpY2UYByABKAkSDgoGdGFyZ2V0GAggASgJQgcKBV9kYXRhQgYKBF91aWQiYQoLUHJvamVjdEhvbWUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg4KBmZvbGRlchgDIAEoCRIPCgdmaWxlX2lkGAQgASgJEhIKCnJlYWRfcGF0aHMYBSADKAkiPQoRR2V0UHJvamVjdFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEwoLaG9tZV9mb2xkZXIYCiABKAkiXQoSR2V0UHJvamVjdFJlc3BvbnNlEiYKB3Byb2plY3QYASABKAsyFS5oeXBlcmNvcmUudjEuUHJvamVjdBIQCghyZXZpc2lvbhgCIAEoBBINCgVjYXVzZRgDIAEoCWIGcHJvdG8z");
 
 /**
  * The files from which a client has made an application. Nodes only keep them; see agent/scheduling/apps/app_projects.ts.
@@ -120,6 +120,53 @@ export const ProjectFileSchema: GenMessage<ProjectFile> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_project, 1);
 
 /**
+ * The folder of a node from which alone an application is deployed. See agent/spec/project_home.ts.
+ *
+ * @generated from message hypercore.v1.ProjectHome
+ */
+export type ProjectHome = Message<"hypercore.v1.ProjectHome"> & {
+  /**
+   * Only agents set these two.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string node_id = 2;
+   */
+  nodeId: string;
+
+  /**
+   * Absolute, without symbolic links. Empty in a request from a folder that is no project, such as a home directory.
+   *
+   * @generated from field: string folder = 3;
+   */
+  folder: string;
+
+  /**
+   * Its inode number and time of creation, which stay when it is renamed; empty if they are unknown.
+   *
+   * @generated from field: string file_id = 4;
+   */
+  fileId: string;
+
+  /**
+   * The files and folders that root reads for a deployment, such as Compose files and build contexts. Relative to `folder`.
+   *
+   * @generated from field: repeated string read_paths = 5;
+   */
+  readPaths: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.ProjectHome.
+ * Use `create(ProjectHomeSchema)` to create a new message.
+ */
+export const ProjectHomeSchema: GenMessage<ProjectHome> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_project, 2);
+
+/**
  * @generated from message hypercore.v1.GetProjectRequest
  */
 export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
@@ -127,6 +174,13 @@ export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
    * @generated from field: string application = 1;
    */
   application: string;
+
+  /**
+   * Makes this folder of the called node the home, if the application has one. It needs the token in that node's data directory.
+   *
+   * @generated from field: string home_folder = 10;
+   */
+  homeFolder: string;
 };
 
 /**
@@ -134,7 +188,7 @@ export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
  * Use `create(GetProjectRequestSchema)` to create a new message.
  */
 export const GetProjectRequestSchema: GenMessage<GetProjectRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_project, 2);
+  messageDesc(file_hypercore_v1_project, 3);
 
 /**
  * @generated from message hypercore.v1.GetProjectResponse
@@ -163,5 +217,5 @@ export type GetProjectResponse = Message<"hypercore.v1.GetProjectResponse"> & {
  * Use `create(GetProjectResponseSchema)` to create a new message.
  */
 export const GetProjectResponseSchema: GenMessage<GetProjectResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_project, 3);
+  messageDesc(file_hypercore_v1_project, 4);
 

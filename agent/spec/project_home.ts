@@ -1,0 +1,104 @@
+/** Who may deploy an application that has real paths of its project: only root at its home. See docs/trust.md. */
+
+import { posix } from "node:path";
+import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppFolders, Service, ServiceMount } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ProjectHome } from "../../proto/gen/hypercore/v1/project_pb.ts";
+import { isWithin } from "../../runtime/volumes/names.ts";
+import { overlaps } from "./folders.ts";
+import { mountName, mountsOf } from "./mount_sources.ts";
+
+/** A deployment or a job, as far as it decides whether that comes from the home. */
+export interface HomeRequest {
+  application: string;
+  /** Whether root on the called node asks. */
+  isRoot: boolean;
+  /** See `Application.home`; with the id of the called node. */
+  from: Pick<ProjectHome, "nodeId" | "folder" | "fileId"> | undefined;
+  services: readonly Service[];
+  /** Names of those that are deployed; empty for all. */
+  only: readonly string[];
+  isJob: boolean;
+  /** The flags `--mount-data`. */
+  choices: readonly { service: string; target: string; keeps: boolean }[];
+  /** Whether the application exists. */
+  isDeployed: boolean;
+  /** Reports whether the called node has something at a path. */
+  exists(path: string): boolean;
+}
+
+/** Returns why the application's home forbids a request, with the way out; undefined if it does not. */
+export function homeProblem(folders: AppFolders, request: HomeRequest): string | undefined {
+  const { home } = folders;
+  const { application, from, services, only, isDeployed } = request;
+  if (home === undefined) return undefined;
+  const reason = `its home is ${home.folder} on ${home.node}; run this there as root`;
+  if (!request.isRoot) return `${reason}, or change an image with "hypercore update"`;
+  const isSameNode = from?.nodeId === home.nodeId;
+  if (isSameNode && from.folder === home.folder) return undefined;
+  if (folders.volumes.length > 0) {
+    return from === undefined
+      ? `${reason} without --no-in-place, or first release its folders with "hypercore down --to-docker"`
+      : `${reason}, or move the home with "hypercore checkout ${application} FOLDER"`;
+  }
+  const isPartial = only.length > 0 && projectMounts(folders).some(({ service }) => !only.includes(service));
+  if (isSameNode && !isDeployed && !request.exists(home.folder)) return undefined;
+  if (request.isJob || (isPartial && isDeployed)) {
+    return `${reason}, or first deploy all its services from here`;
+  }
+  // The folder was renamed, or one around it.
+  if (isSameNode && home.fileId !== "" && from.fileId === home.fileId) return undefined;
+  const changed = changedMounts(folders, { services, isDeployed });
+  if (changed.length === 0) {
+    return isDeployed ? `${reason}, or give this project another name with -p NAME` : undefined;
+  }
+  const switched = request.choices.filter(({ keeps }) => !keeps).map(mountName);
+  if (changed.every((name) => switched.includes(name))) return undefined;
+  const flags = changed.map((name) => `--mount-data ${name}=switch`).join(" ");
+  return `${reason}${
+    from === undefined ? " without --no-in-place" : ""
+  }, or leave the files there behind with ${flags}`;
+}
+
+/** Returns the path of the home that a mount shows; undefined unless it is a bind mount or in one of the covered folders. */
+export function realPathOf(mount: Mount, { volumes }: Pick<AppFolders, "volumes">): string | undefined {
+  if (mount.type === "bind") return posix.resolve("/", mount.source);
+  const covered = volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
+  return covered && posix.resolve(covered.path, `./${mount.subpath}`);
+}
+
+/** Returns those of root's mounts that are paths of the project. */
+export function projectMounts(folders: AppFolders): ServiceMount[] {
+  return folders.rootMounts.filter(({ mount }) => isOfProject(mount!, folders));
+}
+
+/** Reports whether a mount is a path in the project's folder, or can write to that from above. */
+export function isOfProject(mount: Mount, folders: Pick<AppFolders, "home" | "volumes">): boolean {
+  const path = realPathOf(mount, folders);
+  if (path === undefined || folders.home === undefined) return false;
+  return mount.readOnly ? isWithin(path, folders.home.folder) : overlaps(path, folders.home.folder);
+}
+
+/** Reports whether whoever can write at a path chooses what root runs: by a file that `up` reads, or by the hooks and settings of Git. */
+export function controlsProject(
+  path: string,
+  { folder, readPaths }: Pick<ProjectHome, "folder" | "readPaths">,
+): boolean {
+  return overlaps(path, `${folder}/.git`) ||
+    readPaths.some((read) => isWithin(posix.resolve(folder, read), path));
+}
+
+/** Returns the names of the mounts for which root must choose to leave the home: those with data or, without any, all that are in use. */
+function changedMounts(
+  folders: AppFolders,
+  { services, isDeployed }: { services: readonly Service[]; isDeployed: boolean },
+): string[] {
+  const kept = projectMounts(folders).filter(({ service, mount }) =>
+    services.filter(({ name }) => name === service).flatMap(mountsOf).some(({ target }) =>
+      target === mount!.target
+    )
+  );
+  const written = kept.filter(({ mount }) => !mount!.readOnly);
+  return (written.length > 0 || !isDeployed ? written : kept)
+    .map(({ service, mount }) => mountName({ service, target: mount!.target }));
+}
