@@ -57,7 +57,7 @@ export interface EngineContext {
     | "collectGarbage"
   >;
   mounts: Pick<ContainerMounts, "prepare" | "writableVolumes" | "requireMounted">;
-  folders: Pick<FolderMounts, "of" | "inPlace" | "split" | "isNeeded" | "needsFilter" | "check" | "mount">;
+  folders: Pick<FolderMounts, "of" | "split" | "isNeeded" | "needsFilter" | "check" | "mount">;
   ownDisks: OwnDisks;
   userNamespaces: Pick<
     UserNamespaces,

@@ -44,7 +44,7 @@ export class PlaceConsent {
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
     await using added = new AsyncDisposableStack();
-    for (const { path, volume, subpath, sentAtMs, wasUnfiltered } of folders) {
+    for (const { path, volume, subpath, sentAtMs } of folders) {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
       const known = await store.get(id);
@@ -60,7 +60,7 @@ export class PlaceConsent {
         throw new RuntimeError("precondition", `Cannot leave "${path}" in place: ${reason}`);
       }
       if (known?.isPlaced) continue;
-      await store.put({ id, application, path, volume, subpath, askedAtMs, sentAtMs, wasUnfiltered });
+      await store.put({ id, application, path, volume, subpath, askedAtMs, sentAtMs });
       added.defer(() => this.#withdraw(id));
     }
     for (const { id } of isAsked ? own : []) {

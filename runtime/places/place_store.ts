@@ -19,8 +19,6 @@ export interface PlacedFolder {
   volume: string;
   /** Empty for the whole volume. */
   subpath: string;
-  /** Whether workloads may have written to the volume without the setuid filter. */
-  wasUnfiltered?: boolean;
 }
 
 /** Root's consent for one folder, and how far the agent has carried it out. */
@@ -39,8 +37,6 @@ export interface Place extends PlacedFolder {
   isMountPoint?: boolean;
   /** Present path, if a folder around it was renamed. */
   movedTo?: string;
-  /** Whether the setuid bits and devices from before the consent were removed. */
-  isDisarmed?: boolean;
   /** Some of the files that changed in the original after its copy; absent until it was searched. */
   lateChanges?: string[];
 }

@@ -7,10 +7,7 @@ import { run } from "../mirror/context.ts";
 import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
-import { LayerFiles } from "../oci/layer_files.ts";
-import { fillIfEmpty } from "../volumes/fill.ts";
 import { parseMountTable } from "../volumes/mount_table.ts";
-import { NodeSources } from "../volumes/node_sources.ts";
 import { placeMounts } from "../volumes/place_mounts.ts";
 import { copyInto, disarm } from "../volumes/setuid_files.ts";
 import { PlaceConsent } from "./consent.ts";
@@ -168,7 +165,7 @@ Deno.test("a path in place ends with the live files, the original or nothing", a
   }
 });
 
-Deno.test("a path in place loses setuid bits and devices, but not setgid folders", async () => {
+Deno.test("a released folder loses setuid bits and devices, but not setgid folders", async () => {
   await using site = await placedFolder();
   await shell(
     'cd "$1/part"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
@@ -181,30 +178,11 @@ Deno.test("a path in place loses setuid bits and devices, but not setgid folders
   );
 });
 
-Deno.test("no setuid bit or capability enters or leaves a path in place", async () => {
+Deno.test("no setuid bit or capability leaves a covered folder", async () => {
   await using site = await placedFolder();
-  const { dir, volume: root, store: { dataDir } } = site, { signal } = new AbortController();
-  const arm = (path: string) =>
-    shell('mkdir -p "$1"; cd "$1"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', path);
   const tools = (path: string) => shell('find "$1" -name tool -printf "%m "; getcap -r "$1"', path);
-  for (const path of [`${dir}/layer/app`, `${dir}/interrupted`]) await arm(path);
-  assert.match(await tools(`${dir}/layer`), /^6755 .*cap_wake_alarm/);
-
-  const layerFiles = new LayerFiles();
-  using files = openRoot(root);
-  const image = { layers: [`${dir}/layer`], source: "/app", layerFiles, isDisarmed: true };
-  for (const name of ["new", "interrupted"]) {
-    using part = files.openOrCreate(name);
-    await fillIfEmpty(part, { ...image, draft: `${dir}/${name}` });
-  }
-  const sources = new NodeSources({ dataDir, allowlist: { paths: () => [{ path: dir, access: "ro" }] } });
-  for (const [path, subpath] of [[`${dir}/layer`, "folder"], [`${dir}/layer/app/tool`, "tool"]]) {
-    using copy = await sources.copy({ path, subpath, excluded: [] }, { root, isDisarmed: true });
-    await copy.begin(signal);
-  }
-  assert.equal(await tools(root), "755 755 755 755");
-
-  await arm(`${root}/part`);
+  await shell('cd "$1/part"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', site.volume);
+  assert.match(await tools(site.volume), /^6755 .*cap_wake_alarm/);
   await site.end("files");
   assert.equal(await tools(site.path), "755");
 });

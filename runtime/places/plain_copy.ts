@@ -93,7 +93,7 @@ export class PlainCopy implements Disposable {
   async begin(signal: AbortSignal): Promise<void> {
     const files = this.#held.use(await this.#mounts.openFiles(this.destination));
     const isDisarmed = !this.destination.isPrivate;
-    const options = { target: await this.#mountDraft(), isDisarmed, skipsDevices: isDisarmed };
+    const options = { target: await this.#mountDraft(), isDisarmed };
     this.#live = { files, copy: this.#held.use(new LiveCopy(files, options)) };
     await this.#live.copy.begin(signal);
     await this.#checked();

@@ -14,7 +14,6 @@ import { fnv1a } from "../lib/text.ts";
 import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { applicationByLabels } from "./application_label.ts";
-import { isInPlace } from "./setuid_files.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];
@@ -165,7 +164,6 @@ export class ContainerMounts {
       layers: snapshotLayers(snapshot) ?? [],
       source: target,
       layerFiles: this.#layerFiles,
-      isDisarmed: isInPlace(path),
       signal,
     };
     if (isNew && subpath === "" && !isNoCopy) return await fillVolume(path, image);

@@ -21,7 +21,6 @@ import {
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
-import { copyInto, disarm } from "./setuid_files.ts";
 
 /** Number of bytes by which a file in a volume is compared with deployed ones, which are all smaller. */
 const COMPARED_BYTES = 1 << 20;
@@ -41,8 +40,6 @@ export interface FillOptions {
   /** Path of the directory in the image. */
   source: string;
   layerFiles: LayerAccess;
-  /** Whether setuid bits, capabilities and devices are left out. */
-  isDisarmed?: boolean;
   signal?: AbortSignal;
 }
 
@@ -67,7 +64,6 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
     const names = Array.from({ length: found.length + 1 }, (_, index) => index).join(":");
     const args = ["--mount", "sh", "-c", COPY, "sh", links, names, image, draft];
     await copy({ program: "unshare", args }, options);
-    if (options.isDisarmed) await disarm(draft, signal);
     await syncTree(draft, signal);
   }
   await Deno.rename(draft, path);
@@ -90,7 +86,7 @@ export async function fillIfEmpty(
     if (!await isEmptyDirectory(path)) return;
     if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
     await fillVolume(draft, options);
-  } else if (options.isDisarmed) await disarm(draft, options.signal);
+  }
   const { uid, gid, mode } = await Deno.stat(draft);
   // With `/.` they fail for a file, which must not get the setgid bit of a folder.
   await Deno.chown(`${path}/.`, uid, gid);
@@ -102,9 +98,6 @@ export async function fillIfEmpty(
   if (await isSameMount(draft, path)) {
     await copy(forEntries("mv", "--no-clobber", "-t", path), options);
     await syncDirectory(path);
-  } else if (options.isDisarmed) {
-    await copyInto(directory, { source: draft, signal: options.signal });
-    await syncFileSystem(path, options.signal);
   } else {
     // Not mv, with which uutils loses modes and times. cp copies by paths, in which a running container could replace a directory by a link.
     const command = forEntries("cp", "--archive", "--update", "-t", OPENED_DIRECTORY);

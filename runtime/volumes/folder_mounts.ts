@@ -16,7 +16,7 @@ import {
   resolveSources,
   setuidRefusal,
 } from "./node_paths.ts";
-import { FILTER_LABEL, inPlaceRefusal, isInPlace } from "./setuid_files.ts";
+import { FILTER_LABEL } from "./setuid_files.ts";
 import { needsPlace, partBehind, type PlaceMount, placeMounts } from "./place_mounts.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -57,27 +57,17 @@ export class FolderMounts {
 
   /** Reports whether {@linkcode mount} has anything to do for a spec. */
   isNeeded(spec: Record<string, unknown>): boolean {
-    return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "") ||
-      this.inPlace(spec).length > 0;
+    return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "");
   }
 
   /** Predicts whether {@linkcode mount} will give a container the setuid filter, because its ids are chosen before. */
   needsFilter({ mounts = [], labels }: Pick<ContainerSpec, "mounts" | "labels">): boolean {
-    const { allowlist, volumesDir } = this.#options;
+    const { allowlist } = this.#options;
     return FILTER_LABEL in labels || mounts.some((mount) => {
-      if (mount.isReadOnly || mount.type === "tmpfs") return false;
-      if (mount.type === "volume") return isInPlace(`${volumesDir}/${mount.name}/data`);
+      if (mount.isReadOnly || mount.type !== "bind") return false;
       const allowed = allowlist.paths(applicationByLabels(labels));
       return needsSetuidGuard(mount, { allowed, obstacle: undefined }) &&
         (honorsSetuid(mount, allowed) || placeMounts().some((place) => needsPlace(mount.source, place)));
-    });
-  }
-
-  /** Returns the mounts of a spec whose volumes have a folder in place, on any node. */
-  inPlace(spec: Record<string, unknown>): SpecMount[] {
-    return mountsOf(spec).filter((mount) => {
-      const part = isDirectoryMount(mount) ? this.#partOf(mount) : undefined;
-      return part !== undefined && isInPlace(part.dataPath);
     });
   }
 
@@ -145,13 +135,7 @@ export class FolderMounts {
     if (guarded.length > 0 && seccomp === undefined) {
       throw setuidRefusal(guarded.map(({ source }) => source), obstacle);
     }
-    const placed = isPrivileged
-      ? undefined
-      : this.inPlace(spec).find(({ options }) => canRemount || !options.includes("ro"));
-    if (placed !== undefined && seccomp === undefined) {
-      throw inPlaceRefusal(posix.basename(posix.dirname(this.split(placed).base)), obstacle);
-    }
-    const hasFilter = isFiltered || guarded.length > 0 || placed !== undefined;
+    const hasFilter = isFiltered || guarded.length > 0;
     if (hasFilter && seccomp === undefined) throw sharingRefusal(obstacle);
     if (hasFilter && isFiltered === false) {
       throw new RuntimeError(

@@ -28,7 +28,7 @@ const OVERLAY_WORK = "work";
 /** Exit codes of rsync that are to be expected while the writers run. */
 const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
 /** Options of rsync for {@linkcode LiveCopyOptions.isDisarmed}. */
-export const DISARMED = ["--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
+const DISARMED = ["--no-devices", "--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
 
 /** A copy of files that are in use, in the three steps of {@linkcode LiveCopy}. */
 export interface StagedCopy extends Disposable {
@@ -44,9 +44,8 @@ export interface LiveCopyOptions {
   root?: string;
   /** Folders whose content is left out, as paths relative to the source. */
   excluded?: readonly string[];
-  /** Whether the setuid bits, setgid bits and capabilities of files are left out. */
+  /** Whether devices, and the setuid bits, setgid bits and capabilities of files, are left out. */
   isDisarmed?: boolean;
-  skipsDevices?: boolean;
   /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
   onProgress?: OnProgress;
 }
@@ -73,7 +72,7 @@ export class LiveCopy implements StagedCopy {
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
   constructor(
     source: string | ForeignFile,
-    { target, root = target, excluded = [], isDisarmed, skipsDevices, onProgress }: LiveCopyOptions,
+    { target, root = target, excluded = [], isDisarmed, onProgress }: LiveCopyOptions,
   ) {
     const isPath = typeof source === "string";
     this.#source = isPath
@@ -83,7 +82,7 @@ export class LiveCopy implements StagedCopy {
     this.#target = target;
     this.#root = root;
     this.#excluded = excluded;
-    this.#omissions = [...isDisarmed ? DISARMED : [], ...skipsDevices ? ["--no-devices"] : []];
+    this.#omissions = isDisarmed ? DISARMED : [];
     this.#onProgress = onProgress;
   }
 

@@ -1,7 +1,7 @@
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { FileHelper } from "./file_helper.ts";
-import { DISARMED, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
+import type { LiveCopyOptions, StagedCopy } from "./live_copy.ts";
 import { CHANGED, EXACT_COPY } from "./rsync.ts";
 import { openedPath } from "./sandbox.ts";
 
@@ -34,7 +34,7 @@ export class LiveFileCopy implements StagedCopy {
 
   async #pass(accepted: readonly number[], signal: AbortSignal): Promise<void> {
     const { folder, name } = this.source;
-    const { target, root, isDisarmed } = this.options;
+    const { target, root } = this.options;
     const info = await folder.stat(name);
     const changedMs = info?.ctime?.getTime() ?? Infinity;
     const version = `${info?.ino} ${changedMs}`;
@@ -44,7 +44,6 @@ export class LiveFileCopy implements StagedCopy {
     await syncFileSystem(folder.path, signal);
     const args = [
       ...EXACT_COPY,
-      ...isDisarmed ? DISARMED : [],
       "--no-whole-file",
       "--ignore-times",
       `${openedPath(folder)}/${name}`,

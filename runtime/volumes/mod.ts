@@ -33,7 +33,7 @@ export const TAKEN_FROM_FILE = "taken-from";
 const REMOVED = ".removed-";
 
 /** A flag of a copy. It is stored as an empty file, so that it can be set on a full disk. */
-export type VolumeMark = "released" | "leased" | "mirrored" | "single" | "in-place";
+export type VolumeMark = "released" | "leased" | "mirrored" | "single";
 
 /** Identity of a node's copy of a volume. */
 export interface VolumeCopy {
@@ -68,8 +68,6 @@ export interface StoredVolume {
   isMirrored?: boolean;
   /** Whether that image is meant to have no mirrors. */
   isSingle?: boolean;
-  /** Whether its containers get the setuid filter, because it is mounted at a path of some machine. */
-  isInPlace?: boolean;
 }
 
 /**
@@ -215,7 +213,6 @@ export class VolumeStore {
       ...(isReleased && { isReleased }),
       ...(isLeased && { isLeased }),
       ...(files.includes("single") && { isSingle: true }),
-      ...(files.includes("in-place") && { isInPlace: true }),
       ...(isMirrored && { isMirrored }),
       ...(isCopy(copy) && { copy }),
       name,

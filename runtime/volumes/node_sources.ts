@@ -119,7 +119,7 @@ export class NodeSources {
   /** Returns the copy of a part to the volume whose data will be at `root`. Throws `precondition` like {@linkcode pack}. */
   async copy(
     part: SourcePart,
-    { root, ...rest }: { root: string; isDisarmed?: boolean; onProgress?: OnProgress },
+    { root, ...rest }: { root: string; onProgress?: OnProgress },
   ): Promise<StagedCopy> {
     using opening = new DisposableStack();
     const { name, access: { opened } } = opening.use(await this.#openExactly(part));

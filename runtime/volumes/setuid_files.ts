@@ -1,13 +1,7 @@
-/**
- * Keeps setuid files, file capabilities and devices out of the volumes that are mounted at a path of some machine. They have no effect at that path, but
- * would in a copy that root makes of it. See docs/trust.md.
- */
+/** Keeps setuid files, file capabilities and devices out of the plain folders that root's commands write. See docs/trust.md. */
 
-import { existsSync } from "node:fs";
-import { dirname } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
-import { type FilterObstacle, mountRefusal } from "./node_paths.ts";
 import { openedPath } from "./sandbox.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 
@@ -71,11 +65,6 @@ export async function copyInto(
   }
 }
 
-/** Reports whether the volume with this data directory has the mark `in-place`. */
-export function isInPlace(dataPath: string): boolean {
-  return existsSync(`${dirname(dataPath)}/in-place`);
-}
-
 /**
  * Deletes the devices below a directory of the agent, and clears the setuid bits, setgid bits and capabilities of its files. Visits all of
  * them, but can miss those that are renamed meanwhile.
@@ -83,12 +72,4 @@ export function isInPlace(dataPath: string): boolean {
 export async function disarm(dir: string, signal = new AbortController().signal): Promise<void> {
   await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${DISARM}`, dir], { writable: [dir], signal });
   await shell.end();
-}
-
-/** Returns the error for a container that no filter can keep from creating setuid files in such a volume. */
-export function inPlaceRefusal(volume: string, obstacle: FilterObstacle): RuntimeError {
-  return mountRefusal(
-    volume,
-    `it has a folder in place, where the workload could leave setuid files with ${obstacle}; do without that, or deploy with --no-in-place`,
-  );
 }

@@ -1,13 +1,9 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { writeTar } from "../support/tar.ts";
 import { until } from "../support/until.ts";
-import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
-import { PlaceStore } from "../../runtime/places/place_store.ts";
-import { PlaceService } from "../../proto/gen/hypercore/v1/place_pb.ts";
+import { startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const VOLUME = "blog.data";
 
@@ -54,36 +50,6 @@ Deno.test("the volumes of a group follow the home of their application", async (
   for (const name of [VOLUME, "blog_cache"]) {
     Deno.mkdirSync(`${nodes.find(holds)!.dataDir}/volumes/${name}/data`, { recursive: true });
   }
-
-  await step("an import brings no setuid file to a volume that is in place on another node", async () => {
-    const { homes } = nodes[1].running.volumeRecords, name = "wiki.data";
-    await homes.publish("wiki", { node: "n2", askedAtMs: 1, folders: [{ path: "/srv/wiki", volume: name }] });
-    await untilRecordsAgree(nodes);
-    async function* messages() {
-      yield { request: { case: "start", value: { name, node: "n1" } } } as const;
-      yield { request: { case: "data", value: writeTar({ tool: { content: "", mode: 0o4755 } }) } } as const;
-      yield { request: { case: "end", value: true } } as const;
-    }
-    await clientOf(n1, VolumeService).import(messages());
-    assert.equal(Deno.statSync(`${n1.dataDir}/volumes/${name}/data/tool`).mode! & 0o7777, 0o755);
-    await homes.withdraw("wiki");
-    await untilRecordsAgree(nodes);
-    await cli(`volume remove ${name}`);
-  });
-
-  await step("other nodes ask for the setuid filter as soon as root has consented", async () => {
-    const store = new PlaceStore(n1.dataDir), id = store.idOf("/srv/new"), application = "new";
-    using _lock = await store.lock(id);
-    await store.put({ id, application, path: "/srv/new", volume: "fresh", subpath: "", askedAtMs: 1 });
-    await clientOf(n1, PlaceService).settle({ application });
-    await cli("spawn --image web:1 --name first --node n2 --volume fresh:/data");
-    Deno.statSync(`${nodes[1].dataDir}/volumes/fresh/in-place`);
-    await store.remove(id);
-    await clientOf(n1, PlaceService).settle({ application });
-    assert.ok(!n1.running.volumeRecords.homes.isConsented("fresh"));
-    await cli("stop first");
-    await cli("volume remove fresh");
-  });
 
   const liveFiles = () => readdirSync(`${nodes.find(holds)!.dataDir}/volumes/${VOLUME}/data`);
   Deno.mkdirSync(`${dir}/data`);

@@ -62,9 +62,9 @@ async function serveSite(t: Deno.TestContext, machine: Machine): Promise<void> {
     assert.equal(await machine.page(PORT), "edited\n");
   });
 
-  await step(t, "a container is confined, and gets no setuid file into the folder", async () => {
+  await step(t, "a container is confined, and cp brings no setuid file into the folder", async () => {
     const seen = await inSite(`touch tool; chmod 4755 tool; hypercore cp tool site/web:/www/tool
-      hypercore exec site/web sh -c 'chmod u+s /www/tool; cat /proc/1/uid_map /proc/1/attr/current'`);
+      hypercore exec site/web sh -c 'cat /proc/1/uid_map /proc/1/attr/current'`);
     assert.match(seen, /^ *0 +[1-9]\d* +\d+\n[^]*\(enforce\)$/m);
     assert.equal(await inSite("stat -c %a www/tool"), "755");
   });

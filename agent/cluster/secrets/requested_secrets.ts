@@ -15,19 +15,17 @@ export function requestedSecrets(
 }
 
 /**
- * Returns the versions of the records that a node needs to start a workload: secrets, file contents, the credentials of the
- * image's registry, and `otherKeys`. The node fetches missing records before the start.
+ * Returns the versions of the records that a node needs to start a workload: secrets, file contents, and the credentials of the
+ * image's registry. The node fetches missing records before the start.
  */
 export function requiredRecords(
   { files, secretEnv, imageRef }: Pick<VmSpawnRequest, "files" | "secretEnv" | "imageRef">,
   records: Pick<Records, "get">,
-  { otherKeys }: { otherKeys: readonly string[] },
 ): RecordVersion[] {
   const keys = new Set([
     ...files.map(({ record }) => record),
     ...Object.values(secretEnv).map(secretKey),
     registryKey(parseReference(imageRef).registry),
-    ...otherKeys,
   ]);
   return [...keys].flatMap((key) => {
     const version = records.get(key)?.version;

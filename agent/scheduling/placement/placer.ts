@@ -48,8 +48,6 @@ import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import { type VolumeNodes, withoutVolumes } from "./volume_nodes.ts";
 import { WorkloadCounts } from "./workload_counts.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
-import { consentRecords } from "../../storage/volumes/home_records.ts";
-import { requestedVolumes } from "../../spec/mounts.ts";
 
 /** Codes of non-retryable errors: they would occur on any node. */
 const FINAL: readonly RuntimeError["code"][] = [
@@ -400,10 +398,9 @@ export class Placer {
     const { network, identity, records } = this.#options;
     const { id, generation = 1 } = options;
     const command = { call: "PeerService/Place", id, generation, to: nodeId } as const;
-    const otherKeys = consentRecords(requestedVolumes(request), records).map(({ key }) => key);
     const given = placeRequest(request, {
       ...options,
-      records: requiredRecords(request, records, { otherKeys }),
+      records: requiredRecords(request, records),
     });
     // Connect leaves its listener on the signal of a stream that is not read to its end.
     using scope = new AbortScope([options.signal]);

@@ -15,7 +15,6 @@ import { barsContainers, mountsOfPlace } from "../../../runtime/places/covers.ts
 import { PlaceMounts } from "../../../runtime/places/mod.ts";
 import { locationOf, type Place, PlaceStore } from "../../../runtime/places/place_store.ts";
 import { programsIn } from "../../../runtime/places/programs.ts";
-import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
@@ -82,22 +81,12 @@ export class Places implements Feature, PlacedVolumes {
     );
   }
 
-  async isInPlace(name: string): Promise<boolean> {
-    const { homes } = this.#options;
-    if (homes.isConsented(name)) return true;
-    // A former home can become the home again, and does not search the volume once more.
-    const published = [...homes.all(), ...homes.former()].flatMap(({ folders }) => folders);
-    return [...published, ...await this.#read()].some(({ volume }) => volume === name);
-  }
-
   async pathsOf(name: string): Promise<string[]> {
     return (await this.#read()).filter(({ volume, isPlaced }) => isPlaced && volume === name).map(locationOf);
   }
 
-  async beforeStart({ name, isInPlace: isMarked = false }: StoredVolume): Promise<void> {
-    const isInPlace = await this.isInPlace(name);
-    if (isInPlace !== isMarked) await this.#options.volumes.store.mark(name, "in-place", isInPlace);
-    if (isInPlace) this.#woken.abort();
+  wake(name: string): void {
+    if (this.#known.some(({ volume }) => volume === name)) this.#woken.abort();
   }
 
   async seal(names: readonly string[]): Promise<Disposable> {
@@ -205,7 +194,6 @@ export class Places implements Feature, PlacedVolumes {
     const all = await this.#read();
     const placed = all.filter(({ isPlaced }) => isPlaced);
     for (const id of leasedIds) if (!placed.some((each) => each.id === id)) leased.delete(id);
-    await homes.setConsented(all.map(({ volume }) => volume));
     const byApplication = Map.groupBy(placed, ({ application }) => application);
     for (const [application, places] of byApplication) {
       const folders = await Promise.all(places.map(async (place) => {

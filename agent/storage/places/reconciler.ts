@@ -11,8 +11,6 @@ import { locationOf, type Place, type PlaceStore } from "../../../runtime/places
 import { lastPassMs, lateChanges } from "../../../runtime/volumes/late_changes.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
-import { disarm } from "../../../runtime/volumes/setuid_files.ts";
-import { containmentOf } from "../../spec/mounts.ts";
 import type { VolumePart } from "../../spec/volume_parts.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
@@ -23,9 +21,9 @@ export interface ReconcilerOptions {
   store: PlaceStore;
   mounts: PlaceMounts;
   allowlist: Pick<Allowlist, "allowsDockerMounts">;
-  volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "checkFilter" | "sharers">;
+  volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "sharers">;
   homes: Pick<HomeRecords, "of">;
-  manager: Pick<WorkloadManager, "list" | "usersOf" | "suspendUsers" | "resumeUsers">;
+  manager: Pick<WorkloadManager, "list">;
   apps: {
     /** Reports whether a deployment has succeeded that mounts this part. */
     servesWith(application: string, part: VolumePart): boolean;
@@ -64,7 +62,6 @@ export class Reconciler {
     if (place === undefined) return;
     if (!place.isPlaced) {
       if (!apps.servesWith(place.application, place)) return;
-      await this.#checkUsers(place.volume);
       using opened = new DisposableStack();
       const original = opened.use(this.#openIfPresent(place.path));
       place = await store.put(await mounts.take(place));
@@ -90,19 +87,18 @@ export class Reconciler {
 
   /** Does what visits all files of a new place. That follows its cover, for which other applications may wait. */
   async inspect(id: string): Promise<void> {
-    const { store, volumes, signal } = this.#options;
+    const { store, signal } = this.#options;
     const place = await store.get(id);
     if (place === undefined || place.lateChanges !== undefined || mountsOfPlace(place).cover === undefined) {
       return;
     }
-    if (!place.isDisarmed) await disarm(volumes.store.dataPath(place.volume), signal);
     using original = this.#originals.get(id) ?? this.#openIfPresent(place.original);
     this.#originals.delete(id);
     const sinceMs = await this.#copiedAtMs(place);
     const found = original === undefined ? [] : await lateChanges(original, { sinceMs, signal });
     using _lock = await store.lock(id);
     const present = await store.get(id);
-    if (present?.isPlaced) await store.put({ ...present, isDisarmed: true, lateChanges: found });
+    if (present?.isPlaced) await store.put({ ...present, lateChanges: found });
   }
 
   /** Returns the time up to which the volume has the original's changes. After a move, only its age tells. */
@@ -123,7 +119,6 @@ export class Reconciler {
     if (problem !== undefined) {
       throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
     }
-    if (!place.isDisarmed) await this.#disarm(place);
     this.leased.set(place.id, name);
     await volumes.requireLease(name, signal);
     using files = await mounts.openFiles(place);
@@ -147,53 +142,6 @@ export class Reconciler {
     return volumes.copies.reserved.has(name) ||
       this.#bans.values().some(({ names }) => names.includes(name)) ||
       manager.list().some(({ hold }) => hold?.volumes.includes(name));
-  }
-
-  /** Throws if a workload of a volume could not start again with the setuid filter. */
-  async #checkUsers(name: string): Promise<void> {
-    const { manager, volumes } = this.#options;
-    for (const { spec } of manager.usersOf(name)) await volumes.checkFilter(spec.mounts, containmentOf(spec));
-  }
-
-  /** Gives a volume the setuid filter, and removes what it would have prevented. */
-  async #disarm(place: Place): Promise<void> {
-    const { store, manager, volumes, signal } = this.#options;
-    const name = place.volume;
-    if (!(await volumes.store.get(name))?.isInPlace) await volumes.store.mark(name, "in-place", true);
-    const markedMs = (await Deno.stat(`${volumes.store.path(name)}/in-place`)).mtime!.getTime();
-    const needsStop = place.wasUnfiltered ||
-      manager.usersOf(name).some(({ phase, record }) =>
-        (phase === "running" || phase === "sleeping") && record.startedAtMs < markedMs
-      );
-    // A copy that was made after the consent has nothing that the path did not have, so it can wait for `inspect`.
-    if (!needsStop && (await lastPassMs(volumes.store, name) ?? 0) >= place.askedAtMs) return;
-    if (!(await store.list()).some(({ volume, isDisarmed }) => volume === name && isDisarmed)) {
-      await this.#checkUsers(name);
-      const search = () => disarm(volumes.store.dataPath(name), signal);
-      // A running workload can hide a file from this search. It fills the caches for the next one, and its failure stops nothing.
-      await search();
-      if (needsStop) await this.#whileStopped(name, search);
-    }
-    await store.put({ ...place, isDisarmed: true });
-  }
-
-  /** Runs `work` while no workload runs with a volume, or can start with it. */
-  async #whileStopped(name: string, work: () => Promise<void>): Promise<void> {
-    const { manager, volumes: { copies: { reserved } } } = this.#options;
-    if (this.#isBusy(name)) {
-      throw new RuntimeError(
-        "unavailable",
-        `Cannot use volume "${name}": it is being moved, restored or converted`,
-      );
-    }
-    reserved.set(name, "it is getting a folder in place");
-    try {
-      await manager.suspendUsers([name], `its volume "${name}" gets a folder in place`);
-      await work();
-    } finally {
-      reserved.delete(name);
-      await manager.resumeUsers([name]);
-    }
   }
 
   /** Whether a habitual `docker compose up` must be kept from starting a second database on the live files. */

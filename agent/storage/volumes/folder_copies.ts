@@ -83,13 +83,12 @@ export class FolderCopies {
       kind: "import",
       totalBytes: Number(request.sizeBytes),
     });
-    const isDisarmed = await volumes.copies.places?.isInPlace(name);
     for (const [at, part] of parts.entries()) {
       const onProgress = ({ doneBytes }: Progress) => {
         done[at] = doneBytes;
         operation.report({ doneBytes: done.reduce((sum, each) => sum + each) });
       };
-      copies.push(stack.use(await sources.copy({ ...part, application }, { root, isDisarmed, onProgress })));
+      copies.push(stack.use(await sources.copy({ ...part, application }, { root, onProgress })));
     }
     await this.#create(request, signal);
     for (const copy of copies) await this.#whileRoom(copy.begin, signal);

@@ -13,8 +13,6 @@ import type { Records } from "../../cluster/records/records.ts";
 const PREFIX = "home/";
 /** The record `moved-away/VOLUME` names the home from which an operator has moved that volume. */
 const MOVED_PREFIX = "moved-away/";
-/** The record `in-place/NODE-ID` has a line for each volume that root wants in place there, already before the deployment. */
-const CONSENT_PREFIX = "in-place/";
 
 /** A node on which root has put folders of an application in place. */
 export interface Home extends HomeRecord {
@@ -114,20 +112,6 @@ export class HomeRecords {
     });
   }
 
-  /** Publishes the volumes for which this node has root's consent. Writes only if they have changed. */
-  async setConsented(volumes: readonly string[]): Promise<void> {
-    const { nodeId, records } = this.#options;
-    const key = CONSENT_PREFIX + nodeId;
-    const text = [...new Set(volumes)].sort().join("\n");
-    if (text === new TextDecoder().decode(records.get(key)?.value)) return;
-    await (text === "" ? records.remove(key) : records.put(key, new TextEncoder().encode(text)));
-  }
-
-  /** Reports whether a member has published a volume by {@linkcode setConsented}. */
-  isConsented(volume: string): boolean {
-    return consentRecords([volume], this.#options.records).length > 0;
-  }
-
   /** Stores the state of an application's return to this node. */
   setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
     return this.#change(application, (own) => own?.askedAtMs === askedAtMs ? { ...own, groups } : own);
@@ -176,18 +160,6 @@ export class HomeRecords {
       return value === undefined ? [] : { ...value, application, nodeId, isLost };
     }).sort((a, b) => b.rank - a.rank);
   }
-}
-
-/** Returns the records from which a node learns that workloads with these volumes need the setuid filter. */
-export function consentRecords(
-  volumes: readonly string[],
-  records: Pick<Records, "get" | "list">,
-): StoredRecord[] {
-  if (volumes.length === 0) return [];
-  return records.list(CONSENT_PREFIX).filter(({ key, value }) =>
-    records.get(DENIED_PREFIX + key.slice(CONSENT_PREFIX.length)) === undefined &&
-    new TextDecoder().decode(value).split("\n").some((name) => volumes.includes(name))
-  );
 }
 
 function markOf({ nodeId, askedAtMs }: Home): Uint8Array {

@@ -32,7 +32,6 @@ import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { VolumeContent } from "./volume_content.ts";
 import { PLACE_PREFIX } from "../../../runtime/places/place_store.ts";
-import { inPlaceRefusal } from "../../../runtime/volumes/setuid_files.ts";
 
 /** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
 const DELETE_MS = 2_000;
@@ -117,21 +116,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     } = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
-    await this.checkFilter(mounts, containment);
     await this.copies.mirrors?.check({ mounts, copies: volumeCopies, minCopies: volumeMinCopies });
     const binds = (await this.#resolve(mounts, application)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
       await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths(application) });
-    }
-  }
-
-  /** Throws `precondition` if one of these volumes needs the setuid filter, which a workload with this containment cannot get. */
-  async checkFilter(mounts: readonly ContainerMount[], { obstacle }: Containment): Promise<void> {
-    if (obstacle === undefined) return;
-    for (
-      const name of volumeNames(mounts.filter(({ isReadOnly }) => !isReadOnly || obstacle === "SYS_ADMIN"))
-    ) {
-      if (await this.copies.places?.isInPlace(name)) throw inPlaceRefusal(name, obstacle);
     }
   }
 
@@ -190,7 +178,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         const found = await this.#find(name, takenFrom);
         if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
         if (found?.takenFrom === undefined) own.push(name);
-        else await allDone([this.#leases.forget(name), copies.places?.beforeStart(found)]);
+        else await this.#leases.forget(name);
       }
       const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));
       await requireAll(own);
@@ -521,7 +509,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
     await this.#leases.require(volume);
     if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
-    await this.copies.places?.beforeStart(volume);
+    this.copies.places?.wake(name);
   }
 
   /** Throws `precondition` if a member has, or may have, a volume with this name. */

@@ -1,16 +1,13 @@
-import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 
 /** What the volumes of a node need from its folders in place, by their names. Implemented in agent/storage/places/mod.ts. */
 export interface PlacedVolumes {
   /** Returns the places that need a lease, as if each were a workload. */
   users(): VolumeUser[];
-  /** Reports whether a folder of a volume is in place on any node, or is about to be. */
-  isInPlace(name: string): Promise<boolean>;
   /** Returns the paths of this machine that belong to a volume, whether or not they are live. */
   pathsOf(name: string): Promise<string[]>;
-  /** Decides whether the containers that are about to start with a volume get the setuid filter. */
-  beforeStart(volume: StoredVolume): Promise<void>;
+  /** Has a volume that has just become usable here mounted at its paths soon. */
+  wake(name: string): void;
   /**
    * Keeps the programs of the machine from writing to volumes until disposal, because their files are copied or replaced. Their paths
    * fail meanwhile. Throws `precondition` if a program keeps a file open for writing.

@@ -7,8 +7,6 @@ import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 import { type DiskImage, withImage } from "./core/restore_steps.ts";
 import type { VolumeContent } from "./volume_content.ts";
-import { exists } from "../../../runtime/lib/files.ts";
-import { disarm } from "../../../runtime/volumes/setuid_files.ts";
 
 /** A backup from which to restore a volume. */
 export interface Restore {
@@ -205,16 +203,10 @@ export async function createCopy(
   const images = copies.mirrors?.images;
   const isImage = images !== undefined && wantsImage(mirroring) && await images.refusal() === undefined;
   let image: DiskImage | undefined;
-  const fill: VolumeContent["fill"] = async (dir, signal) => {
-    await content.fill(dir, signal);
-    if (await copies.places?.isInPlace(volume.name) && await exists(`${dir}/data`)) {
-      await disarm(`${dir}/data`, signal);
-    }
-  };
   await store.create(volume, async (dir) => {
     if (isImage) {
-      image = await images.write(dir, { name: volume.name, content: { ...content, fill }, mirroring });
-    } else await fill(dir);
+      image = await images.write(dir, { name: volume.name, content, mirroring });
+    } else await content.fill(dir);
     await whenFilled?.();
   }, { isSynced: isImage });
   return image;

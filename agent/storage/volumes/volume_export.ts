@@ -40,8 +40,9 @@ export class VolumeExports {
       if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
       if (this.#running.has(name)) throw new Error("another export of it is running");
       stack.adopt(this.#running.add(name), (running) => running.delete(name));
+      const paths = await this.#options.volumes.copies.places?.pathsOf(name) ?? [];
       const needsSnapshot = fromSnapshot || volume.usedBy !== undefined ||
-        (volume.isInPlace && volume.isMirrored);
+        (volume.isMirrored && paths.length > 0);
       if (needsSnapshot) await this.#requireSnapshots(volume);
       const totalBytes = subpath === "" ? await volumeSize(volume.path, signal) : 0;
       using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });

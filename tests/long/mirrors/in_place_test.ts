@@ -34,9 +34,7 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
   const untilNotes = (text: string) =>
     cluster.until(`the path has "${text}"`, async () => await notes() === text);
   const untilFails = () => cluster.until("the path fails", async () => FAILS.test(await notes()));
-  const assertFiltered = async () => assert.match(await inside("busybox chmod u+s notes"), /not permitted/);
   const move = (to: string) => home.ok("move", "site/web", "--to", to, "--min-uptime", "1s");
-  const armed = () => user.run(`find ${path} -perm -u+s -o -type c`);
   await shell('mkdir -p "$1"; echo old >"$1/notes"', path);
   await Deno.writeTextFile(file, COMPOSE);
   await loadBaseImage(home);
@@ -45,18 +43,14 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
 
   await step(
     t,
-    "root's consent shows the live files, with their owners and without setuid bits",
+    "root's consent shows the live files, whose setuid bits have no effect",
     async () => {
       await inside("echo 1 >notes; busybox chown 33:33 notes; busybox chmod u+s notes");
       await new RootAccess(home.dataDir, "site").allowInPlace([{ path, volume: VOLUME, subpath: "part" }]);
       const { text } = await home.call("hypercore.v1.PlaceService/Settle", { application: "site" });
       assert.equal(JSON.parse(text).places[0].state, "live", text);
-      assert.equal(await user.run(`stat -c '%u:%g %a' ${path}/notes`), "33:33 644");
-      await cluster.until("it runs again", async () => await inside("cat notes") === "1");
-      await assertFiltered();
-      await shell('echo >"$1"; chmod 4755 "$1"', `${home.dir}/tool`);
-      await home.ok("cp", `${home.dir}/tool`, "site/web:/data/");
-      assert.equal(await armed(), "");
+      assert.equal(await user.run(`stat -c '%u:%g %a' ${path}/notes`), "33:33 4644");
+      assert.match(await user.run(`findmnt -no OPTIONS ${path} | tail -n 1`), /nosuid,nodev/);
     },
   );
 
@@ -67,20 +61,17 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
     await move("n2");
     assert.match(await notes(), FAILS);
     assert.notEqual(await user.run("echo late >>notes"), "");
-    await assertFiltered();
     await move(home.name);
     await untilNotes("1 2");
   });
 
   const restore = async () => {
-    await user.run(`chmod u+s ${path}/tool; mknod ${path}/null c 1 3`);
     await home.ok("backup", "site");
     await user.run(`echo mistake >>${path}/notes`);
     await home.ok("restore", "site");
     await untilNotes("1 2");
-    assert.equal(await armed(), "");
   };
-  await step(t, "a restore brings no setuid file or device", restore);
+  await step(t, "the path follows a restore", restore);
 
   await step(t, "the path follows a conversion to a mirror, and its restore", async () => {
     await home.ok("volume", "set", VOLUME, "--copies", "2");
@@ -94,7 +85,6 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
     await move(mirror.name);
     assert.match(await notes(), FAILS);
     assert.match(await user.run("echo late >&3"), /Input\/output error/);
-    await assertFiltered();
     await move(home.name);
     await untilNotes("1 2 3");
     assert.doesNotMatch(await Deno.readTextFile(home.logFile), /not unmounted cleanly/);
@@ -123,24 +113,5 @@ Deno.test("a folder in place is live or fails, and loses no write of its machine
   await step(t, "the path follows a conversion to a plain volume", async () => {
     await home.ok("volume", "set", VOLUME, "--copies", "1");
     await untilNotes("1 2 3 4");
-  });
-
-  await step(t, "other workloads with the volume get the filter, or are refused", async () => {
-    const run = async (...flags: string[]) => {
-      const command = ["busybox", "chmod", "u+s", "/data/part/notes"];
-      return (await home.cli([
-        "run",
-        "--rm",
-        "--volume",
-        `${VOLUME}:/data`,
-        ...flags,
-        BASE_IMAGE,
-        ...command,
-      ])).err;
-    };
-    assert.match(await run(), /not permitted/);
-    assert.match(await run("--runtime", "vm", "--mem", "32"), /not permitted/);
-    assert.match(await run("--security-opt", "seccomp=unconfined"), /could leave setuid files/);
-    assert.equal(await armed(), "");
   });
 });

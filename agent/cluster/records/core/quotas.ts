@@ -54,7 +54,6 @@ export const QUOTAS = {
       "app-folders",
       "folder",
       "home",
-      "in-place",
       "moved-away",
       "read-folder",
     ],

@@ -35,7 +35,6 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "certificate-request",
     "eviction",
     "home",
-    "in-place",
     "left",
     "moved-away",
     "offsite/progress",

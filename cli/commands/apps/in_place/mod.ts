@@ -193,12 +193,10 @@ class Placing implements DeployTask {
   }
 
   #foldersOf(candidates: readonly Candidate[]) {
-    const filtered = (this.#deployment.known.home?.folders ?? []).map(({ folder }) => folder!.volume);
     return candidates.map((each) => ({
       path: each.realPath,
       ...presentPart(each)!,
       sentAtMs: each.isOfProject ? this.#begunAtMs : undefined,
-      wasUnfiltered: this.#older.includes(each) && !filtered.includes(presentPart(each)!.volume),
     }));
   }
 
