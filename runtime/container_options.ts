@@ -1,5 +1,5 @@
 /** A volume, path of the host or tmpfs that is mounted into a container at the path `target`. */
-export type ContainerMount = VolumeMount | BindMount | TmpfsMount;
+export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount;
 
 interface MountPoint {
   target: string;
@@ -21,6 +21,13 @@ export interface VolumeMount extends MountPoint {
   sizeBytes?: number;
   /** Whether it should be a disk image even without mirrors. */
   hasSnapshots?: boolean;
+}
+
+/** Read-only mount of the `IMAGE_ENTRY` in the top layer of an image. */
+export interface ImageMount extends MountPoint {
+  type: "image";
+  image: string;
+  digest: string;
 }
 
 /** Mount of a directory, file or socket of the host. The path `source` must not contain symbolic links. */

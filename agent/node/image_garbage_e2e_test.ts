@@ -28,14 +28,14 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
   const [old, older, running, scheduled, app1, app2, app3, copy] = await Promise.all(names.map(pull));
   const [built1, built2, built3] = ["1", "2", "3"].map(build);
   for (const image of [built1, built2, built3]) await load(image, "docker.io/test/built:latest");
-  const request = (imageRef: string, imageDigest = "") => ({ imageRef, imageDigest });
+  const request = (imageRef: string, imageDigest = "") => ({ imageRef, imageDigest, mounts: [] });
   const revisions = [[app3, built3], [app2, built2], [app2, built2], [app1, built1]] as const;
   const used = { percent: 90 };
   const notes: unknown[] = [];
   const garbage = new ImageGarbage(fake<ImageGarbageOptions>({
     nodeName: "n1",
     images: bench.newStore(),
-    imageRecords: { digests: () => new Set([build("copy:1").manifest.digest]) },
+    imageRecords: { sent: () => [], digests: () => new Set([build("copy:1").manifest.digest]) },
     engine: { diskSpace: () => Promise.resolve({ freeBytes: 100 - used.percent, totalBytes: 100 }) },
     manager: { list: () => [{ record: { request: request("any", build("running:1").manifest.digest) } }] },
     events: { emit: (_node, event) => notes.push(event?.value) },

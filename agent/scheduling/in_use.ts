@@ -6,6 +6,7 @@ import { hasEnded } from "../cluster/state/core/instances.ts";
 import { imageKey, type RequiredImages } from "../storage/images/image_garbage.ts";
 import type { ScheduleRecords } from "./cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
+import { imagesOf, senderOf } from "../spec/mounted_images.ts";
 
 /** Number of versions of a service's image that each node keeps, so that a rollback needs no download. */
 const KEPT_VERSIONS = 2;
@@ -23,7 +24,9 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
   const history = new Set<string>();
   // If the node of a workload fails, this node may have the only other copy of its image, even if it has pulled that from the member.
   for (const { workload } of core.list()) {
-    (hasEnded(workload) ? history : current).add(workload.sourceRequest?.imageDigest ?? "");
+    for (const { imageDigest } of workload.sourceRequest ? imagesOf(workload.sourceRequest) : []) {
+      (hasEnded(workload) ? history : current).add(imageDigest);
+    }
   }
   for (const application of apps.names) {
     // New revisions are decoded on the way, and the agent must do its other work in between.
@@ -35,6 +38,7 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
       versions.set(service, latest);
       if (latest.size < KEPT_VERSIONS) latest.add(image);
       history.add(image);
+      if (senderOf(template.imageRef) !== undefined) history.add(imageKey({ ...template, imageDigest: "" }));
     }
     for (const image of [...versions.values()].flatMap((latest) => [...latest])) current.add(image);
   }

@@ -14,6 +14,7 @@ import {
 import { invalid } from "./invalid.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import { isVm } from "./vm.ts";
+import { senderOf } from "./mounted_images.ts";
 
 export { isPublicPath, isSystemPath, isWithin };
 
@@ -62,6 +63,7 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     if (type !== "volume" && (mount.subpath || mount.noCopy)) {
       throw new Error("only a volume has the options subpath and nocopy");
     }
+    if (type === "image" && senderOf(source) !== undefined) return imageMount(mount);
     switch (type) {
       case "volume":
         return volumeMount(mount);
@@ -112,6 +114,12 @@ function bindMount(
     ...createSource && { createsSource: true },
     ...propagation && { propagation },
   };
+}
+
+function imageMount({ source, target, readOnly }: MountFields): ContainerMount {
+  const [image, digest] = source.split("@");
+  if (digest === undefined || !readOnly) throw new Error("an image is mounted by its digest, and read-only");
+  return { type: "image", image, digest, target, isReadOnly: true };
 }
 
 function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: MountFields): ContainerMount {

@@ -36,6 +36,7 @@ import {
 import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
+import { type ImageViews, viewImages } from "./image_views.ts";
 
 /** Progress messages by name of the creation step. Other steps are not reported. */
 const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "network", task: "starting" };
@@ -57,6 +58,8 @@ export class Creation {
   readonly #options: CreateOptions & { signal: AbortSignal };
   #runtime!: ResolvedRuntime;
   #image!: UnpackedImage;
+  readonly #mountedImages: UnpackedImage[] = [];
+  #views!: ImageViews;
   #openingStreams: ReturnType<EngineContext["io"]["prepare"]> | undefined;
   #leasing: Promise<void> | undefined;
   #preparing: Promise<Mount[]> | undefined;
@@ -167,6 +170,9 @@ export class Creation {
     const options = { digest, signatures, signal, onProgress: this.#options.onPull };
     const beganMs = performance.now();
     this.#image = await this.#context.images.ensure(image, options);
+    for (const { image, digest } of this.#spec.mounts?.filter((each) => each.type === "image") ?? []) {
+      this.#mountedImages.push(await this.#context.images.ensure(image, { digest, signal }));
+    }
     if (performance.now() - beganMs < RENEW_LEASE_MS) return;
     await this.#endLease();
     await this.#beginLease(signal);
@@ -246,11 +252,13 @@ export class Creation {
     const { netnsPath, address, gateway, firstHostId } = this.#network;
     this.#namespace = new TaskNamespace(this.#context, this.#spec.id, this.#network);
     const mounts = await this.#preparing!;
+    this.#views = await viewImages(this.#context, { images: this.#mountedImages, leaseId: this.#leaseId });
     const own = this.#ownMounts = await this.#context.mounts.prepare({
       container: this.#spec,
       declared: Object.keys(this.#image.config.Volumes ?? {}),
       mountDeclared: this.#options.mountDeclared,
       snapshot: mounts,
+      imagePaths: this.#views.paths,
       signal: this.#options.signal,
     });
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
@@ -313,7 +321,7 @@ export class Creation {
     const container = encodeRecord({
       id,
       image: name,
-      labels,
+      labels: { ...labels, ...this.#views.labels },
       record: this.#record,
       runtime: this.#runtime,
       spec: this.#taskSpec,

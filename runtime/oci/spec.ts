@@ -511,6 +511,8 @@ export interface SpecMount {
   type: string;
   source: string;
   options: string[];
+  /** Set if the source lies in the layer of an image. `FolderMounts` removes it before a runtime gets the spec. */
+  isOfImage?: true;
 }
 
 export interface SpecLinux {

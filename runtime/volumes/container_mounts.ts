@@ -27,6 +27,8 @@ export interface MountRequest {
   mountDeclared?: CreateOptions["mountDeclared"];
   /** Mounts of the container's snapshot. */
   snapshot: readonly SnapshotMount[];
+  /** Paths of the node with the files of the mounted images, by digest. */
+  imagePaths?: ReadonlyMap<string, string>;
   signal?: AbortSignal;
 }
 
@@ -110,6 +112,11 @@ export class ContainerMounts {
   }
 
   async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
+    if (mount.type === "image") {
+      const source = request.imagePaths!.get(mount.digest)!;
+      const options = ["rbind", "rprivate", ...FLAGS, "ro"];
+      return { destination: mount.target, type: "bind", source, options, isOfImage: true };
+    }
     if (mount.type === "bind" && mount.createsSource && !await exists(mount.source)) {
       this.#folders.create(mount.source, applicationByLabels(request.container.labels));
     }
@@ -208,7 +215,7 @@ async function allMounts(
 
 /** Returns a mount for the OCI spec. `volumePath` returns the directory of a volume's data. */
 async function resolveMount(
-  mount: ContainerMount,
+  mount: Exclude<ContainerMount, { type: "image" }>,
   volumePath: (volume: VolumeMount) => Promise<string>,
 ): Promise<SpecMount> {
   const specMount = (type: string, source: string, options: readonly string[]) => (

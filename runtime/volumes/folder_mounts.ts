@@ -211,7 +211,7 @@ export class FolderMounts {
   }
 
   /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */
-  #copy(mount: SpecMount, { opened, target }: { opened: ForeignFile; target: string }) {
+  #copy({ isOfImage: _, ...mount }: SpecMount, { opened, target }: { opened: ForeignFile; target: string }) {
     const { calls } = this.#options;
     const { options } = mount;
     calls.mountCopy(opened, {
@@ -238,7 +238,8 @@ export class FolderMounts {
     return folder;
   }
 
-  #partOf({ source }: SpecMount) {
+  #partOf({ source, isOfImage }: SpecMount) {
+    if (isOfImage) return { dataPath: posix.dirname(source), subpath: posix.basename(source) };
     return volumePart(source, this.#options.volumesDir);
   }
 }

@@ -59,6 +59,9 @@ export function divergedFrom(name: string): string | undefined {
   return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
 }
 
+/** Name of the file or folder in an image that an `ImageMount` shows. */
+export const IMAGE_ENTRY = "content";
+
 /** Maximum number of mounts of a container, besides its default mounts. A request beyond the limit gets `invalid_argument`. */
 export const MAX_MOUNTS = 64;
 /** Maximum length of a path in the container. */

@@ -22,6 +22,7 @@ import { parseServiceName, replicaName, type ServiceName } from "../../spec/repl
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/instances.ts";
 import type { ListedInstance, NodeSummary } from "./core/reads.ts";
+import { usesImage } from "../../spec/mounted_images.ts";
 
 /** Status of a workload on an unreachable node. */
 export const UNREACHABLE = "unreachable";
@@ -162,7 +163,7 @@ export class ClusterView {
   usersOf(imageDigest: string): string[] {
     return this.#core.list().flatMap(({ workload }) => {
       const { id, sourceRequest: request } = workload;
-      if (request?.imageDigest !== imageDigest || hasEnded(workload)) return [];
+      if (!usesImage(request, imageDigest) || hasEnded(workload)) return [];
       return [request.replica ? replicaName(request.replica) : request.name || id];
     });
   }

@@ -59,6 +59,7 @@ import type { Settings } from "../settings/mod.ts";
 import { resolveDomains } from "./domain_addresses.ts";
 import { addRefusals, type RefusalsOptions } from "./refusals.ts";
 import type { Snapshots } from "./snapshots.ts";
+import { imagesOf, mountedImages } from "../../spec/mounted_images.ts";
 
 /** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
 const MAX_PROBED = 32;
@@ -250,10 +251,12 @@ export class ClusterCheck {
     },
   ): Promise<void> {
     const { nodeId, network } = this.#options;
-    const kept = workloads.filter(({ hasLoadedImage, isProtected, state }) =>
-      hasLoadedImage || isProtected || state.mirrored
+    const kept = workloads.filter(({ hasLoadedImage, isProtected, state, request }) =>
+      hasLoadedImage || isProtected || state.mirrored || mountedImages(request).length > 0
     );
-    const imageDigests = [...new Set(kept.map(({ request }) => request.imageDigest))];
+    const imageDigests = [
+      ...new Set(kept.flatMap(({ request }) => imagesOf(request)).map(({ imageDigest }) => imageDigest)),
+    ];
     const paths = [
       ...new Set(
         workloads.flatMap(({ request }) => unpinnedPaths(request).map((path) => probedPath(request, path))),
@@ -505,9 +508,11 @@ function liveNodes({ nodes }: Snapshot): NodeInfo[] {
 function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): NodeInfo[] {
   const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
   const images = new Map(
-    workloads.filter(({ hasLoadedImage, isProtected }) => hasLoadedImage || isProtected).map((
-      { request, nodeId },
-    ) => [request.imageDigest, nodeId]),
+    workloads.flatMap(({ hasLoadedImage, isProtected, request, nodeId }) =>
+      (hasLoadedImage || isProtected ? imagesOf(request) : mountedImages(request)).map(({ imageDigest }) =>
+        [imageDigest, nodeId] as const
+      )
+    ),
   );
   const ids = [...images].flatMap(([digest, nodeId = ""]) => {
     const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];

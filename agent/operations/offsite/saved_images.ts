@@ -11,6 +11,7 @@ import type { Images } from "../../storage/images/images.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
+import { imagesOf, type ImageVersion } from "../../spec/mounted_images.ts";
 
 const IMAGE_FILE = "image.tar";
 
@@ -44,7 +45,7 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
   for (const { name, digest, isSuspended } of imageRecords.list()) {
     if (!isSuspended) versionOf(digest, name).names.push(name);
   }
-  const use = ({ imageRef, imageDigest }: VmSpawnRequest, isNeeded: boolean) => {
+  const useImage = ({ imageRef, imageDigest }: ImageVersion, isNeeded: boolean) => {
     const loaded = imageRecords.get(imageRef);
     if (loaded === undefined) return;
     const version = versionOf(imageDigest || loaded.digest, imageRef);
@@ -53,6 +54,9 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     const name = versionName(imageRef, version.digest);
     const isNamed = version.digest === loaded.digest && !loaded.isSuspended;
     if (!isNamed && !version.names.includes(name)) version.names.push(name);
+  };
+  const use = (request: VmSpawnRequest, isNeeded: boolean) => {
+    for (const image of imagesOf(request)) useImage(image, isNeeded);
   };
   for (const { workload, workload: { sourceRequest } } of core.list()) {
     if (sourceRequest?.imageDigest && !hasEnded(workload)) use(sourceRequest, true);

@@ -13,6 +13,7 @@ import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
 import type { Belongings, User } from "./core/removal_plan.ts";
 import { isSuspended, observe } from "../../scheduling/apps/core/troubles.ts";
+import { imagesOf } from "../../spec/mounted_images.ts";
 
 /** Returns what this node has, after it has caught up with the live members. Throws if one of them does not answer. */
 export async function belongingsOf(context: RemovalContext, signal: AbortSignal): Promise<Belongings> {
@@ -132,7 +133,7 @@ async function loadedImages(
     value.services
   )
     .map(({ service }) => service!.template!);
-  const versions = [...templates, ...schedules.list().map(({ request }) => request)]
+  const versions = [...templates, ...schedules.list().map(({ request }) => request)].flatMap(imagesOf)
     .map(({ imageRef, imageDigest: digest }) => ({ name: imageRecords.get(imageRef)?.name, digest }));
   const present = new Set((await images.names()).map(({ digest }) => digest));
   const found = [...imageRecords.list(), ...versions]

@@ -26,6 +26,7 @@ import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import type { AbsentHolder, AppStep } from "./core/situation.ts";
 import { conditionsOf, missesRecords, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
+import { mountedImages } from "../../spec/mounted_images.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -161,6 +162,9 @@ export class AppController implements Disposable {
       case "pull": {
         const { id, nodeId: to, request } = step;
         await calls.pullImage(to, step, { by });
+        for (const image of step.request ? mountedImages(step.request) : []) {
+          await calls.pullImage(to, image, { by });
+        }
         if (request !== undefined) await this.#options.checkReplacement({ id, request, to, signal, by });
         return;
       }

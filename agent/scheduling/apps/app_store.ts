@@ -44,6 +44,7 @@ import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 import { mountsPart, type VolumePart } from "../../spec/volume_parts.ts";
+import { mountedImages } from "../../spec/mounted_images.ts";
 
 const APP = "app/";
 const REVISION = "app-revision/";
@@ -630,9 +631,13 @@ export class AppStore
       bytes: record.value!.length,
       atMs: record.atMs,
       contents: contentsOf(revision),
-      images: revision.services.map(({ service }) => {
+      images: revision.services.flatMap(({ service }) => {
         const { imageRef, imageDigest } = service!.template!;
-        return { service: service!.name, imageRef, imageDigest };
+        const mounted = mountedImages(service!.template!).map((each) => ({
+          service: each.imageRef,
+          ...each,
+        }));
+        return [{ service: service!.name, imageRef, imageDigest }, ...mounted];
       }),
       followsNodes,
       lineage: contentKey.toHex(),

@@ -20,6 +20,7 @@ import { isVm } from "../../spec/vm.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
 import { takeOverProblem } from "./core/take_over.ts";
+import { imagesOf } from "../../spec/mounted_images.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const CONDITIONS = ["started", "healthy", "completed"];
@@ -96,8 +97,9 @@ export function checkPullPolicy(policy: string): void {
 export function checkImages({ name, services }: Application, action: string): void {
   for (const { name: service, template } of services) {
     checkClientDigest(template!);
-    const owner = ownerOfImage(parseReference(template!.imageRef)) ?? name;
-    if (owner === name) continue;
+    const owner = imagesOf(template!).map(({ imageRef }) => ownerOfImage(parseReference(imageRef)) ?? name)
+      .find((each) => each !== name);
+    if (owner === undefined) continue;
     throw new RuntimeError(
       "denied",
       `Cannot ${action}: the image of service "${service}" belongs to application "${owner}"; ` +

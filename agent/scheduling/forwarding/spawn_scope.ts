@@ -6,6 +6,7 @@ import type { PolicyFile } from "../../trust/policy/convert.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../../rpc/scope.ts";
 import { hasPrivilegedGuest, isVm } from "../../spec/vm.ts";
 import { type Privileges, weakerContainment } from "../../spec/weaker_containment.ts";
+import { senderOf } from "../../spec/mounted_images.ts";
 
 /** Rules for the fields of a spawn request and of the messages in it, for tokens with a scope. */
 export const SPAWN_FIELDS: FieldRules = [
@@ -84,6 +85,7 @@ export const SPAWN_FIELDS: FieldRules = [
   rules(api.MountSchema, {
     source({ type, source }, scope) {
       if (type === "volume") scope.requireResource("volume", source);
+      else if (type === "image") scope.requireName("mount the files of", senderOf(source) ?? source);
       else if (type !== "tmpfs") throw denied("mount", source, "no directories of a node can be used");
     },
     ...all(

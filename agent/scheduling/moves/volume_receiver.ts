@@ -20,6 +20,7 @@ import { randomId } from "../../storage/volumes/vote_store.ts";
 import type { TransferPeers } from "../../workloads/context.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { idsOf, refusal, SourceHold } from "./source_hold.ts";
+import { mountedImages } from "../../spec/mounted_images.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
@@ -137,7 +138,7 @@ export class VolumeReceiver implements IncomingVolumes {
       signal,
       onProgress,
     });
-    for (const { imageRef, imageDigest } of options.companions ?? []) {
+    for (const { imageRef, imageDigest } of [...mountedImages(request), ...options.companions ?? []]) {
       await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
     }
     // The move continues if no node has room for the backups, because it may be what frees a full disk.

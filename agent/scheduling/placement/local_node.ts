@@ -33,6 +33,7 @@ import type { SiblingLimit } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import { MORE_WORKLOADS } from "./workload_counts.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
+import { mountedImages } from "../../spec/mounted_images.ts";
 
 export interface LocalNodeOptions {
   nodeId: string;
@@ -301,6 +302,9 @@ export class LocalNode {
     if (requestedVolumes(request).length === 0) return;
     const signatures = await manager.requiredSignatures(withoutVolumes(request));
     await images.ensure(imageRef, { digest: imageDigest || undefined, signatures, signal, onProgress });
+    for (const { imageRef, imageDigest } of mountedImages(request)) {
+      await images.ensure(imageRef, { digest: imageDigest, signal, onProgress });
+    }
   }
 
   /**

@@ -12,6 +12,7 @@ import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import { keepersOf, type SpareImagesOptions } from "./spare_images.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { imagesOf } from "../../spec/mounted_images.ts";
 
 export interface AwaitImagesOptions {
   nodeId: string;
@@ -34,32 +35,39 @@ export async function awaitImages(
   const { core, imageRecords, volumeRecords } = options;
   const nodes = core.nodes();
   const downloads = new Map<string, Promise<string | undefined>>();
-  const problems = await Promise.all(instances.map(async ({ nodeId, isLive, workload }) => {
-    const request = workload.sourceRequest;
-    if (!isLive || !request?.imageDigest) return [];
-    const { imageRef, imageDigest } = request;
-    const copies = requestedVolumes(request).flatMap((name) => volumeRecords.registers(name)).filter((each) =>
-      !isSingleImage(each)
-    ).flatMap(
-      copiesOf,
-    );
-    // The published state may not tell yet that the volumes are mirrored.
-    const isMirrored = copies.length > 0;
-    if (!failoverOf(workload, { isMirrored }).failsOver) return [];
-    const isProtected = request.replica !== undefined && options.apps.hasCopies(request.replica.application);
-    if (!isMirrored && !isProtected && imageRecords.get(imageRef) === undefined) return [];
-    const ids = isMirrored
-      ? copies.map((copy) => copy.nodeId)
-      : keepersOf(nodes)({ digest: imageDigest, nodeId });
-    const others = nodes.filter(({ id, life }) => id !== nodeId && life === "live" && ids.includes(id))
-      .filter((node) => conditionsOf(node).length === 0);
-    const failures = await Promise.all(others.map((node) => {
-      const key = `${node.id} ${versionName(imageRef, imageDigest)}`;
-      if (!downloads.has(key)) downloads.set(key, download({ imageRef, imageDigest }, { ...options, node }));
-      return downloads.get(key);
-    }));
-    return isMirrored || !failures.includes(undefined) ? failures : [];
-  }));
+  const uses = instances.flatMap(({ nodeId, isLive, workload, workload: { sourceRequest: request } }) =>
+    isLive && request?.imageDigest
+      ? imagesOf(request).map((image) => ({ ...image, nodeId, workload, request }))
+      : []
+  );
+  const problems = await Promise.all(
+    uses.map(async ({ imageRef, imageDigest, nodeId, workload, request }) => {
+      const copies = requestedVolumes(request).flatMap((name) => volumeRecords.registers(name)).filter((
+        each,
+      ) => !isSingleImage(each)).flatMap(
+        copiesOf,
+      );
+      // The published state may not tell yet that the volumes are mirrored.
+      const isMirrored = copies.length > 0;
+      if (!failoverOf(workload, { isMirrored }).failsOver) return [];
+      const isProtected = request.replica !== undefined &&
+        options.apps.hasCopies(request.replica.application);
+      if (!isMirrored && !isProtected && imageRecords.get(imageRef) === undefined) return [];
+      const ids = isMirrored
+        ? copies.map((copy) => copy.nodeId)
+        : keepersOf(nodes)({ digest: imageDigest, nodeId });
+      const others = nodes.filter(({ id, life }) => id !== nodeId && life === "live" && ids.includes(id))
+        .filter((node) => conditionsOf(node).length === 0);
+      const failures = await Promise.all(others.map((node) => {
+        const key = `${node.id} ${versionName(imageRef, imageDigest)}`;
+        if (!downloads.has(key)) {
+          downloads.set(key, download({ imageRef, imageDigest }, { ...options, node }));
+        }
+        return downloads.get(key);
+      }));
+      return isMirrored || !failures.includes(undefined) ? failures : [];
+    }),
+  );
   return [...new Set(problems.flat())].filter((problem) => problem !== undefined);
 }
 

@@ -12,6 +12,8 @@ import type { Images } from "./images.ts";
  * next image would fill the disk again.
  */
 const MARGIN = 0.05;
+/** Time within which a revision must use the image of a sent path, milliseconds. */
+export const SENT_GRACE_MS = 24 * 3_600_000;
 
 /** Images that the cluster needs besides those of this node's workloads, as returned by {@linkcode imageKey}. */
 export interface RequiredImages {
@@ -24,7 +26,7 @@ export interface RequiredImages {
 export interface ImageGarbageOptions {
   nodeName: string;
   images: Pick<Images, "removeUnused">;
-  imageRecords: Pick<ImageRecords, "digests">;
+  imageRecords: Pick<ImageRecords, "digests" | "sent" | "remove">;
   engine: Pick<ContainerEngine, "diskSpace">;
   manager: Pick<WorkloadManager, "list">;
   events: Pick<ClusterEvents, "emit">;
@@ -55,8 +57,12 @@ export class ImageGarbage {
     if (limit >= 1) return;
     let percent: number | undefined;
     try {
-      const loaded = imageRecords.digests();
       const { current, history } = await required();
+      // Nobody deletes these names by hand, and a name keeps its image.
+      for (const { name, digest } of imageRecords.sent({ nodeName, beforeMs: nowMs() - SENT_GRACE_MS })) {
+        if (!history.has(name) && !current.has(digest)) await imageRecords.remove(name);
+      }
+      const loaded = imageRecords.digests();
       const removed = await images.removeUnused?.({
         isNeeded: ({ name, digest, isPulled }) => {
           // The workloads are listed each time, because they can start during the deletions.

@@ -13,6 +13,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { Fetchers } from "./blob_service.ts";
 import type { ImageRecords } from "./image_records.ts";
+import { usesImage } from "../../spec/mounted_images.ts";
 
 /**
  * Maximum number of members to query for an image, in each of two groups: the members that rank highest by rendezvous hashing, and
@@ -174,7 +175,7 @@ export class MemberImages implements ImageMembers {
 /** Returns the ids of other reachable nodes that run an image. One that is starting a workload may be looking for it itself. */
 function runningOn(core: Pick<ClusterCore, "list">, image: string): string[] {
   return core.list().filter(({ isSelf, isLive, workload }) =>
-    !isSelf && isLive && workload.status !== "starting" && workload.sourceRequest?.imageDigest === image
+    !isSelf && isLive && workload.status !== "starting" && usesImage(workload.sourceRequest, image)
   ).map(({ nodeId }) => nodeId);
 }
 

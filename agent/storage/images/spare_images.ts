@@ -15,6 +15,7 @@ import { copiesOf } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
+import { mountedImages } from "../../spec/mounted_images.ts";
 
 /** Number of nodes that keep a spare copy of an image. */
 export const IMAGE_HOLDERS = 3;
@@ -119,6 +120,7 @@ export class SpareImages {
       const { imageRef, imageDigest: digest } = request;
       // Not the key of a spare copy, which lacks the signatures.
       needed.set(`mirror ${versionName(imageRef, digest)}`, { imageRef, digest, nodeId, startsHere: true });
+      addMounted(needed, { request, nodeId });
     }
     return needed;
   }
@@ -147,6 +149,7 @@ export class SpareImages {
       if (
         request === undefined || !mayStartElsewhere(workload, isRespawning)
       ) continue;
+      addMounted(needed, { request, nodeId });
       const { imageRef, imageDigest } = request;
       // The nodes with the mirrors of a workload keep its image.
       const isProtected = !workload.mirrored && request.replica !== undefined &&
@@ -170,6 +173,15 @@ export class SpareImages {
       needed.set(versionName(imageRef, digest), { imageRef, digest, nodeId: loaded.nodeId });
     }
     return needed;
+  }
+}
+
+function addMounted(
+  needed: Map<string, Needed>,
+  { request, nodeId }: { request: VmSpawnRequest; nodeId: string },
+): void {
+  for (const { imageRef, imageDigest: digest } of mountedImages(request)) {
+    needed.set(versionName(imageRef, digest), { imageRef, digest, nodeId });
   }
 }
 

@@ -423,8 +423,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. Also deletes the old
-   * volumes with files that a deploy has replaced, unless a workload has ever mounted them.
+   * Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept.
    */
   async removeAbandonedCopies(): Promise<void> {
     const deleteData = await this.taken.clean(this.#options.nowMs());

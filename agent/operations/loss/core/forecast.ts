@@ -31,6 +31,7 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
+import { type ImageVersion, mountedImages } from "../../../spec/mounted_images.ts";
 
 /**
  * What becomes of a workload when a node dies, from the best to the worst:
@@ -232,7 +233,7 @@ export class Forecast {
     };
   }
 
-  #isImageElsewhere({ nodeId, request }: WorkloadInfo): boolean {
+  #isImageElsewhere({ nodeId, request }: { nodeId?: string; request: ImageVersion }): boolean {
     return this.#live.some(({ id, probe }) =>
       id !== nodeId && probe?.imageDigests.includes(request.imageDigest)
     );
@@ -315,6 +316,13 @@ export class Forecast {
     group: readonly WorkloadInfo[],
     { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
   ): Obstacle | undefined {
+    const sent = group.flatMap(({ request }) => mountedImages(request));
+    if (sent.some((request) => !this.#isImageElsewhere({ nodeId, request }))) {
+      return {
+        reason: "no other node has the files that were sent with it yet",
+        remedy: "other nodes download them; if they fail, their logs say why",
+      };
+    }
     const image = group.find((each) => each.hasLoadedImage && !this.#isImageElsewhere(each));
     if (image !== undefined) {
       const reason = `no other node has its image ${image.request.imageRef} yet`;

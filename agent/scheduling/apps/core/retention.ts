@@ -23,6 +23,7 @@ export interface RevisionSummary extends StoredPart {
   key: string;
   /** Keys of the records with its files. */
   contents: readonly string[];
+  /** For a mounted image, `service` is the name of that image. */
   images: readonly { service: string; imageRef: string; imageDigest: string }[];
   followsNodes: boolean;
   /** Equal in all revisions between the creation of an application and its removal; empty if it is unknown. */

@@ -1301,14 +1301,14 @@ export const UlimitSchema: GenMessage<Ulimit> = /*@__PURE__*/
  */
 export type Mount = Message<"cluster.services.api.Mount"> & {
   /**
-   * "volume", "bind" or "tmpfs".
+   * "volume", "bind", "tmpfs", or "image" for a large read-only path that a deployment has sent.
    *
    * @generated from field: string type = 1;
    */
   type: string;
 
   /**
-   * Name of the volume, or absolute path of a directory or file on the node; empty for tmpfs.
+   * Name of the volume, or absolute path of a directory or file on the node; NAME@DIGEST of an image; empty for tmpfs.
    *
    * @generated from field: string source = 2;
    */

@@ -1,0 +1,89 @@
+/** Sends a large read-only path as an image; see agent/spec/mounted_images.ts. */
+
+import { createHash } from "node:crypto";
+import { basename } from "node:path";
+import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
+import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { printable } from "../../../output/mod.ts";
+import { sendImages, type SendOptions } from "../../images/send_images.ts";
+import { archiveOf, entriesAt, tarOf } from "./content.ts";
+
+const MEDIA_TYPE = "application/vnd.oci.image";
+
+interface Descriptor {
+  readonly mediaType: string;
+  readonly digest: string;
+  readonly size: number;
+}
+
+/** The image of a path. */
+export interface SentImage {
+  readonly path: string;
+  readonly name: string;
+  /** Of its manifest. */
+  readonly digest: string;
+  readonly layer: Descriptor;
+}
+
+/** Reads all files at a path, and keeps none. Throws an Error if one cannot be read or sent. */
+export async function describeImage(path: string, name: string): Promise<SentImage> {
+  const hash = createHash("sha256");
+  let size = 0;
+  for await (const chunk of layerOf(path)) {
+    hash.update(chunk);
+    size += chunk.length;
+  }
+  const layer = { mediaType: `${MEDIA_TYPE}.layer.v1.tar`, digest: `sha256:${hash.digest("hex")}`, size };
+  return { path, name, layer, digest: documentsOf(layer).manifest.descriptor.digest };
+}
+
+/** Uploads an image, without its layer if the cluster has that. Throws CommandError, also if the files have changed meanwhile. */
+export async function sendImage(
+  { path, name, layer }: SentImage,
+  { api, interrupt, io }: Pick<SendOptions, "api" | "interrupt" | "io">,
+): Promise<void> {
+  const action = `Cannot send "${printable(path)}"`;
+  const { digests } = await api.client(ImageService).findBlobs(
+    { digests: [layer.digest] },
+    interrupt.callOptions,
+  )
+    .catch(api.failure(action, interrupt));
+  const { config, manifest, index } = documentsOf(layer);
+  const blobs = [config, manifest, ...digests.length > 0 ? [] : [{ descriptor: layer, data: layerOf(path) }]];
+  const archive = tarOf([
+    ...blobs.map(({ descriptor: { digest, size }, data }) => ({
+      name: `blobs/${digest.replace(":", "/")}`,
+      size,
+      data,
+    })),
+    { name: "index.json", size: index.descriptor.size, data: index.data },
+  ]);
+  await sendImages(archive, { api, interrupt, io, action, name, size: layer.size });
+}
+
+/** The files keep their times, from which web servers tell their clients that a file has changed. */
+function layerOf(path: string): AsyncGenerator<Uint8Array> {
+  const entries = entriesAt(path, IMAGE_ENTRY).map((entry) => {
+    if (!basename(entry.name).startsWith(".wh.")) return entry;
+    throw new Error(`the name of ${entry.path} would mean a deleted file in an image; rename it`);
+  });
+  return archiveOf(entries, { hasTimes: true });
+}
+
+/** Returns the documents of an OCI layout. They name no architecture, so that any node accepts them. */
+function documentsOf(layer: Descriptor) {
+  const config = document("config", { os: "linux", rootfs: { type: "layers", diff_ids: [layer.digest] } });
+  const manifest = document("manifest", { schemaVersion: 2, config: config.descriptor, layers: [layer] });
+  return {
+    config,
+    manifest,
+    index: document("index", { schemaVersion: 2, manifests: [manifest.descriptor] }),
+  };
+}
+
+function document(kind: string, fields: object): { descriptor: Descriptor; data: Uint8Array[] } {
+  const mediaType = `${MEDIA_TYPE}.${kind}.v1+json`;
+  const data = new TextEncoder().encode(JSON.stringify({ mediaType, ...fields }));
+  const digest = `sha256:${createHash("sha256").update(data).digest("hex")}`;
+  return { descriptor: { mediaType, digest, size: data.length }, data: [data] };
+}

@@ -1,0 +1,39 @@
+import { inLease } from "../containerd/client.ts";
+import { prepareWithRetry } from "../containerd/retries.ts";
+import { openRoot } from "../files/foreign_trees.ts";
+import { layerDirectory } from "../image/unpack.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { IMAGE_ENTRY } from "../volumes/names.ts";
+import type { EngineContext, UnpackedImage } from "./context.ts";
+
+/** Read-only snapshots of the images that a container mounts. */
+export interface ImageViews {
+  /** See `MountRequest.imagePaths`. */
+  paths: Map<string, string>;
+  /** Labels with which containerd keeps the snapshots for as long as the container exists, even if their images are deleted. */
+  labels: Record<string, string>;
+}
+
+/** Creates the views within a lease. Throws `precondition` if an image has nothing to mount, or the snapshotter has no directories. */
+export async function viewImages(
+  { client, snapshotter }: Pick<EngineContext, "client" | "snapshotter">,
+  { images, leaseId }: { images: readonly UnpackedImage[]; leaseId: string },
+): Promise<ImageViews> {
+  const views: ImageViews = { paths: new Map(), labels: {} };
+  for (const [index, { name, digest, chainId }] of images.entries()) {
+    const key = `${leaseId}-view-${index}`;
+    const { mounts } = await prepareWithRetry(() =>
+      client.snapshots.view({ snapshotter, key, parent: chainId }, inLease(leaseId))
+    );
+    const refusal = (reason: string) =>
+      new RuntimeError("precondition", `Cannot mount image "${name}": ${reason}`);
+    const dir = await layerDirectory(mounts);
+    if (dir === undefined) throw refusal(`the snapshotter "${snapshotter}" keeps no directories`);
+    using layer = openRoot(dir);
+    const entry = await layer.stat(IMAGE_ENTRY);
+    if (!entry?.isFile && !entry?.isDirectory) throw refusal(`it has no file or folder "${IMAGE_ENTRY}"`);
+    views.paths.set(digest, `${dir}/${IMAGE_ENTRY}`);
+    views.labels[`containerd.io/gc.ref.snapshot.${snapshotter}/${index}`] = key;
+  }
+  return views;
+}
