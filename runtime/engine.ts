@@ -198,6 +198,10 @@ export interface ContainerSpec extends OciOptions {
    * absent or empty, it uses that one first, and then the node's.
    */
   dns?: readonly string[];
+  /** Search domains instead of the node's; `.` for none. */
+  dnsSearch?: readonly string[];
+  /** Further groups of all its processes, by name in the image or by number. */
+  groups?: readonly string[];
   runtime: RuntimeSelection;
   /** Whether it has the modules, devices, cgroups and parameters of its virtual machine's kernel. It gets nothing of the node by that. */
   hasPrivilegedGuest?: boolean;
@@ -399,6 +403,8 @@ export interface ExecOptions {
   window?: WindowSize;
   /** Whether disposal of the session kills the whole process group of the exec process, not only the process itself. */
   endsGroup?: boolean;
+  /** Whether the process has no streams, and outlives `signal` and the engine. Each container has its own limit of these. */
+  isDetached?: boolean;
   /**
    * Set for the process of a health check. The limits for exec processes do not apply to it; instead, it replaces the container's
    * previous one. A `shell` needs `stdin`, and outlives the engine: the next engine returns it for the same `args`, with unread output.

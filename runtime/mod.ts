@@ -17,6 +17,7 @@ import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine, ContainerInfo } from "./engine.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
+import { decodeRecord } from "./container/record.ts";
 import { resolveContainerUser } from "./io/process_spec.ts";
 import type { LogLimits } from "./io/log_window.ts";
 import { ContainerIo } from "./io/mod.ts";
@@ -167,6 +168,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
           user,
           layerFiles,
           rootOf: (snapshot) => ownDisks.rootOf(id, snapshot),
+          groupsOf: (container) => decodeRecord(container)?.options.groups,
           signal: userSignal,
         }),
       log,

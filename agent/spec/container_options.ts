@@ -74,10 +74,14 @@ export const MAX_SYSCTLS = 64;
 export const MAX_EXTRA_HOSTS = 64;
 /** Maximum number of name servers of a workload. Resolvers ignore further ones (resolv.conf(5), MAXNS). */
 export const MAX_DNS_SERVERS = 3;
+/** Maximum number of search domains of a workload, and of the groups that it adds. */
+export const MAX_NAMES = 32;
 
 const ENV_KEY = /^[^\s=\p{Cc}]{1,256}$/u;
 /** `user[:group]`, each by name or number. */
 const USER = /^[^\s:\p{Cc}]{1,64}(:[^\s:\p{Cc}]{1,64})?$/u;
+const GROUP = /^[^\s:\p{Cc}]{1,64}$/u;
+const SEARCH_DOMAIN = /^[\w.-]{1,253}$/;
 
 const utf8 = new TextEncoder();
 
@@ -99,6 +103,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
     env: parseEnv(request.env),
     args: parseArgs(request.args),
     process: parseProcess(request),
+    groups: parseNames(request.groupAdd, { field: "group_add", pattern: GROUP, kind: "group" }),
     tty: request.tty,
     stdin: request.stdin,
     logLimits: parseLogLimits(request),
@@ -144,6 +149,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
     hostname: parseHostname(request.hostname),
     extraHosts: parseExtraHosts(request.extraHosts),
     dns: parseDns(request.dns),
+    dnsSearch: parseNames(request.dnsSearch, { field: "dns_search", pattern: SEARCH_DOMAIN, kind: "domain" }),
   } satisfies Partial<ContainerSpec>;
 }
 
@@ -425,4 +431,14 @@ function parseDns(servers: readonly string[]): string[] {
     if (!isIPv4(server)) throw invalid("dns", server, "a name server is given by its IPv4 address");
   }
   return [...servers];
+}
+
+function parseNames(
+  names: readonly string[],
+  { field, pattern, kind }: { field: string; pattern: RegExp; kind: string },
+): string[] {
+  if (names.length > MAX_NAMES) throw invalid(field, String(names.length), `at most ${MAX_NAMES} ${kind}s`);
+  const wrong = names.find((name) => !pattern.test(name));
+  if (wrong !== undefined) throw invalid(field, wrong, `it is not a ${kind}`);
+  return [...names];
 }

@@ -53,7 +53,7 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
     "a limit of connections": connectionsLimit > 0,
     "a kernel of its own": hasOwnKernel(runtime?.name ?? "") && !(text === "none" && isVm(request)),
     "a host name, name servers or extra hosts": id !== undefined &&
-      request.hostname.length + request.dns.length + request.extraHosts.length > 0,
+      request.hostname.length + request.dns.length + request.dnsSearch.length + request.extraHosts.length > 0,
   };
   const conflict = Object.entries(conflicts).find(([, applies]) => applies)?.[0];
   if (conflict !== undefined) {

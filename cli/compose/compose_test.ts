@@ -242,16 +242,29 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
   const { notes, template } = await serviceOf(
     "cpuset: '0'",
     "cap_add: [SYS_NICE, NET_ADMIN]",
-    "group_add: [video]",
+    "group_add: [video, 105]",
+"dns_search: a.test",
+"external_links: [db]",
   );
   assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))).sort(), [
     "compose.yaml:4:5: services.web.cpuset",
     "compose.yaml:5:15: services.web.cap_add[0]",
-    "compose.yaml:6:5: services.web.group_add",
   ]);
   assert.deepEqual(template.capAdd, ["NET_ADMIN"]);
+  assert.deepEqual([template.groupAdd, template.dnsSearch], [["video", "105"], ["a.test"]]);
   for (
     const [line, reason] of [
+      ["group_add: [a b]", "it is not a group"],
+      [`group_add: [${[...Array(33).keys()]}]`, "at most 32 groups"],
+      ['dns_search: "a\\nnameserver b"', "it is not a domain"],
+      ["dns: '::1'", "give the IPv4 address"],
+      ["device_cgroup_rules: ['c 13:* rw']", "list the devices"],
+      ["domainname: a.test", "write the whole name in hostname"],
+      ["external_links: ['db:sql']", "list sql in the aliases"],
+      ["label_file: auth.labels", "write the labels in labels"],
+      ["mac_address: 02:00:00:00:00:01", "cannot choose"],
+      ["networks: {default: {interface_name: lan}}", "cannot choose"],
+      ["volumes_from: [db]\n  db: {image: x}", "list them in the volumes of db"],
       ["network_mode: container:vpn", '"vpn" is not an active service of this application'],
       ["network_mode: service:web", "the services refer to each other in network_mode"],
       ["pid: service:web", "services can share only their network namespace"],

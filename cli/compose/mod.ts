@@ -17,6 +17,7 @@ import { Contents } from "./contents.ts";
 import { noteDefaults } from "./defaults.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { keptProject } from "./kept_project.ts";
+import { refuseNamedAddresses } from "./fixed_addresses.ts";
 import { ModelReader } from "./model/mod.ts";
 import {
   findProjectFiles,
@@ -91,6 +92,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   }
   useBuiltImages(services, name);
   linkNetworks(services);
+  refuseNamedAddresses(services, model);
   linkServices(services);
   shareCopies(services.map(({ service }) => service.template!));
   pinReaders(services.map(({ service }) => service));

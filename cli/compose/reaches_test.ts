@@ -42,7 +42,7 @@ const INSIDE = `
   version services
   image command entrypoint user working_dir hostname init tty stdin_open stop_signal stop_grace_period restart platform isolation pull_policy pull_refresh_after
   labels cap_drop read_only sysctls mem_limit mem_reservation cpus pids_limit shm_size scale logging deploy ports expose
-  container_name extra_hosts links healthcheck tmpfs volumes_from depends_on profiles
+  group_add dns_search external_links container_name extra_hosts links healthcheck tmpfs volumes_from depends_on profiles
   deploy.replicas deploy.mode deploy.endpoint_mode deploy.labels deploy.restart_policy deploy.placement deploy.update_config
   deploy.rollback_config
   x-hypercore.domains x-hypercore.backup x-hypercore.sticky x-hypercore.response_timeout x-hypercore.idle_timeout

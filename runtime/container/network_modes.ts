@@ -46,14 +46,14 @@ export function ownAddress({ networkMode }: Partial<Networked>, { address }: Con
 export async function inheritedNames(
   context: Pick<EngineContext, "client">,
   { networkMode }: Networked,
-): Promise<Partial<Pick<ContainerSpec, "hostname" | "dns" | "extraHosts">>> {
+): Promise<Partial<Pick<ContainerSpec, "hostname" | "dns" | "dnsSearch" | "extraHosts">>> {
   if (networkMode?.type !== "container") return {};
   const container = await findContainer(context, networkMode.id);
   const record = container && decodeRecord(container);
   if (record === undefined) throw refusal(networkMode.id, "it is not on this node");
   if (record.vm !== null) throw refusal(networkMode.id, "it is a virtual machine");
-  const { hostname = networkMode.id, dns, extraHosts } = record.options;
-  return { hostname, dns, extraHosts };
+  const { hostname = networkMode.id, dns, dnsSearch, extraHosts } = record.options;
+  return { hostname, dns, dnsSearch, extraHosts };
 }
 
 /** Reports whether two processes are in different network namespaces. False if one has ended. */

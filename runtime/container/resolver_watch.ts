@@ -49,12 +49,12 @@ export async function renewResolvers(
     host: HostResolvers;
   },
 ): Promise<void> {
-  const { dns, networkMode, diskBytes } = record.options;
+  const { dns, dnsSearch, networkMode, diskBytes } = record.options;
   const { gateway } = await network.get(networkMode?.type === "container" ? networkMode.id : id) ?? {};
   if (gateway === undefined && networkMode?.type !== "host") return;
   await specs.renewResolvConf(id, {
     host,
-    dns,
+    dns, dnsSearch,
     gateway,
     networkMode,
     networkRules: record.networkRules ?? undefined,

@@ -235,13 +235,13 @@ class Restart {
   async #refreshFiles(): Promise<void> {
     const { id } = this.#container;
     const { address, gateway, firstHostId } = this.#network;
-    const { hostname = id, dns, extraHosts, diskBytes, networkMode } = this.#record.options;
+    const { hostname = id, dns, dnsSearch, extraHosts, diskBytes, networkMode } = this.#record.options;
     await this.#context.specs.refresh(id, {
       hostname,
       address,
       gateway,
       firstHostId,
-      dns,
+      dns, dnsSearch,
       extraHosts,
       networkMode,
       networkRules: this.#record.networkRules ?? undefined,

@@ -79,8 +79,10 @@ export async function startExec(
   await using undo = new AsyncDisposableStack();
   undo.defer(() => cleanUp(context));
   const spec = relay?.prepare(execId, { ...options, process: wanted }) ?? wanted;
-  await makePrivateDirectory(directory);
+  // Without a directory, the next agent does not take it for a leftover.
+  if (!options.isDetached) await makePrivateDirectory(directory);
   const fifo = (name: string) => {
+    if (options.isDetached) return "";
     const path = `${directory}/${name}`;
     makeFifo(path);
     return path;
@@ -91,7 +93,7 @@ export async function startExec(
     stderr: tty ? "" : fifo("stderr"),
   };
   // Readers are opened first, because the shim waits for them.
-  const stdout = undo.use(new FifoReader(paths.stdout));
+  const stdout = paths.stdout ? undo.use(new FifoReader(paths.stdout)) : undefined;
   const stderr = paths.stderr ? undo.use(new FifoReader(paths.stderr)) : undefined;
   const stdin = paths.stdin ? undo.use(new FifoWriter(paths.stdin, { reader: "absent" })) : undefined;
 

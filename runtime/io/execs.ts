@@ -19,6 +19,8 @@ import { LeftoverExecs } from "./leftover_execs.ts";
  * `resource_exhausted`.
  */
 export const MAX_EXECS = 256;
+/** Maximum number of detached processes that an agent starts in one container. They do not count towards {@linkcode MAX_EXECS}. */
+export const MAX_DETACHED_EXECS = 32;
 
 export interface ExecsOptions extends Pick<ExecContext, "client" | "log" | "resolveUser"> {
   /** Directory for the FIFOs, `<container id>/<exec id>/`. */
@@ -44,7 +46,7 @@ export class Execs implements AsyncDisposable {
 
   /** Number of processes that count towards the limit. */
   get count(): number {
-    return this.#open.values().reduce((count, { options }) => count + (options.healthCheck ? 0 : 1), 0);
+    return this.#open.values().reduce((count, { options }) => count + (options.healthCheck || options.isDetached ? 0 : 1), 0);
   }
 
   /** Reports whether a process starts or runs in a container. */
@@ -63,6 +65,10 @@ export class Execs implements AsyncDisposable {
     const { healthCheck, signal } = options;
     if (!healthCheck && this.count >= maxExecs) {
       throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${maxExecs} exec'd processes run already`);
+    }
+    const detached = [...this.#open.values()].filter((each) => each.id === id && each.options.isDetached);
+    if (options.isDetached && detached.length >= MAX_DETACHED_EXECS) {
+      throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${MAX_DETACHED_EXECS} detached processes run there already`);
     }
     const prefix = healthCheck ? CHECK_PREFIX : options.endsGroup ? GROUP_PREFIX : "exec-";
     const execId = `${prefix}${crypto.randomUUID()}`;
@@ -88,12 +94,12 @@ export class Execs implements AsyncDisposable {
     }
   }
 
-  /** Kills the processes, except for the shells of health checks, which the next agent resumes. */
+  /** Kills the processes, except for detached ones and the shells of health checks, which the next agent resumes. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#leftovers[Symbol.asyncDispose]();
     await Promise.all(
       [...this.#open.values()].map(({ options, session }) =>
-        options.healthCheck === "shell" ? session?.detach() : session?.[Symbol.asyncDispose]()
+        options.healthCheck === "shell" || options.isDetached ? session?.detach() : session?.[Symbol.asyncDispose]()
       ),
     );
   }
@@ -120,7 +126,7 @@ export class Execs implements AsyncDisposable {
 
   #track(execId: string, session: ExecSession): void {
     const open = this.#open.get(execId)!;
-    const { id, options: { healthCheck, signal } } = open;
+    const { id, options: { healthCheck, isDetached, signal } } = open;
     open.session = session;
     if (healthCheck) {
       this.#kill(this.#checks.get(id));
@@ -128,7 +134,7 @@ export class Execs implements AsyncDisposable {
     }
     const kill = () => this.#kill(session);
     if (signal?.aborted) kill();
-    else signal?.addEventListener("abort", kill, { once: true });
+    else if (!isDetached) signal?.addEventListener("abort", kill, { once: true });
     void session.finished.then(() => {
       signal?.removeEventListener("abort", kill);
       this.#open.delete(execId);

@@ -18,7 +18,8 @@ export interface PipedProcessOptions {
   pid: number;
   tty: boolean;
   stdin?: FifoWriter;
-  stdout: FifoReader;
+  /** Absent for a detached process. */
+  stdout?: FifoReader;
   /** Reader of the process's stderr. Absent if the process has a terminal, which combines stdout and stderr. */
   stderr?: FifoReader;
   /** Exit code reported by containerd. */
@@ -43,7 +44,7 @@ export abstract class PipedProcess implements ProcessSession {
     this.#options = options;
     this.pid = options.pid;
     this.tty = options.tty;
-    const pumps = [this.#pump("stdout", options.stdout)];
+    const pumps = options.stdout ? [this.#pump("stdout", options.stdout)] : [];
     if (options.stderr) pumps.push(this.#pump("stderr", options.stderr));
     const pumped = Promise.all(pumps);
     pumped.catch(() => {}); // a pipe can break before the process ends, and only then is this awaited
@@ -145,7 +146,7 @@ export abstract class PipedProcess implements ProcessSession {
 
   #closeStreams(): void {
     this.#options.stdin?.[Symbol.dispose]();
-    this.#options.stdout[Symbol.dispose]();
+    this.#options.stdout?.[Symbol.dispose]();
     this.#options.stderr?.[Symbol.dispose]();
   }
 }

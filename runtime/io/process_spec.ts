@@ -1,4 +1,5 @@
 import { Buffer } from "node:buffer";
+import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
@@ -6,7 +7,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { needsUserFiles, readUserFiles } from "../oci/rootfs.ts";
 import { mergeEnv } from "../oci/spec.ts";
-import { resolveUser } from "../oci/user.ts";
+import { resolveUser, withGroups } from "../oci/user.ts";
 
 /** Numeric ids of a container's user. */
 export interface ContainerUser {
@@ -80,6 +81,8 @@ export async function resolveContainerUser(
     layerFiles: LayerAccess;
     /** Returns the mounts of the container's root file system, if they can differ from those of its snapshot. */
     rootOf?: (snapshot: Mount[]) => Mount[];
+    /** Returns the groups that all processes of a container get. */
+    groupsOf?: (container: Container) => readonly string[] | undefined;
     signal?: AbortSignal;
   },
 ): Promise<ContainerUser> {
@@ -92,10 +95,11 @@ export async function resolveContainerUser(
     snapshotter: container.snapshotter,
     key: container.snapshotKey,
   }, { signal });
+  const groups = options.groupsOf?.(container) ?? [];
   const files = await readUserFiles(rootOf?.(mounts) ?? mounts, {
-    isNeeded: needsUserFiles(user),
+    isNeeded: [user, ...groups].some(needsUserFiles),
     layerFiles,
   });
-  const { uid, gid, additionalGids } = resolveUser(user, files);
+  const { uid, gid, additionalGids } = withGroups(resolveUser(user, files), { groups, files });
   return { uid, gid, groups: additionalGids };
 }

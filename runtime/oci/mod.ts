@@ -19,7 +19,7 @@ import { containerResolvConf, type HostResolvers, type ResolvConfOptions } from 
 import { needsUserFiles, readUserFiles, snapshotLayers, type SnapshotMount } from "./rootfs.ts";
 import type { Architecture } from "./seccomp.ts";
 import { buildSpec, openFilesLimit, renewedResources, type RuntimeSpec, type SpecMount } from "./spec.ts";
-import { resolveUser } from "./user.ts";
+import { resolveUser, withGroups } from "./user.ts";
 
 /** Paths of statically linked init programs: Debian's packages catatonit and tini, Docker, Podman. */
 const INIT_PROGRAMS = [
@@ -105,13 +105,12 @@ export class HostSpecBuilder {
       parseImageConfig(input.image.name, input.image.config),
       container.process,
     );
-    const user = resolveUser(
-      image.user,
-      await readUserFiles(input.mounts, {
-        isNeeded: needsUserFiles(image.user),
-        layerFiles: this.#layerFiles,
-      }),
-    );
+    const { groups = [] } = container;
+    const userFiles = await readUserFiles(input.mounts, {
+      isNeeded: [image.user, ...groups].some(needsUserFiles),
+      layerFiles: this.#layerFiles,
+    });
+    const user = withGroups(resolveUser(image.user, userFiles), { groups, files: userFiles });
     const dir = input.filesDir ?? `${this.#dir}/${container.id}`;
     const security = container.hasHostUsers
       ? withinBoundingSet(container.security, Deno.readTextFileSync("/proc/self/status"))
@@ -130,7 +129,7 @@ export class HostSpecBuilder {
       kernel: Deno.osRelease(),
       initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
     });
-    const { hostname, dns, extraHosts, networkMode, networkRules } = container;
+    const { hostname, dns, dnsSearch, extraHosts, networkMode, networkRules } = container;
     const { address, gateway, firstHostId } = input;
     await this.#writeHostFiles({
       dir,
@@ -138,7 +137,7 @@ export class HostSpecBuilder {
       address,
       extraHosts,
       gateway,
-      dns,
+      dns, dnsSearch,
       firstHostId,
       networkMode,
       networkRules,

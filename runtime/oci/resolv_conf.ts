@@ -29,6 +29,8 @@ export interface HostResolvers {
 export interface ResolvConfOptions {
   /** Name servers; empty or absent means the host's. {@linkcode HOST_GATEWAY} stands for the agent's. */
   dns?: readonly string[];
+  /** Search domains; empty or absent means the host's, and `.` none. */
+  dnsSearch?: readonly string[];
   /** Address at which the container reaches the host, and the node's name server. */
   gateway?: string;
   networkMode?: NetworkMode;
@@ -62,8 +64,11 @@ function isUsable(server: string): boolean {
 
 /** Returns the resolv.conf of a container, with the host's search domains and options. With the host's network, it is the host's. */
 export function containerResolvConf(host: HostResolvers, container: ResolvConfOptions): string {
-  const { dns = [], gateway = "127.0.0.1", networkMode, networkRules } = container;
-  if (networkMode?.type === "host" && dns.length === 0) return host.own;
+  const { dns = [], dnsSearch = [], gateway = "127.0.0.1", networkMode, networkRules } = container;
+  if (networkMode?.type === "host" && dns.length === 0) {
+    // The last such line applies.
+    return dnsSearch.length === 0 ? host.own : `${host.own}\nsearch ${dnsSearch.join(" ")}\n`;
+  }
   const { search, options } = parseResolvConf(host.own);
   const servers = containerServers(host, { ...container, gateway }).slice(0, MAX_NAMESERVERS);
   const lines = [
@@ -71,7 +76,8 @@ export function containerResolvConf(host: HostResolvers, container: ResolvConfOp
     [
       "search",
       ...dns.includes(HOST_GATEWAY) ? [WORKLOAD_DOMAIN] : [],
-      ...networkRules?.isInternetOnly ? [] : search,
+      ...networkRules?.isInternetOnly || dnsSearch.length > 0 ? [] : search,
+...dnsSearch.filter((domain) => domain !== "."),
     ],
     // The servers after the agent's know less than it.
     ["options", ...options.filter((option) => option !== "rotate" || servers[0] !== gateway)],

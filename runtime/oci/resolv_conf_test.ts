@@ -35,6 +35,13 @@ Deno.test("given name servers and the host's network take precedence", () => {
   assert.deepEqual(servers(STUB, { networkMode: { type: "host" }, dns: ["9.9.9.9"] }), ["9.9.9.9"]);
 });
 
+Deno.test("given search domains replace the host's", () => {
+  const search = (options: ResolvConfOptions) => parseResolvConf(conf(STUB, options)).search;
+  assert.deepEqual(search({ dns: [HOST_GATEWAY], dnsSearch: ["a.test"] }), ["internal", "a.test"]);
+  assert.deepEqual(search({ networkMode: { type: "host" }, dnsSearch: ["a.test"] }), ["a.test"]);
+  assert.deepEqual(search({ dnsSearch: ["."] }), []);
+});
+
 Deno.test("a guest whose egress rules exclude the agent's server asks the host's", () => {
   const ports = [{ from: 53, to: 53 }];
   const cases: [EgressRule, string][] = [

@@ -49,6 +49,20 @@ export function resolveUser(text: string, files: UserFiles): SpecUser {
   return { uid, gid, additionalGids: [gid] };
 }
 
+/** Adds supplementary groups to a user, each by name or number. Throws `invalid` for a name that the image lacks. */
+export function withGroups(
+  user: SpecUser,
+  { groups, files }: { groups: readonly string[]; files: UserFiles },
+): SpecUser {
+  const known = parseGroups(files.group);
+  const gids = groups.map((text) => {
+    const gid = known.find(({ name }) => name === text)?.gid ?? parseId(text);
+    if (gid !== undefined) return gid;
+    throw new RuntimeError("invalid", `Cannot add group "${text}": the image's /etc/group lacks it; give its number`);
+  });
+  return { ...user, additionalGids: [...new Set([...user.additionalGids, ...gids])] };
+}
+
 interface PasswdEntry {
   name: string;
   uid: number;

@@ -89,7 +89,7 @@ const EXEC_FIELDS = [
   rules(ExecStartSchema, {
     id: ownWorkload,
     window: "nested",
-    ...all("free", "args env workingDirectory user tty stdin"),
+    ...all("free", "args env workingDirectory user tty stdin detached"),
   }),
   rules(WindowSizeSchema, all("free", "columns rows")),
 ];

@@ -65,7 +65,7 @@ export const SPAWN_FIELDS: FieldRules = [
     // These only restrict the workload further.
     ...all("free", "policy capDrop readOnly"),
     // These apply within its own namespaces and private networks.
-    ...all("free", "sysctls hostname extraHosts aliases"),
+    ...all("free", "sysctls hostname extraHosts aliases dnsSearch groupAdd"),
   }),
   rules(api.HttpRoutingSchema, { port: "free", routes: "nested" }),
   rules(api.HttpRouteSchema, {

@@ -152,7 +152,16 @@ export class WorkloadApi {
     const start = (first as ExecRequest["request"] & { case: "start" }).value;
     const command = commandOf(start);
     const id = active("exec in", manager.get(start.id));
-    using _awake = await manager.keepAwake(id);
+    using awake = new DisposableStack();
+    awake.use(await manager.keepAwake(id));
+    if (start.detached) {
+      const { pid, exitCode } = await afterPause(() => engine.exec(id, { ...command, isDetached: true, signal }), signal);
+      const kept = awake.move();
+      const release = () => kept.dispose();
+      exitCode.then(release, release);
+      yield { response: { case: "started" as const, value: pid } };
+      return;
+    }
     const options = {
       ...command,
       tty: start.tty,

@@ -68,10 +68,10 @@ Deno.test("five notes are printed at a time, also with those of the agent; --jso
     ...{
       image: "web",
       cpuset: "0",
-      group_add: ["1"],
-      dns_search: "a",
-      external_links: ["b"],
-      label_file: "c",
+      command: "a | b",
+      cap_add: ["SYS_NICE"],
+      deploy: { mode: "replicated-job" },
+      logging: { driver: "syslog" },
     },
     environment: Array.from({ length: 10 }, (_, index) => `V${index}=\${V${index}}`),
   };
@@ -80,7 +80,7 @@ Deno.test("five notes are printed at a time, also with those of the agent; --jso
   assert.match(first[0], /^note: the variables V0, .*, V7 and 2 more \(see --verbose\) are not set/);
   assert.match(first[5], /^--verbose also shows 2 notes that need attention, and \d+ notes that need no/);
   const second = await project.deploy({ web });
-  assert.match(second.join("\n"), /^note: .*label_file.*\nnote: web is updated one replica at a time$/);
+  assert.match(second.join("\n"), /^note: .*cap_add.*\nnote: web is updated one replica at a time$/);
   assert.deepEqual(await project.deploy({ web }), []);
   const { notes } = JSON.parse((await project.run({ web }, "--json")).out);
   const verbose = await project.deploy({ web }, "--verbose");
@@ -153,18 +153,16 @@ Deno.test("a dropped protection, and the agent's warnings, are printed beyond th
     "db uses /srv/db of n2; what it wrote on n1 is not copied",
     "mail stays on n1 (unreachable), where its data in /srv/mail is",
   ];
-  await using project = await projectWith({ warnings: sent }, {
-    networks: {
-      default: {
-        driver_opts: {
-          "com.docker.network.bridge.host_binding_ipv4": "127.0.0.1",
-          "com.docker.network.bridge.enable_icc": false,
-        },
-      },
-    },
-  });
+  await using project = await projectWith({ warnings: sent });
   const lines = await project.deploy({
-    a: { image: "a", cpuset: "0", group_add: ["1"], dns_search: "a", external_links: ["b"], label_file: "c" },
+    a: {
+      image: "a",
+      cpuset: "0",
+      command: "a | b",
+      cap_add: ["SYS_NICE"],
+      deploy: { mode: "replicated-job" },
+      logging: { driver: "syslog" },
+    },
     web: {
       image: "web",
       user: ":",
@@ -178,7 +176,7 @@ Deno.test("a dropped protection, and the agent's warnings, are printed beyond th
   });
   const warnings = lines.filter((line) => line.startsWith("warning: ")).join("\n");
   for (
-    const part of [...sent, "runs as root", "its restriction applies only", "on all addresses", "enable_icc"]
+    const part of [...sent, "runs as root", "its restriction applies only"]
   ) {
     assert(warnings.includes(part), `${part}: ${lines.join("\n")}`);
   }

@@ -15,6 +15,7 @@ import { resolveName } from "../project.ts";
 
 export interface ExecCommandOptions extends ClientOptions {
   id?: string;
+  detach?: true;
   interactive?: true;
   tty?: boolean;
   env?: string[];
@@ -36,7 +37,9 @@ export async function exec(words: readonly string[], options: ExecCommandOptions
   const command = options.id === undefined ? words.slice(1) : words;
   const args = command[0] === "--" ? command.slice(1) : command; // `--` is optional, as for spawn
   if (args.length === 0) throw new UsageError("which command? hypercore exec ID COMMAND [ARGUMENT…]");
-  const { stdin, tty } = streamsOf({ stdin: options.interactive, tty: options.tty, isService }, io);
+  // As in Compose, -t does not force a terminal on a service, which would garble a redirected dump.
+  const wanted = { stdin: options.interactive, tty: isService && options.tty ? undefined : options.tty };
+  const { stdin, tty } = options.detach ? { stdin: false, tty: false } : streamsOf({ ...wanted, isService }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
   const api = connectApi(options, io);
   const start: ExecMessage = {
@@ -50,11 +53,16 @@ export async function exec(words: readonly string[], options: ExecCommandOptions
         user: options.user ?? "",
         tty,
         stdin,
+        detached: options.detach,
         window: tty ? io.windowSize() : undefined,
       },
     },
   };
   try {
+    if (options.detach) {
+      await Array.fromAsync(api.client(WorkloadService).exec(messages(start, []), { timeoutMs: 0 }));
+      return exitCode.ok;
+    }
     const end = await runSession({
       io,
       stdin,
@@ -84,7 +92,7 @@ async function call(
 
 async function* messages(
   start: ExecMessage,
-  input: AsyncIterable<SessionInput>,
+  input: AsyncIterable<SessionInput> | Iterable<SessionInput>,
 ): AsyncGenerator<ExecMessage> {
   yield start;
   for await (const item of input) yield { request: item };

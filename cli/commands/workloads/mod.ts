@@ -163,6 +163,7 @@ function addRun(parent: Command, io: Io, finish: Finish): void {
 function addExec(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "exec").description("run a command inside a service or workload")
     .addOption(parsed("--id <id>", "the workload, instead of the first argument", parseWorkloadId))
+    .addOption(onlyFlag(new Option("-d, --detach", "run it in the background, without input and output")))
     .option("-i, --interactive", "connect standard input (the default for a service, and with -T)")
     .option("-t, --tty", "allocate a terminal")
     .option(

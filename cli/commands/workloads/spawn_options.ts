@@ -134,6 +134,7 @@ export function spawnRequest(
     health: healthRequest(options),
     shmSizeBytes: BigInt(options.shmSize ?? 0),
     dns: options.dns,
+    dnsSearch: options.dnsSearch,
     mounts: [...(options.volume ?? []), ...(options.mount ?? []), ...(options.tmpfs ?? [])],
     volumeCopies: Math.max(0, ...(options.volume ?? []).map(({ copies = 0 }) => copies)),
     volumeMinCopies: Math.max(0, ...(options.volume ?? []).map(({ minCopies = 0 }) => minCopies)),
@@ -142,6 +143,7 @@ export function spawnRequest(
     ...secretFields(options.secret),
     entrypoint: options.entrypoint === undefined ? [] : [options.entrypoint],
     user: options.user,
+    groupAdd: options.groupAdd,
     workingDir: options.workdir,
     init: options.init,
     stopSignal: options.stopSignal,
@@ -268,6 +270,7 @@ function addProcessOptions(command: Command) {
   return command
     .option("--entrypoint <program>", "replaces the image's entrypoint and command; empty for none")
     .option("-u, --user <user[:group]>", "user of the main process, by name in the image or by number")
+    .addOption(collected("--group-add <group>", "further group, by name in the image or by number", String))
     .option("-w, --workdir <path>", "working directory of the main process")
     .option("--init", "run an init process that forwards signals and reaps zombies")
     .option("--stop-signal <signal>", "signal that asks the workload to end, e.g. SIGQUIT")
@@ -495,7 +498,8 @@ function addRequestOptions(command: Command) {
     )
     .addOption(
       collected("--dns <address>", "name server of the workload, instead of the node's", parseIpv4Address),
-    );
+    )
+.addOption(collected("--dns-search <domain>", "search domain, instead of the node's", String));
 }
 
 /** Adds the options for restarts and health checks. */

@@ -416,7 +416,6 @@ Deno.test("a service that labels restrict in any way gets no open name", async (
     }],
     [{ labels: { ...HOST, ...router("x", "Method(`PUT`)", { service: "noop@internal" }) } }],
     [{ labels: { "traefik.tcp.routers.x.middlewares": "lan" } }],
-    [{ labels: HOST, label_file: "auth.labels" }],
     [{ labels: { "traefik.enable": true } }, traefik],
   ];
   for (const [web, other] of cases) {

@@ -252,11 +252,6 @@ function otherRestrictions({ labels, read: target }: Labelled, file: File): Labe
     (obstacle !== undefined || isProtected(rule) || guardsHeaders(rule));
   const found: [Value | undefined, string, LabelRoute["restriction"]][] = [
     [find(OLD_PROTECTION), "this protection of Traefik 1 would not be applied", "protection"],
-    [
-      first && entryOf(target?.section, "label_file"),
-      "protections in this file would not be applied",
-      "protection",
-    ],
     [find(TCP_RESTRICTION), "this restriction of a TCP router would not be applied", "condition"],
     [
       hasGuardedDefault ? first : undefined,

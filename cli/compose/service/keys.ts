@@ -35,6 +35,7 @@ import {
   type Value,
 } from "../value.ts";
 import { readLogging } from "./logging.ts";
+import { NO_CHOICE_OF_INTERFACE } from "./network_keys.ts";
 import { hasCredentials } from "../routes/labels.ts";
 import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 import { shellWords } from "./shell_words.ts";
@@ -86,6 +87,9 @@ export const PROCESS_KEYS: KeyReaders = {
     if (text.startsWith(":")) {
       project.notes.exposure(value, "the user is empty, so the service runs as root, as in Docker");
     }
+  },
+  group_add(value, { template }) {
+    template.groupAdd = textsOf(value);
   },
   working_dir(value, { template }) {
     template.workingDir = textOf(value);
@@ -322,17 +326,12 @@ export const DEPLOY_KEYS: KeyReaders = {
   },
 };
 
-/** Ignored keys that a service may depend on, each with a note for the user. */
+/** Ignored limits, each with a note for the user. They only tune, but others may feel that they are missing. */
 const MISSED: Readonly<Record<string, string>> = {
   cpu_count: "it has no effect; use cpus to limit CPU time",
   cpu_percent: "it has no effect; use cpus to limit CPU time",
   cpu_quota: "it has no effect; use cpus to limit CPU time",
   cpuset: "it has no effect; use cpus to limit CPU time",
-  device_cgroup_rules: "they have no effect; use devices instead",
-  dns_search: "it has no effect; give the service fully qualified names",
-  external_links: "they have no effect; services reach others by name in a common network",
-  group_add: "it has no effect; set the group with user: UID:GID",
-  label_file: "it has no effect; use labels instead",
 };
 
 /** Ignored keys, each with a note for the user. Services work without them. */
@@ -347,8 +346,6 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   cpu_shares: "it has no effect; use cpus to limit CPU time",
   develop: "it has no effect",
   dns_opt: "they have no effect",
-  domainname: "it has no effect",
-  mac_address: "it has no effect",
   mem_swappiness: "it has no effect; services do not swap",
   memswap_limit: "it has no effect; services do not swap",
   oom_kill_disable: "it has no effect",
@@ -359,6 +356,10 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
 /** Rejected keys, each with the reason. If they were ignored, the service would not work as its author expects. */
 const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
+  device_cgroup_rules: "rules for devices are not supported; list the devices or their folder in devices",
+  domainname: "it is not supported; write the whole name in hostname, such as mail.example.org",
+  label_file: "it is not supported; write the labels in labels",
+  mac_address: NO_CHOICE_OF_INTERFACE,
   models: "language models are not supported",
   post_start: "post_start hooks are not supported",
   pre_start: "pre_start hooks are not supported",
@@ -373,7 +374,7 @@ export const OTHER_KEYS: KeyReaders = {
   ...ignoredKeys("detail", WITHOUT_EFFECT),
   ...Object.fromEntries(
     Object.entries(REFUSED).map(([key, reason]): [string, KeyReaders[string]] => [key, (value) => {
-      throw invalid(value, reason);
+      if (value.kind !== "list" || value.items.length > 0) throw invalid(value, reason);
     }]),
   ),
 };

@@ -52,6 +52,7 @@ export function completeNamespaces(draft: ServiceDraft): void {
     const reason = "the service shares another service's network, and uses that one's setting";
     drop("hostname", { fields: { hostname: "" }, reason });
     drop("dns", { fields: { dns: [] }, reason });
+    drop("dns_search", { fields: { dnsSearch: [] }, reason });
     drop("extra_hosts", { fields: { extraHosts: [] }, reason });
   }
   const opening = "only after you run this on that node: sudo hypercore node allow port:NUMBER";

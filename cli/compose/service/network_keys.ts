@@ -4,7 +4,8 @@ import { parseNetworkName } from "../../parse/values.ts";
 import { externalName } from "./external.ts";
 import { readPorts } from "./ports.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
-import type { Notes, Wording } from "../notes.ts";
+import { ADDRESS_KEYS } from "../fixed_addresses.ts";
+import type { Wording } from "../notes.ts";
 import {
   booleanOf,
   entriesOf,
@@ -18,6 +19,12 @@ import {
   textsOf,
   type Value,
 } from "../value.ts";
+
+/** Reason for refusing the keys that describe a service's network interface. */
+export const NO_CHOICE_OF_INTERFACE =
+  "a service cannot choose this; remove the key, or give it the node's interfaces with network_mode: host";
+const INTERFACE_KEYS = ["mac_address", "interface_name", "link_local_ips"];
+const INSTEAD_OF_OWN_ADDRESS = "publish its ports, or use network_mode: host";
 
 /** Readers for the Compose keys that configure a service's networks and ports. */
 export const NETWORK_KEYS: KeyReaders = {
@@ -38,7 +45,8 @@ export const NETWORK_KEYS: KeyReaders = {
       for (const [name, entry] of entriesOf(options)) {
         if (name === "aliases") addAliases(template.aliases, textsOf(entry));
         else if (isNull(entry) || name.startsWith("x-")) continue;
-        else if (name === "ipv4_address") project.notes.action(entry, withoutFixedAddress(service.name));
+        else if (INTERFACE_KEYS.includes(name)) throw invalid(entry, NO_CHOICE_OF_INTERFACE);
+        else if (ADDRESS_KEYS.includes(name)) readFixedAddress(entry, { key, project, service });
         else project.notes.detail(entry, "it has no effect; services reach each other by name");
       }
     }
@@ -54,6 +62,20 @@ export const NETWORK_KEYS: KeyReaders = {
           item,
           "it has no effect: a service has up to 3 name servers, given by their IPv4 addresses",
         );}
+    }
+    if (template.dns.length === 0 && itemsOf(value).length > 0) {
+      throw invalid(value, "give the IPv4 address of a name server");
+    }
+  },
+  dns_search(value, { template }) {
+    template.dnsSearch = textsOf(value).filter((domain) => domain !== "");
+  },
+  // As in Docker, the container is reached by its own name in a common network anyway.
+  external_links(value) {
+    for (const item of itemsOf(value)) {
+      const [name, alias = name] = textOf(item).split(":");
+      if (alias === name) continue;
+      throw invalid(item, `remove it, and list ${printable(alias)} in the aliases of the other service's network`);
     }
   },
   extra_hosts(value, { template }) {
@@ -95,27 +117,42 @@ function isInternal(key: string, { model }: Project): boolean {
   return value !== undefined && booleanOf(value);
 }
 
+/** Notes a fixed address. In an external network, which may be a macvlan, others than the project rely on it. */
+function readFixedAddress(
+  value: Value,
+  { key, project, service }: Pick<ServiceDraft, "project" | "service"> & { key: string },
+): void {
+  const definition = entryOf(entryOf(project.model, "networks"), key);
+  if (definition !== undefined && externalName(definition, key) !== undefined) {
+    throw invalid(
+      value,
+      `addresses cannot be chosen; remove it, and let other services use the name ${service.name}; for the LAN, ${INSTEAD_OF_OWN_ADDRESS}`,
+    );
+  }
+  project.notes.action(value, withoutFixedAddress(service.name));
+}
+
 function withoutFixedAddress(service: string): Wording {
   return {
     text: `it has no effect; wherever this address is configured, write the name ${service} instead`,
     subject: service,
     sentence: (services) =>
-      `ipv4_address has no effect; wherever the addresses of ${services} are configured, write their names instead`,
+      `fixed addresses have no effect; wherever those of ${services} are configured, write their names instead`,
   };
 }
 
-/** Warns of the `driver_opts` of a network with which Docker restricts who can reach its services. */
-function noteMissingProtections(options: Value, notes: Notes): void {
+/** Throws for the `driver_opts` of a network with which Docker restricts who can reach its services. */
+function refuseProtections(options: Value): void {
   const address = entryOf(options, "com.docker.network.bridge.host_binding_ipv4");
   if (address !== undefined && plain(address) !== "0.0.0.0") {
-    notes.warning(
+    throw invalid(
       address,
-      "it has no effect: a port is open on all addresses, unless its entry in ports names one",
+      "it is not supported; write the address in each entry of ports instead",
     );
   }
   const isOpen = entryOf(options, "com.docker.network.bridge.enable_icc");
   if (isOpen !== undefined && /^(0|f|false)$/i.test(String(plain(isOpen)))) {
-    notes.warning(isOpen, "it has no effect: the services of a network can reach each other");
+    throw invalid(isOpen, "the services of a network can reach each other; give them separate networks instead");
   }
 }
 
@@ -133,10 +170,15 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
       ["name", "external", "attachable", "internal"].includes(option) || isNull(entry) ||
       option.startsWith("x-")
     ) continue;
-    if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
-    if (option === "driver_opts") noteMissingProtections(entry, notes);
-    notes[option === "driver" ? "action" : "detail"](
-      entry,
+    if (option === "driver") {
+      if (["", "bridge", "overlay", "default"].includes(textOf(entry))) continue;
+      throw invalid(
+        entry,
+        `the driver ${printable(textOf(entry))} is not supported, so a service has no address in the LAN; ${INSTEAD_OF_OWN_ADDRESS}`,
+      );
+    }
+    if (option === "driver_opts") refuseProtections(entry);
+    notes.detail(      entry,
       "it has no effect; services of a network reach each other by name",
     );
   }

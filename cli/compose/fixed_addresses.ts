@@ -1,0 +1,65 @@
+/** Services cannot choose their addresses. That does no harm unless something relies on the address that a file asks for. */
+
+import { printable } from "../output/mod.ts";
+import type { ReadService } from "./dependencies.ts";
+import { entriesOf, entryOf, invalid, itemsOf, type Mapping, textOf, type Value } from "./value.ts";
+
+/** Keys with which a service asks for an address in a network. */
+export const ADDRESS_KEYS = ["ipv4_address", "ipv6_address"];
+
+/** A text that services get, and the key that has it. */
+interface Setting {
+  path: string;
+  text: string;
+}
+
+/** Throws `UsageError` for a fixed address of a service or a gateway, or a subnet, that another setting of the project names. */
+export function refuseNamedAddresses(services: readonly ReadService[], model: Mapping): void {
+  const fixed = services.flatMap((service) => fixedAddressesOf(service, model));
+  if (fixed.length === 0) return;
+  const settings = [...services.flatMap(settingsOfService), ...settingsIn(entryOf(model, "configs"))];
+  for (const { value, instead } of fixed) {
+    const address = textOf(value);
+    const whole = new RegExp(`(?<![\\w.])${RegExp.escape(address)}(?!\\w|\\.\\d)`, "i");
+    const user = settings.find(({ text }) => address !== "" && whole.test(text));
+    if (user === undefined) continue;
+    const reason = `addresses cannot be chosen, but ${printable(user.path)} relies on ${printable(address)}`;
+    throw invalid(value, `${reason}; ${/\.dns($|\[)/.test(user.path) ? INSTEAD_OF_DNS : instead}`);
+  }
+}
+
+const INSTEAD_OF_DNS = "remove that entry, and the service resolves names as its node does";
+
+function fixedAddressesOf({ section, service }: ReadService, model: Mapping) {
+  const networks = entriesOf(entryOf(section, "networks"));
+  const ranges = (networks.size > 0 ? [...networks.keys()] : ["default"])
+    .flatMap((key) => itemsOf(entryOf(entryOf(entryOf(entryOf(model, "networks"), key), "ipam"), "config")));
+  const find = (parents: readonly Value[], { key, instead }: { key: string; instead: string }) =>
+    parents.flatMap((parent) => entryOf(parent, key) ?? []).map((value) => ({ value, instead }));
+  return [
+    ...ADDRESS_KEYS.flatMap((key) =>
+      find([...networks.values()], { key, instead: `use the name ${service.name} instead` })
+    ),
+    ...find(ranges, { key: "gateway", instead: "use a name that extra_hosts maps to host-gateway instead" }),
+    ...find(ranges, {
+      key: "subnet",
+      instead: "write the ranges of the agents' --subnet and --subnet-pool there instead",
+    }),
+  ];
+}
+
+function settingsOfService({ section, service }: ReadService): Setting[] {
+  const own = [...entriesOf(section)].flatMap(([key, value]) => key === "networks" ? [] : settingsIn(value));
+  // These include the variables of env files.
+  const variables = service.template!.env.map((text) => ({
+    path: `the variable ${text.split("=", 1)[0]} of ${service.name}`,
+    text,
+  }));
+  return [...own, ...variables];
+}
+
+function settingsIn(value: Value | undefined): Setting[] {
+  if (value === undefined) return [];
+  if (value.kind === "scalar") return [{ path: value.path, text: String(value.value) }];
+  return (value.kind === "list" ? value.items : [...value.entries.values()]).flatMap(settingsIn);
+}
