@@ -2,7 +2,6 @@ import { basename, dirname, resolve } from "node:path";
 import {
   allowCommand,
   type AllowedPath,
-  allowedPath,
   Allowlist,
   entryFor,
   parseAllowance,
@@ -16,14 +15,13 @@ import { type Place, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
-import { NodeSources, type SourceFacts } from "../../runtime/volumes/node_sources.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 
 export { allowCommand, entryFor, PlainCopy, subjectOf };
-export type { Destination, Place, SourceFacts };
+export type { Destination, Place };
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles } from "../../runtime/volumes/file_tools.ts";
 
@@ -59,12 +57,6 @@ export class RootAccess {
     const path = subjectOf(entry);
     const keysDir = await Deno.realPath(this.dataDir);
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
-  }
-
-  /** Opens this machine's folders as the agent would see them with these further entries. */
-  sources(entries: readonly string[]): NodeSources {
-    const paths = [...this.#paths(), ...entries.flatMap((entry) => allowedPath(entry) ?? [])];
-    return new NodeSources({ allowlist: { paths: () => paths }, dataDir: this.dataDir });
   }
 
   /**

@@ -39,7 +39,7 @@ export function partOf({ source, subpath }: Mounted): VolumePart {
 }
 
 /** Returns the part that contains any path of a volume. */
-export function partAround({ volume, subpath }: { volume: string; subpath: string }): VolumePart {
+export function partAround({ volume, subpath = "" }: { volume: string; subpath?: string }): VolumePart {
   return { volume, subpath: isSharedVolume(volume) ? subpath.split("/")[0] : "" };
 }
 

@@ -4,7 +4,6 @@ import { printable } from "../output/mod.ts";
 import type { FileAccess } from "./contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { isLink, readText, statOf } from "./local_files.ts";
-import { enteredFolder } from "./in_place.ts";
 import type { FolderInPlace, Reach } from "./types.ts";
 
 /** Matches the paths by which a shell passes a pipe. */
@@ -60,10 +59,10 @@ export class Reaches {
 
   /**
    * Adds a file or folder of this machine if its absolute `path` leads outside the project, also by symbolic links. Returns the path.
-   * Throws {@linkcode UsageError} for the environment of a process, and for a path in a folder in place.
+   * Throws {@linkcode UsageError} for the environment of a process.
    */
   file(path: string, user: string): string {
-    this.#read(path);
+    this.readPaths.add(path);
     this.mounted(path, user);
     return path;
   }
@@ -85,7 +84,7 @@ export class Reaches {
   /** Like {@linkcode file}, for a path that the user has chosen. It is added only if the project may have made it a link. */
   chosenFile(path: string, user: string): void {
     if (STREAM.test(path)) return;
-    this.#read(path);
+    this.readPaths.add(path);
     if (isLink(path) || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
   }
 
@@ -98,17 +97,6 @@ export class Reaches {
 
   get all(): Reach[] {
     return [...this.#reaches.values()];
-  }
-
-  /** Keeps a workload from deciding what a deployment does with its user's rights. No question would help, since scripts pass `--yes`. */
-  #read(path: string): void {
-    const folder = enteredFolder(path, this.inPlace);
-    if (folder === undefined) return void this.readPaths.add(path);
-    throw new UsageError(printable(
-      `Cannot read "${path}": the application ${folder.application} and its tokens can write to ${folder.path}; ` +
-        "check it, and move it out of that folder",
-      Infinity,
-    ));
   }
 }
 

@@ -26,7 +26,6 @@ import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 
 /** Handlers of a fake agent. By default it has no applications and no findings; other calls fail with `unimplemented`. */
 export interface FakeApi {
@@ -93,7 +92,6 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
         },
         ...fake.apps,
       });
-      router.service(NodeFolderService, { survey: () => ({}) });
       router.service(HistoryService, { listIncidents: () => ({}) });
       router.service(LossService, { check: () => ({}), ...fake.loss });
       router.service(SecretService, fake.secrets ?? {});

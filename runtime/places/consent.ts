@@ -17,7 +17,9 @@ export class PlaceConsent {
   /** Returns why a real path cannot be in place; undefined if it can, or is. A missing folder can. */
   async obstacle(path: string): Promise<string | undefined> {
     const overlaps = (other: string) => isWithin(path, other) || isWithin(other, path);
-    const other = (await this.store.list()).find((each) => overlaps(locationOf(each)));
+    const other = (await this.store.list()).filter((each) =>
+      each.isPlaced || each.application !== this.application
+    ).find((each) => overlaps(locationOf(each)));
     if (other?.application === this.application && locationOf(other) === path) return undefined;
     if (other !== undefined) {
       return `${locationOf(other)} is in place for the application ${other.application}`;

@@ -9,7 +9,6 @@ import {
   BROKEN_OFF,
   CHANGED,
   ChangedFiles,
-  contentsPattern,
   EXACT_COPY,
   listChanges,
   LIVE_ATTEMPTS,
@@ -42,8 +41,6 @@ export interface LiveCopyOptions {
   target: string;
   /** A directory around `target`, if only the path of that one is sure to have no link. Nothing outside it is written. */
   root?: string;
-  /** Folders whose content is left out, as paths relative to the source. */
-  excluded?: readonly string[];
   /** Whether devices, and the setuid bits, setgid bits and capabilities of files, are left out. */
   isDisarmed?: boolean;
   /** Receives the bytes that a pass over all files has copied. Only the first one copies everything; later ones report the total as zero. */
@@ -60,7 +57,6 @@ export class LiveCopy implements StagedCopy {
   readonly #source: { outside: string; inside: string };
   readonly #target: string;
   readonly #root: string;
-  readonly #excluded: readonly string[];
   /** Options of rsync for what is left out of each file. */
   readonly #omissions: readonly string[];
   readonly #access: Access;
@@ -72,7 +68,7 @@ export class LiveCopy implements StagedCopy {
   /** `source` is the absolute path of a directory of the agent, or any opened directory with the file systems that are mounted in it. */
   constructor(
     source: string | ForeignFile,
-    { target, root = target, excluded = [], isDisarmed, onProgress }: LiveCopyOptions,
+    { target, root = target, isDisarmed, onProgress }: LiveCopyOptions,
   ) {
     const isPath = typeof source === "string";
     this.#source = isPath
@@ -81,7 +77,6 @@ export class LiveCopy implements StagedCopy {
     this.#access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
     this.#target = target;
     this.#root = root;
-    this.#excluded = excluded;
     this.#omissions = isDisarmed ? DISARMED : [];
     this.#onProgress = onProgress;
   }
@@ -150,7 +145,6 @@ export class LiveCopy implements StagedCopy {
     const { sinceMs } = changed;
     const list = listChanges(`${inside}/.`, {
       sinceMs,
-      excluded: this.#excluded,
       access: this.#access,
       signal,
     });
@@ -170,10 +164,7 @@ export class LiveCopy implements StagedCopy {
     const { inside } = this.#source;
     const target = this.#target;
     if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return false;
-    const skipped = new Set([
-      ...changes.replaced.keys(),
-      ...this.#excluded.map((each) => latin1(`/${each}`)),
-    ]);
+    const skipped = new Set(changes.replaced.keys());
     // The parents of the other paths are directories on both sides, so none leads through a link.
     const isDue = (path: string): boolean =>
       path === "" || (!skipped.has(parentOf(path)) && isDue(parentOf(path)));
@@ -210,14 +201,12 @@ export class LiveCopy implements StagedCopy {
   async #innerMounts(): Promise<string[]> {
     if (this.#access.opened === undefined) return [];
     const root = await Deno.realPath(this.#source.outside);
-    return mountsAt(root).slice(1).map(({ path }) => path)
-      .filter((path) => !this.#excluded.some((each) => isWithin(path, `${root}/${each}`)));
+    return mountsAt(root).slice(1).map(({ path }) => path);
   }
 
   async #rsync(options: string[], run: Run): Promise<number> {
     const selection = [
       ...this.#omissions,
-      ...this.#excluded.map((each) => `--exclude=/${contentsPattern(each)}`),
       ...run.paths === undefined ? [] : ["--from0", "--files-from=-"],
     ];
     const places = [`${this.#source.inside}/`, `${this.#target}/`];

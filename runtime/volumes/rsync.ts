@@ -180,9 +180,8 @@ const NEVER = "@0.123456789";
  */
 export async function* listChanges(
   path: string,
-  { sinceMs, excluded = [], access = { readable: [path] }, signal }: {
+  { sinceMs, access = { readable: [path] }, signal }: {
     sinceMs: number;
-    excluded?: readonly string[];
     access?: Access;
     signal: AbortSignal;
   },
@@ -190,9 +189,8 @@ export async function* listChanges(
   const directories = ["-type", "d", "-printf", "d %i %C@ %T@ %P\\0"];
   const files = sinceMs === 0 ? [] : ["-o", "-newerct", `@${sinceMs / 1_000}`, "-printf", "f %P\\0"];
   const specials = ["-type", "b,c,p,s", "-printf", "special\\0", ","];
-  const pruned = excluded.flatMap((each) => ["-path", contentsPattern(`${path}/${each}`), "-prune", "-o"]);
   const listed = ["(", ...specials, ...directories, ...files, ")"];
-  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...pruned, ...listed];
+  const args = [path, "-ignore_readdir_race", "-mindepth", "1", ...listed];
   await using find = new FileHelper("find", args, { ...access, signal });
   yield* find.output;
   yield Buffer.from(await find.end({ accepted: [1] }) === 0 ? "complete\0" : "incomplete\0");
@@ -382,11 +380,6 @@ async function runOn(
   await xargs.end();
 }
 
-/** Returns the wildcard pattern that matches what is in a folder, but not the folder itself. */
-export function contentsPattern(folder: string): string {
-  // In brackets, because the du of uutils 0.12 takes a backslash literally.
-  return `${folder.replace(/[\\*?[]/g, "[$&]").replaceAll("\\", "\\\\")}/*`;
-}
 
 /** Returns a path without its last component; empty for the root. */
 export function parentOf(path: string): string {

@@ -82,12 +82,9 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     await assert.rejects(cluster.spawn({ ...request, replica: claim }), /only applications have replicas/);
     await assert.rejects(cluster.spawn({ ...request, job: claim }), /only AppService.Run/);
     await assert.rejects(
-      clientOf(node, NodeFolderService).fill({
-        parts: [{ path }],
-        application: "blog",
-        node: "n1",
-        volume: "blog.rows",
-      }),
+      Array.fromAsync(
+        clientOf(node, NodeFolderService).precopy({ path, application: "blog", volume: "blog.rows" }),
+      ),
       /does not allow it/,
     );
     await cli(`up ${shop}`, { world: remote });

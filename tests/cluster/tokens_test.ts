@@ -60,7 +60,6 @@ const OPERATE = words(`
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
   AppService/BeginCopy AppService/CancelCopy
-  NodeFolderService/CatchUp NodeFolderService/Fill NodeFolderService/Precopy NodeFolderService/Survey
   BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew

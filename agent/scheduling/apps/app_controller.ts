@@ -20,6 +20,7 @@ import { hasLiveMajority } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppGarbage } from "./app_garbage.ts";
+import { withCoveredMounts } from "../../spec/folder_volumes.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
@@ -142,7 +143,11 @@ export class AppController implements Disposable {
       case "start": {
         const { id, request, generation, to, previousNodeId, lostNodeId, isReturning } = step;
         log.info("starting a replica", { application, service: request.replica?.service, id });
-        const placed = await placer.place(request, {
+        // After a failed rollout, the serving revision may still have bind mounts of folders that are covered by now.
+        const covered = this.#options.store.folders(application).volumes.filter(({ volume }) =>
+          !request.replica?.isGlobal && this.#options.view.holdersOf([volume]).length > 0
+        );
+        const placed = await placer.place(withCoveredMounts(request, covered), {
           id,
           generation,
           to,

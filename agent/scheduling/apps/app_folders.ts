@@ -8,7 +8,8 @@ import {
   type Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
-import { MAX_FOLDERS, nearest, withFolderVolumes } from "../../spec/folder_volumes.ts";
+import { MAX_FOLDERS, withFolderVolumes } from "../../spec/folder_volumes.ts";
+import { overlaps } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
@@ -68,10 +69,7 @@ export class AppFolders {
     return { ...stored, origins: implied, mounts, parts };
   }
 
-  /**
-   * Returns the stored record with the folders of nodes that count now. Omits one whose volume was removed, and one to which the services
-   * go back because the rollout of its volume has failed before any of them worked with it.
-   */
+  /** Returns the stored record without the covered folders whose volumes were removed. */
   ofNodes(application: string): Folders {
     const { store, volumeRecords } = this.#options;
     const record = store.folders(application);
@@ -80,19 +78,8 @@ export class AppFolders {
     );
     const stored = { ...record, outdated: Object.fromEntries(outdated) };
     if (stored.volumes.length === 0) return stored;
-    const templates = store.releases(application).map(({ service }) => service!.template!);
-    const used = new Set(templates.flatMap(requestedVolumes));
-    const bound = templates.flatMap(({ mounts }) => mounts).filter(({ type }) => type === "bind")
-      .map(({ source }) => nearest(posix.resolve("/", source), stored.volumes)?.volume);
-    const written = store.rollout(application)?.value.writtenVolumes ?? [];
-    const isAbandoned = (volume: string) => bound.includes(volume) && !written.includes(volume);
-    const kept = stored.volumes.filter(({ volume }) =>
-      volume !== "" &&
-      (used.has(volume) || (!isAbandoned(volume) && volumeRecords.holders(volume).length > 0))
-    );
-    const volumes = stored.volumes.filter((each) =>
-      each.volume === "" ? nearest(each.path, kept) !== undefined : kept.includes(each)
-    );
+    const used = volumesOf(store.releases(application));
+    const volumes = stored.volumes.filter(({ volume }) => used.includes(volume) || volumeRecords.holders(volume).length > 0);
     return { ...stored, volumes };
   }
 
@@ -117,17 +104,10 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
   return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
 }
 
-/** Returns the names of the nodes from which the volumes of services are filled, or on which they go in place, by service name. */
-export function sourceNodes(
-  services: readonly Service[],
-  { folders, sources }: Pick<Application, "folders" | "sources">,
-): Map<string, string> {
+/** Returns the names of the nodes on which the folders of services are about to be covered, by service name. */
+export function sourceNodes(services: readonly Service[], { folders }: Pick<Application, "folders">): Map<string, string> {
   return new Map(services.flatMap(({ name, template }) => {
-    const node = folders?.volumes.find(({ volume, node }) =>
-      node !== "" && requestedVolumes(template!).includes(volume)
-    )?.node ?? sources?.localMounts.find(({ service, isInPlace }) =>
-      isInPlace && service === name
-    )?.location?.node;
+    const node = folders?.volumes.find(({ volume }) => requestedVolumes(template!).includes(volume))?.node;
     return node ? [[name, node]] : [];
   }));
 }
@@ -136,7 +116,7 @@ function checkFolder(
   { path, volume }: FolderVolume,
   { application, action, before }: { application: string; action: string; before: Folders },
 ): void {
-  const isOwn = volume === "" || (isVolumeName(volume) && volume.startsWith(`${application}.`));
+  const isOwn = isVolumeName(volume) && volume.startsWith(`${application}.`);
   if (posix.resolve("/", path) !== path || !isOwn) {
     throw refusal(
       action,
@@ -144,7 +124,7 @@ function checkFolder(
       `the folder "${path.slice(0, 256)}" needs a normalized path, and a volume of the application`,
     );
   }
-  const other = before.volumes.find((each) => each.path === path && each.volume !== "");
+  const other = before.volumes.find((each) => overlaps(each.path, path));
   if (other === undefined || other.volume === volume) return;
   throw refusal(
     action,

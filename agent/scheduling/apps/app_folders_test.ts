@@ -10,10 +10,10 @@ const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", sour
 /** Returns the folders of an application that has moved /a, and whose current revisions have one mount each. */
 function foldersOf(
   mounts: typeof BIND[],
-  { exists = true, writtenVolumes = [] as string[] } = {},
+  { exists = true } = {},
 ): AppFolders {
   const stored = create(AppFoldersSchema, {
-    volumes: [{ path: "/a", volume: "shop.a" }, { path: "/a/nfs" }],
+    volumes: [{ path: "/a", volume: "shop.a" }],
   });
   const releases = mounts.map((mount) =>
     create(ServiceReleaseSchema, { service: { template: { mounts: [mount] } } })
@@ -23,7 +23,7 @@ function foldersOf(
       folders: () => stored,
       releases: () => releases,
       revision: () => undefined,
-      rollout: () => ({ value: { writtenVolumes } }),
+      rollout: () => undefined,
     },
     volumeRecords: { holders: () => exists ? [{ name: "shop.a" }] : [] },
   }));
@@ -33,11 +33,10 @@ function after(given: MessageInitShape<typeof AppFoldersSchema>) {
   return foldersOf([VOLUME]).after("shop", { given: create(AppFoldersSchema, given), action: "deploy" });
 }
 
-Deno.test("a folder's volume counts unless the services have gone on with the folder", () => {
+Deno.test("a folder stays covered until its volume is removed, also if a rollout fails", () => {
   const count = (...given: Parameters<typeof foldersOf>) => foldersOf(...given).of("shop").volumes.length;
-  assert.deepEqual([count([VOLUME, BIND]), count([VOLUME], { exists: false }), count([])], [2, 2, 2]);
-  assert.deepEqual([count([BIND]), count([], { exists: false })], [0, 0]);
-  assert.equal(count([BIND], { writtenVolumes: ["shop.a"] }), 2);
+  assert.deepEqual([count([VOLUME, BIND]), count([VOLUME], { exists: false }), count([])], [1, 1, 1]);
+  assert.deepEqual([count([BIND]), count([], { exists: false })], [1, 0]);
 });
 
 Deno.test("a folder gets neither a second volume nor one of another application", () => {

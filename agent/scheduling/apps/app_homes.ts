@@ -71,7 +71,7 @@ export class AppHomes {
           volume,
           dockerVolume,
           path: homes.ofVolumes([volume])?.folders.find((each) => each.volume === volume)?.path,
-          isUsed: store.servesWith(application, { volume, subpath: "" }),
+          isUsed: store.servesWith(application, { volume }),
           isOutdated: Object.hasOwn(outdated, volume),
         })
       );

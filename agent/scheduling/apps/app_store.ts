@@ -43,8 +43,8 @@ import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
-import { mountsPart, type VolumePart } from "../../spec/volume_parts.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 
 const APP = "app/";
 const REVISION = "app-revision/";
@@ -239,14 +239,12 @@ export class AppStore
     return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
   }
 
-  /** Reports whether a deployment has succeeded that mounts this part. */
-  servesWith(application: string, part: VolumePart): boolean {
-    const rollout = this.rollout(application)?.value;
-    if (rollout === undefined || rollout.phase === "rolling" || this.record(application)?.isRemoving) {
-      return false;
-    }
-    const { services = [] } = this.revision(application, rollout.serving) ?? {};
-    return services.some(({ service }) => mountsPart(service!.template!, part));
+  /** Reports whether a volume has the application's data for good. A move from Docker can be undone until its rollout has succeeded. */
+  servesWith(application: string, { volume }: { volume: string }): boolean {
+    if (this.record(application)?.isRemoving !== false) return false;
+    if (!this.rollout(application)?.value.serving && this.isWithheld(application)) return false;
+    return this.folders(application).volumes.some((each) => each.volume === volume) ||
+      this.releases(application).some(({ service }) => requestedVolumes(service!.template!).includes(volume));
   }
 
   /** Returns the services of the revisions that count now. */

@@ -1,6 +1,6 @@
 import { once } from "node:events";
 import type { PrecopyRequest } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
-import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
@@ -22,7 +22,7 @@ export interface FolderCopiesOptions {
 /** A step that follows the first pass. */
 type Step = "catchUp" | "finish";
 
-/** Copies folders and files of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
+/** Copies folders of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
 export class FolderCopies {
   readonly #options: FolderCopiesOptions;
   /** The further steps of the prepared copies, by the name of the volume. */
@@ -40,7 +40,7 @@ export class FolderCopies {
     const { volumes } = this.#options;
     const name = request.volume;
     using stack = new DisposableStack();
-    const copies = await this.#begin(request, { stack, signal });
+    const copy = await this.#begin(request, { stack, signal });
     signal.throwIfAborted();
     let steps: Promise<unknown> = Promise.resolve();
     this.#prepared.set(name, async (step, call) => {
@@ -52,7 +52,7 @@ export class FolderCopies {
           throw new RuntimeError("precondition", "a workload has used the volume meanwhile; deploy again");
         }
         if (step === "finish") await noteLastPass(volumes.store, name);
-        await this.#whileRoom((signal) => allDone(copies.map((copy) => copy[step](signal))), scope.signal);
+        await this.#whileRoom(copy[step], scope.signal);
       }));
     });
     onPrepared();
@@ -69,30 +69,19 @@ export class FolderCopies {
     await take(step, signal);
   }
 
-  /** Opens the parts onto `stack`, creates their volume, and makes the first pass. */
+  /** Opens the folder onto `stack`, creates its volume, and makes the first pass. */
   async #begin(
     request: PrecopyRequest,
     { stack, signal }: { stack: DisposableStack; signal: AbortSignal },
-  ): Promise<StagedCopy[]> {
+  ): Promise<StagedCopy> {
     const { sources, volumes } = this.#options;
-    const { volume: name, parts, application } = request;
-    const root = volumes.store.dataPath(name);
-    const copies: StagedCopy[] = [];
-    const done = parts.map(() => 0);
-    using operation = volumes.operations.begin(name, {
-      kind: "import",
-      totalBytes: Number(request.sizeBytes),
-    });
-    for (const [at, part] of parts.entries()) {
-      const onProgress = ({ doneBytes }: Progress) => {
-        done[at] = doneBytes;
-        operation.report({ doneBytes: done.reduce((sum, each) => sum + each) });
-      };
-      copies.push(stack.use(await sources.copy({ ...part, application }, { root, onProgress })));
-    }
+    const { volume, sizeBytes } = request;
+    using operation = volumes.operations.begin(volume, { kind: "import", totalBytes: Number(sizeBytes) });
+    const onProgress = ({ doneBytes }: Progress) => operation.report({ doneBytes });
+    const copy = stack.use(await sources.copy(request, { target: volumes.store.dataPath(volume), onProgress }));
     await this.#create(request, signal);
-    for (const copy of copies) await this.#whileRoom(copy.begin, signal);
-    return copies;
+    await this.#whileRoom(copy.begin, signal);
+    return copy;
   }
 
   /** Creates an empty volume in the form that its workloads will ask for. */

@@ -16,7 +16,8 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
-import { clusterNodeFolders, localNodeFolders, type NodeFoldersOptions } from "./node_folder_service.ts";
+import type { FolderCopiesOptions } from "./folder_copies.ts";
+import { nodeFolders } from "./node_folder_service.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
@@ -98,14 +99,11 @@ export async function openRegisters(
 
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
 export function serveVolumes(
-  options: LocalVolumesOptions & ClusterVolumesOptions & NodeFoldersOptions,
+  options: LocalVolumesOptions & ClusterVolumesOptions & FolderCopiesOptions,
 ): Feature {
   const { nodeId, nodeName, manager, volumes, volumeRecords, core } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const all = clusterVolumes(local, options);
-  const nodeFolders = localNodeFolders(options, all);
-  const fill = { fields: ["volume", "parts"] };
-  const precopy = { ...fill, isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
     clientApis: [
@@ -123,19 +121,15 @@ export function serveVolumes(
         },
         fields: VOLUME_FIELDS,
       }),
-      // Denied to tokens with a scope, which cannot mount folders either.
       clientApi(NodeFolderService, {
-        methods: clusterNodeFolders(nodeFolders, options),
+        methods: nodeFolders(options),
         access: {
-          survey: { role: "operate" },
-          fill: { role: "operate", recorded: fill },
-          catchUp: { role: "operate" },
-          precopy: { role: "operate", recorded: precopy },
+          catchUp: { role: "admin" },
+          precopy: { role: "admin", recorded: { fields: ["volume", "path"], isSession: true } },
         },
       }),
     ],
     peerApis: [
-      peerApi(NodeFolderService, { methods: nodeFolders, recorded: { fill, precopy } }),
       peerApi(VolumeService, {
         methods: local,
         recorded: {

@@ -7,7 +7,7 @@ import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { ask, type Paragraph } from "./question.ts";
-import { withLinkTargets } from "./node_folders/link_targets.ts";
+import { withLinkTargets } from "./mounts/link_targets.ts";
 import { realPath } from "../../compose/reaches.ts";
 import { CommandError } from "../../exit.ts";
 

@@ -6,227 +6,162 @@ import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_p
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { apiError } from "../../client/mod.ts";
-import type { VolumeSeed } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
+import type { Interrupt } from "../../interrupt.ts";
 import { formatBytes, formatLines, printable } from "../../output/mod.ts";
 import { importVolume } from "../volumes/volume.ts";
-import type { CopiedPart, Deployment, DeployTask, Filling } from "./deployment.ts";
-import { planSeedCopies } from "./folders/seed_copies.ts";
-import { copiesOf, type Wanted } from "./node_folders/binds.ts";
-import { entriesToRead, survey, type Surveyor } from "./node_folders/survey.ts";
-import { rootAccess } from "./mounts/root.ts";
-import { protectionOf } from "./protection.ts";
+import type { CopiedFolder, Deployment } from "./deployment.ts";
+import { isRootOnNode, rootAccess } from "./mounts/root.ts";
+import { copiesOf, protectionOf } from "./protection.ts";
 import type { Room } from "./room.ts";
 
-/** The parts of a volume, and their way. `from` is absent if no node can read them for this user. */
-interface Transfer {
-  volume: string;
-  parts: CopiedPart[];
-  sizeBytes: number;
-  from: string | undefined;
-  to: string;
-  /** The services of the volume's group. */
-  members: Service[];
+/** The way of a folder into its volume. */
+export interface Transfer extends CopiedFolder {
+  /** Name of the node that gets the volume. */
+  readonly to: string;
+  /** Whether this machine's agent copies it while it is in use. Otherwise it is sent as an archive after the stop. */
+  readonly isDirect: boolean;
+  /** See `PrecopyRequest`. */
+  readonly settings: { copies: number; minCopies: number; snapshots: boolean };
 }
 
-/** Returns `tasks` between those that copy their `parts`, and the new folders of the project that a node can read. */
-export async function withCopies(
-  tasks: DeployTask[],
-  { seeds, ...given }: Deployment & { seeds: readonly VolumeSeed[] },
-): Promise<DeployTask[]> {
-  if (given.project.application.sources!.copies.length === 0) return tasks;
-  const deployment = { ...given, root: rootAccess(given) };
-  const all = [
-    ...tasks,
-    ...await planSeedCopies(seeds, { ...deployment, others: tasks.flatMap(({ parts = [] }) => parts) }),
-  ];
-  const parts = all.flatMap(({ parts = [] }) => parts);
-  if (parts.length === 0) return tasks;
-  const ownNode = deployment.root &&
-    (await survey([], deployment)).called.node;
-  const wanted = await protectionOf(given.project.application, given);
-  return [new Copier(parts, { ...deployment, ownNode, wanted }), ...all];
+/** Chooses the node of each volume. `volumeNodes` has those that the agent plans, by volume name and by slot id. */
+export async function planTransfers(
+  folders: readonly CopiedFolder[],
+  deployment: Deployment & { volumeNodes: Readonly<Record<string, string>> },
+): Promise<Transfer[]> {
+  if (folders.length === 0) return [];
+  const { project: { application }, volumeNodes, known: { node: nodeName } } = deployment;
+  const wanted = await protectionOf(application, deployment);
+  return folders.map((folder) => {
+    const { volume, slot } = folder;
+    const volumesOf = (each: Service) => [
+      ...requestedVolumes(each.template!),
+      ...each.name === slot?.service.name ? [volume] : [],
+    ];
+    const { members } = groupWith([volume], application.services, volumesOf);
+    const templates = members.map(({ template }) => template!);
+    const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
+    const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
+    const settings = {
+      // One would override the setting of the volumes that it is used with.
+      copies: copies > 1 ? copies : 0,
+      minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
+      snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
+    };
+    return { ...folder, to, isDirect: to === nodeName && isRootOnNode(deployment), settings };
+  });
 }
 
-/**
- * Fills new volumes while their sources are in use, so that only the last changes are copied after the stop. A volume that belongs on
- * another machine is sent as an archive then.
- */
-class Copier implements DeployTask {
-  readonly #parts: readonly CopiedPart[];
-  /** `ownNode` is the name of this machine, if the user is root on the called node. */
-  readonly #deployment: Surveyor & { wanted: Wanted; ownNode: string | undefined };
-  /** Ends the calls that note the changes. */
-  readonly #precopies = new AbortController();
-  readonly #views = new DisposableStack();
+/** Throws {@linkcode CommandError} if a node, or those of the mirrors, cannot take these volumes. */
+export async function requireRoom(
+  transfers: readonly Transfer[],
+  { room, interrupt, api, action }: Deployment & { room: Room; interrupt: Interrupt },
+): Promise<void> {
+  for (const [node, all] of Map.groupBy(transfers, ({ to }) => to)) {
+    const volumes = all.map(({ sizeBytes, isDirect, settings: { copies } }) => ({
+      sizeBytes,
+      copies,
+      isDirect,
+    }));
+    await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
+      const { message } = apiError(action, api, error);
+      const largest = largestFirst(all).find(({ label, path }) => label === path);
+      const advice = largest && / (is|are) free/.test(message)
+        ? `; free some space, or leave out ${printable(largest.path)} or a folder in it with --exclude-folder`
+        : "";
+      throw interrupt.error(action, () => new CommandError(message + advice));
+    });
+  }
+}
 
-  constructor(
-    parts: readonly CopiedPart[],
-    deployment: Surveyor & { wanted: Wanted; ownNode: string | undefined },
-  ) {
-    this.#parts = parts.map((part) => ({ ...part, node: part.node ?? deployment.ownNode }));
+/** Fills new volumes while their sources are in use, so that only the last changes are copied after the stop. Its methods throw {@linkcode CommandError}. */
+export class Copier implements Disposable {
+  readonly #transfers: Transfer[] = [];
+  readonly #deployment: Deployment & { interrupt: Interrupt };
+  /** The views of the sources, and the calls that note their changes. */
+  readonly #held = new DisposableStack();
+
+  constructor(deployment: Deployment & { interrupt: Interrupt }) {
     this.#deployment = deployment;
   }
 
-  async check({ room, ...filling }: Filling & { room: Room }): Promise<void> {
-    const { project, api, action } = this.#deployment;
-    const { interrupt } = filling;
-    for (const [node, all] of Map.groupBy(this.#transfers(filling), ({ to }) => to)) {
-      const volumes = all.map((each) => ({
-        sizeBytes: each.sizeBytes,
-        copies: this.#copiesOf(each),
-        isDirect: isDirect(each),
-      }));
-      await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
-        const { message } = apiError(action, api, error);
-        const largest = all.flatMap(({ parts }) => parts).sort((a, b) => b.sizeBytes - a.sizeBytes)
-          .find(({ label }) => project.application.folders?.volumes.some(({ path }) => path === label));
-        const advice = largest && / (is|are) free/.test(message)
-          ? `; free some space, or leave out a folder: --exclude-folder ${printable(largest.label)}`
-          : "";
-        throw interrupt.error(action, () => new CommandError(message + advice));
+  /** Creates the volumes of this node, and makes the first pass. */
+  async begin(transfers: readonly Transfer[]): Promise<void> {
+    for (const each of transfers) this.#transfers.push({ ...each, path: await this.#viewOf(each) });
+    for (const each of this.#direct) await this.#precopy(each);
+  }
+
+  /** Copies what has changed since. Whatever is written on the node from now on prolongs the downtime. */
+  async catchUp(): Promise<void> {
+    // Few changes gather while the smaller ones are visited.
+    for (const { volume } of largestFirst(this.#direct)) await this.#pass({ volume, isLast: false });
+  }
+
+  /** Completes the volumes, once nothing writes to their sources. */
+  async finish(): Promise<void> {
+    const { api, interrupt, io } = this.#deployment;
+    await io.err(formatLines(this.#direct.map(({ label }) => `copying the last changes in ${label}`)));
+    await allDone(this.#direct.map(({ volume }) => this.#pass({ volume, isLast: true })));
+    for (const { label, path, volume, to } of this.#transfers.filter(({ isDirect }) => !isDirect)) {
+      await io.err(formatLines([`copying all of ${label}`]));
+      await importVolume({ name: volume, node: to, archive: packFiles(path, interrupt.signal) }, {
+        api,
+        interrupt,
       });
     }
   }
 
-  async prepare(filling: Filling): Promise<void> {
-    const { api, action } = this.#deployment;
-    const { interrupt } = filling;
-    const signal = AbortSignal.any([this.#precopies.signal, interrupt.signal]);
-    await this.#shiftOwners();
-    await using _allowed = await this.#allowReading();
-    for (const transfer of this.#transfers(filling).filter(isDirect)) {
-      const templates = transfer.members.map(({ template }) => template!);
-      await this.#say(transfer, ({ label, sizeBytes }) => `${label} (${formatBytes(sizeBytes)})`);
-      const stream = api.client(NodeFolderService).precopy({
-        ...this.#requestFor(transfer),
-        sizeBytes: BigInt(transfer.sizeBytes),
-        copies: this.#copiesOf(transfer),
-        minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
-        snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
-      }, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
-      await stream.next().catch(api.failure(action, interrupt));
-      stream.next().catch(() => {}); // the next call reports a stream that has broken
-    }
+  [Symbol.dispose](): void {
+    this.#held.dispose();
   }
 
-  async catchUp(filling: Filling): Promise<void> {
-    const { api, action } = this.#deployment;
-    const { interrupt } = filling;
-    // The largest first, so that few changes gather while the others are visited.
-    for (
-      const { volume, from } of this.#transfers(filling).filter(isDirect).sort((a, b) =>
-        b.sizeBytes - a.sizeBytes
-      )
-    ) {
-      await api.client(NodeFolderService).catchUp({ volume, node: from }, interrupt.callOptions).catch(
-        api.failure(action, interrupt),
+  get #direct(): Transfer[] {
+    return this.#transfers.filter(({ isDirect }) => isDirect);
+  }
+
+  async #precopy({ label, path, volume, sizeBytes, settings }: Transfer): Promise<void> {
+    const { project: { application }, interrupt, api, action, io } = this.#deployment;
+    await io.err(formatLines([`copying ${label} (${formatBytes(sizeBytes)})`]));
+    await using _allowed = await this.#allowReading(path);
+    const ending = this.#held.adopt(new AbortController(), (each) => each.abort());
+    const stream = api.client(NodeFolderService).precopy(
+      { application: application.name, path, volume, sizeBytes: BigInt(sizeBytes), ...settings },
+      { signal: AbortSignal.any([ending.signal, interrupt.signal]), timeoutMs: 0 },
+    )[Symbol.asyncIterator]();
+    await stream.next().catch(api.failure(action, interrupt));
+    stream.next().catch(() => {}); // the next call reports a stream that has broken
+  }
+
+  async #pass(request: { volume: string; isLast: boolean }): Promise<void> {
+    const { interrupt, api, action } = this.#deployment;
+    await api.client(NodeFolderService).catchUp(request, interrupt.callOptions).catch(
+      api.failure(action, interrupt),
+    );
+  }
+
+  /** Returns a path at which the files have the owners that their containers see. */
+  async #viewOf({ label, path, idMaps }: Transfer): Promise<string> {
+    if (idMaps === undefined) return path;
+    const view = await privateView({ path }, { idMaps, isReadOnly: true }).catch((error) => {
+      throw new CommandError(
+        `${this.#deployment.action}: ${reasonOf(error)}; ` +
+          `pack ${label} with tar in a container, and give it to "hypercore volume import"`,
       );
-    }
-  }
-
-  async fill(filling: Filling): Promise<void> {
-    const transfers = this.#transfers(filling);
-    const sent = transfers.filter((each) => !isDirect(each));
-    using _views = this.#views;
-    await allDone(transfers.filter(isDirect).map((each) => this.#fill(each, filling)));
-    await using _allowed = sent.length > 0 ? await this.#allowReading() : undefined;
-    for (const transfer of sent) await this.#fill(transfer, filling);
-  }
-
-  finish(): Promise<void> {
-    this.#precopies.abort();
-    return Promise.resolve(this.#views.dispose());
-  }
-
-  undo(): Promise<void> {
-    return this.finish();
-  }
-
-  async #fill(transfer: Transfer, { interrupt }: Filling): Promise<void> {
-    const { api, action } = this.#deployment;
-    const { volume, parts, from, to } = transfer;
-    const isPrecopied = isDirect(transfer);
-    await this.#say(
-      transfer,
-      ({ label }) => isPrecopied ? `the last changes in ${label}` : `all of ${label}`,
-    );
-    if (from === undefined) {
-      const archive = packFiles(parts[0].path, interrupt.signal);
-      return void await importVolume({ name: volume, node: to, archive }, { api, interrupt });
-    }
-    await api.client(NodeFolderService).fill(
-      { ...this.#requestFor(transfer), volumeNode: to, isPrecopied },
-      interrupt.callOptions,
-    )
-      .catch(api.failure(action, interrupt));
-  }
-
-  /** Chooses the node of each volume, which the rest of its group then follows. */
-  #transfers({ volumeNodes }: Filling): Transfer[] {
-    const { services } = this.#deployment.project.application;
-    return Array.from(Map.groupBy(this.#parts, ({ volume }) => volume), ([volume, parts]) => {
-      const [{ node: from, slot }] = parts;
-      const volumesOf = (
-        each: Service,
-      ) => [...requestedVolumes(each.template!), ...each.name === slot?.service.name ? [volume] : []];
-      const { volumes, members } = groupWith([volume], services, volumesOf);
-      const to = volumeNodes[slot?.id ?? volume] ?? from ?? "";
-      for (const name of to === "" ? [] : volumes) volumeNodes[name] ??= to;
-      return {
-        volume,
-        parts,
-        from,
-        to,
-        members,
-        sizeBytes: parts.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0),
-      };
     });
+    return this.#held.use(view).path;
   }
 
-  #requestFor({ volume, parts, from }: Transfer) {
-    return { volume, parts, node: from, application: this.#deployment.project.application.name };
-  }
-
-  /** Returns zero in place of one, which would override the setting of the volumes that it is used with. */
-  #copiesOf({ members }: Transfer): number {
-    const copies = Math.max(...members.map((service) => copiesOf(service, this.#deployment.wanted)));
-    return copies > 1 ? copies : 0;
-  }
-
-  /** Replaces the paths of the parts with `idMaps` by views in which the files have the owners that their containers see. */
-  async #shiftOwners(): Promise<void> {
-    for (const part of this.#parts) {
-      if (part.idMaps === undefined) continue;
-      const view = await privateView(part, { idMaps: part.idMaps, isReadOnly: true }).catch((error) => {
-        throw new CommandError(
-          `${this.#deployment.action}: ${
-            reasonOf(error)
-          }; pack ${part.label} with tar in a container, and give it to "hypercore volume import"`,
-        );
-      });
-      part.path = this.#views.use(view).path;
-    }
-  }
-
-  /** Lets the agent of this machine open its parts, until the disposal. */
-  async #allowReading(): Promise<AsyncDisposable | undefined> {
-    const { root, ownNode } = this.#deployment;
-    if (root === undefined) return undefined;
-    const own = this.#parts.filter(({ node }) => node === ownNode).map(({ path }) => path);
+  /** Lets the agent of this machine open a folder, until the disposal. */
+  async #allowReading(path: string): Promise<AsyncDisposable | undefined> {
+    const root = rootAccess(this.#deployment)!;
+    const entry = await root.missingEntry({ source: path, readOnly: true });
     // Any other is the target of a link that has appeared since the question.
-    const entries = (await entriesToRead(own, root)).filter((entry) => own.includes(subjectOf(entry)));
-    return entries.length > 0 ? { [Symbol.asyncDispose]: await root.allow(entries) } : undefined;
-  }
-
-  #say({ parts, from }: Transfer, subjectOf: (part: CopiedPart) => string): Promise<void> {
-    return this.#deployment.io.err(
-      formatLines(parts.map((part) => `copying ${subjectOf(part)}${from ? ` on ${from}` : ""}`)),
-    );
+    if (entry === undefined || subjectOf(entry) !== path) return undefined;
+    return { [Symbol.asyncDispose]: await root.allow([entry]) };
   }
 }
 
-/** Reports whether the parts are copied while they are in use, and straight into their volume. */
-function isDirect({ from, to }: Transfer): boolean {
-  return from === to;
+function largestFirst(transfers: readonly Transfer[]): Transfer[] {
+  return transfers.toSorted((a, b) => b.sizeBytes - a.sizeBytes);
 }

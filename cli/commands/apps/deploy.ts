@@ -15,29 +15,41 @@ import { printForecast } from "../cluster/check.ts";
 import { awaitCopies } from "./await_copies.ts";
 import { offerBackup } from "./backup_offer.ts";
 import { Consent, statePath } from "./consent.ts";
-import { withCopies } from "./copier.ts";
+import { Copier, planTransfers, requireRoom } from "./copier.ts";
 import { planCopyRecord } from "./copy_record.ts";
-import type {
-  DeployFields,
-  Deployment,
-  DeployOptions,
-  DeployTask,
-  Planned,
-  ProjectSource,
-} from "./deployment.ts";
+import type { DeployFields, Deployment, DeployOptions, DeployTask, ProjectSource } from "./deployment.ts";
 import { liftUnneededBarrier, raiseBarriers } from "./docker/barrier.ts";
 import { DockerEngine } from "./docker/engine.ts";
+import {
+  isMoving,
+  noteBarriers,
+  noteTakeOver,
+  reportMove,
+  stopDocker,
+  takeImages,
+} from "./docker/docker_move.ts";
+import { checkMove, describeMove, planMove } from "./docker/mod.ts";
+import { pathsInDocker } from "./docker/other_projects.ts";
+import { type MovePlan, volumeFolders } from "./docker/plan.ts";
 import type { JointMove } from "./docker/survey.ts";
 import { barDocker, planBarrier } from "./docker/writers.ts";
+import { takeFirstBackup, volumesToBackUp } from "./first_backup.ts";
 import { httpsOffer } from "./https_offer.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { undoChanges } from "./journal/undo.ts";
-import { buildFailure, readSettled } from "./in_place/mod.ts";
 import { checkChoices } from "./mount_sources.ts";
 import { planHome } from "./mounts/home.ts";
 import { isRootOnNode } from "./mounts/root.ts";
-import { knownFolders } from "./node_folders/known_folders.ts";
-import { planNodeFolders } from "./node_folders/mod.ts";
+import { knownFolders, readSettled } from "./mounts/known_folders.ts";
+import {
+  awaitCovers,
+  consentToCover,
+  reportCovers,
+  stopUsers,
+  withdrawUnusedConsents,
+} from "./mounts/covering.ts";
+import { planMounts } from "./mounts/mod.ts";
+import type { Planned } from "./planned.ts";
 import { NotePrinter } from "./notes.ts";
 import { ask } from "./question.ts";
 import { readProject } from "./read_project.ts";
@@ -77,13 +89,14 @@ export async function deployProject(
       await deploymentOf(await readProject({ ...options, services }, io), { ...command, options, io });
     const plans = options.fromDocker
       ? await (await import("./docker/joint_move.ts")).planJointMove(own, { read, plan })
-      : [{ ...own, tasks: await plan(own) }];
+      : [await plan(own)];
     await confirm(plans, own);
-    await using barred = new AsyncDisposableStack();
+    await using afterwards = new AsyncDisposableStack();
     if (unbarred.length > 0 && !own.isDryRun) {
       await barDocker(unbarred, own);
-      barred.defer(() => liftUnneededBarrier(project.application.name, own));
+      afterwards.defer(() => liftUnneededBarrier(project.application.name, own));
     }
+    if (!own.isDryRun) afterwards.defer(() => reportCovers(plans).catch(warn(own.io)));
     const code = await (own.isDryRun ? tryOut(plans) : carryOut(plans, journal));
     for (const { notes } of plans) await notes.summarize();
     return code;
@@ -105,7 +118,7 @@ async function deploymentOf(
   const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile });
   const action = `Cannot deploy "${name}"`;
-  if (options.fromDocker) (await import("./docker/mod.ts")).checkMove({ ...command, project });
+  if (options.fromDocker) checkMove({ ...command, project });
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownFolders(project, { api, action });
   project.application.home = planHome({ ...command, project, known, action });
@@ -119,37 +132,30 @@ async function deploymentOf(
 
 /** Makes a dry run. Returns the exit code. */
 async function tryOut(plans: readonly Planned[]): Promise<number> {
-  const harmless = plans.map((each) => ({
-    ...each,
-    tasks: each.tasks.map((task) => ({
-      request: task.request,
-      json: task.json,
-      check: task.check?.bind(task),
-    })),
-  }));
-  await prepareData(harmless);
-  return await rollOutAll(harmless);
+  await checkAll(plans);
+  return await rollOutAll(plans);
 }
 
 /** Takes all steps from the consent to the forecast. Returns the exit code. */
 async function carryOut(plans: readonly Planned[], journal: CommandJournal): Promise<number> {
   const [{ options, api, io }] = plans;
   const tasks = plans.flatMap(({ tasks }) => tasks);
-  if (options.fromDocker || tasks.some(({ stopsServices }) => stopsServices)) await journal.begin(plans);
+  if (options.fromDocker || plans.some(({ cover }) => cover.stoppedServices.length > 0)) {
+    await journal.begin(plans);
+  }
   const application = plans.length > 1 ? undefined : plans[0].project.application.name;
   await using _progress = showProgress(api, { io, application });
   let code: number = exitCode.failed;
   try {
     for (const task of tasks) await task.accept?.();
-    await prepareData(plans);
+    await fillVolumes(await checkAll(plans));
     code = await rollOutAll(plans);
   } finally {
-    if (code !== exitCode.ok) await undo(tasks, { ...plans[0], journal });
+    if (code !== exitCode.ok) await undo(plans, journal);
   }
   if (code === exitCode.ok) {
     await raiseBarriers(journal.changes.places, io);
-    await journal.end("succeeded");
-    for (const task of tasks) await task.finish?.();
+    await finish(plans, journal);
     for (const deployment of plans) await awaitCopies(deployment);
   }
   for (const { project, notes } of plans) {
@@ -159,12 +165,21 @@ async function carryOut(plans: readonly Planned[], journal: CommandJournal): Pro
   return code;
 }
 
+/** Takes the steps that follow the success of all rollouts. */
+async function finish(plans: readonly Planned[], journal: CommandJournal): Promise<void> {
+  await journal.end("succeeded");
+  for (const each of plans) {
+    for (const task of each.tasks) await task.finish?.();
+    if (isMoving(each)) await reportMove(each);
+    const volumes = await volumesToBackUp(each);
+    if (volumes.length > 0) await takeFirstBackup(volumes, each);
+  }
+}
+
 /** Starts again what was stopped, and then undoes the tasks. Leaves to the journal's guard what cannot be done yet. */
-async function undo(
-  tasks: readonly DeployTask[],
-  deployment: Deployment & { journal: CommandJournal },
-): Promise<void> {
-  const { journal, io } = deployment;
+async function undo(plans: readonly Planned[], journal: CommandJournal): Promise<void> {
+  const [deployment] = plans;
+  const { io } = deployment;
   // A further ctrl-c must not end the command before the services run again.
   using _ignored = untilInterrupted(io);
   const outcome = await undoChanges(journal, deployment).catch((error) =>
@@ -174,19 +189,19 @@ async function undo(
       ]),
     )
   );
-  if (outcome === "serving") {
-    await journal.end("succeeded");
-    for (const task of tasks) await task.finish?.();
-    return;
-  }
+  if (outcome === "serving") return await finish(plans, journal);
   // Without an answer of the agent, the move may have succeeded.
   if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
-  for (const task of tasks.toReversed()) await task.undo?.();
+  for (const each of plans.toReversed()) {
+    // Without the copy's lock, the consents may be those of another command.
+    if (each.project.application.sources!.copyId !== "") await withdrawUnusedConsents(each).catch(warn(io));
+    for (const task of each.tasks.toReversed()) await task.undo?.();
+  }
   if (outcome === "undone") await journal.end("failed");
 }
 
 /** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
-async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTask[]> {
+async function plan(deployment: Deployment, joint?: JointMove): Promise<Planned> {
   const { project, options, notes, io } = deployment;
   const { application } = project;
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
@@ -198,7 +213,7 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
       sentence: (names) => `${names} ignore --backup, because they set x-hypercore.backup`,
     },
   }));
-  const folders = await planNodeFolders(deployment);
+  const mounts = await planMounts({ ...deployment, pathsInDocker: () => pathsInDocker(deployment, joint) });
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment, joint);
   if (options.build === false) project.builds = [];
@@ -206,7 +221,7 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
   const { seeds } = neededBy(deployment.services, project);
   // Builds and folders are read only after the question.
   const checkLinks = () => Promise.resolve(consent.checkLinks(deployment.action));
-  return [
+  const tasks: DeployTask[] = [
     {
       request: { keepsBuilds: options.build === false && !options.fromDocker },
       paragraph: consent.isNeeded || options.verbose || options.dryRun ? consent.paragraph : undefined,
@@ -215,18 +230,20 @@ async function plan(deployment: Deployment, joint?: JointMove): Promise<DeployTa
       prepare: checkLinks,
     },
     ...await planCopyRecord(seeds, deployment),
-    ...await withCopies([...folders, ...move], { ...deployment, seeds }),
+    ...mounts.tasks,
+    ...move ? [describeMove(move)] : [],
     httpsOffer(deployment),
   ];
+  return { ...deployment, tasks, cover: mounts.cover, move };
 }
 
 /** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */
-async function planDocker(deployment: Deployment, joint?: JointMove): Promise<DeployTask[]> {
+async function planDocker(deployment: Deployment, joint?: JointMove): Promise<MovePlan | undefined> {
   const { options: { fromDocker }, io } = deployment;
-  if (joint) return [await (await import("./docker/mod.ts")).planMove(deployment, joint)];
+  if (joint) return await planMove(deployment, joint);
   const engine = fromDocker === undefined ? DockerEngine.find(io) : undefined;
   if (engine !== undefined) await (await import("./docker/notice.ts")).noticeDockerData(deployment, engine);
-  return [];
+  return undefined;
 }
 
 /** Asks the one question if a task needs consent. Otherwise only prints what the tasks will do. */
@@ -241,41 +258,58 @@ async function confirm(plans: readonly Planned[], deployment: Deployment): Promi
   } else if (!options.json) await io.out(paragraphs.map(({ text }) => text).join(""));
 }
 
-/** Has the agent validate the applications, builds the images, stops what writes the data, and fills the volumes. */
-async function prepareData(plans: readonly Planned[]): Promise<void> {
+type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
+
+/** Has the agent validate the applications, and builds the images. Returns those that have data to prepare. */
+async function checkAll(plans: readonly Planned[]): Promise<Checked[]> {
   const [{ api, io }] = plans;
   const room = new Room(api);
   const all = [];
   using interrupt = untilInterrupted(io);
   for (const each of plans) all.push(...await checkAndBuild(each, { interrupt, room }));
-  const steps = all.flatMap(({ tasks, volumeNodes }) => tasks.map((task) => ({ task, volumeNodes })));
-  for (const { task } of steps) await task.record?.(interrupt);
-  for (const { task, volumeNodes } of steps) await task.prepare?.({ interrupt, volumeNodes });
-  for (const { task, volumeNodes } of steps) await task.catchUp?.({ interrupt, volumeNodes });
-  for (const { task } of steps) await task.recheck?.(interrupt);
-  for (const task of all.toReversed().flatMap(({ tasks }) => tasks)) await task.stop?.(interrupt);
-  for (const { task, volumeNodes } of steps) await task.fill?.({ interrupt, volumeNodes });
+  return all;
+}
+
+/** Copies the data while it is in use, stops what writes it, and completes the volumes. */
+async function fillVolumes(all: readonly Checked[]): Promise<void> {
+  if (all.length === 0) return;
+  using interrupt = untilInterrupted(all[0].io);
+  const tasks = all.flatMap(({ tasks }) => tasks);
+  const moves = all.filter(isMoving);
+  using held = new DisposableStack();
+  const copiers = all.map((each) => held.use(new Copier({ ...each, interrupt })));
+  for (const task of tasks) await task.record?.(interrupt);
+  await noteBarriers(moves);
+  for (const task of tasks) await task.prepare?.();
+  for (const each of all) await consentToCover(each);
+  for (const each of moves) await takeImages(each, interrupt);
+  for (const [at, copier] of copiers.entries()) await copier.begin(all[at].transfers);
+  for (const copier of copiers) await copier.catchUp();
+  await stopDocker(moves, interrupt);
+  for (const each of all) await stopUsers(each, interrupt);
+  for (const copier of copiers) await copier.finish();
+  for (const task of tasks) await task.fill?.();
   for (const preparation of all) {
     const { seeds } = neededBy(preparation.services, preparation.project);
     if (seeds.length === 0) continue;
     const { sendFolders } = await import("./folders/mod.ts");
-    await sendFolders(seeds, preparation);
+    await sendFolders(seeds, { ...preparation, interrupt });
   }
 }
 
 /** Returns what the later steps need to know about a project; nothing if it has no data to prepare. */
 async function checkAndBuild(deployment: Planned, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
-  const { project, tasks, services, options, isDryRun, notes } = deployment;
+  const { project, tasks, cover, move, services, options, isDryRun, notes } = deployment;
   const { seeds, builds } = neededBy(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
-  const changesData = seeds.length + builds.length > 0 ||
-    tasks.some(({ record, stop, fill }) => record ?? stop ?? fill);
-  const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
-  if (!isValidated && !changesData) return [];
+  const folders = [...cover.folders, ...move ? volumeFolders(move) : []];
+  const changesData = seeds.length + builds.length > 0 || move !== undefined ||
+    tasks.some(({ record, fill }) => record ?? fill);
+  if (folders.length === 0 && (isDryRun || !changesData)) return [];
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
     ...deployment,
@@ -285,22 +319,24 @@ async function checkAndBuild(deployment: Planned, { interrupt, room }: { interru
     ...fieldsOf(tasks),
     interrupt,
   };
-  const volumeNodes = isValidated ? await validate(preparation) : {};
-  for (const task of tasks) await task.check?.({ interrupt, volumeNodes, room });
-  if (builds.length > 0 && !isDryRun) await build(builds, preparation).catch(buildFailure(deployment));
-  if (tasks.some(({ stopsServices }) => stopsServices)) await validate(preparation, { onlyConverts: true });
-  return [{ ...preparation, volumeNodes }];
+  const volumeNodes = await validate(preparation);
+  const transfers = await planTransfers(folders, { ...deployment, volumeNodes });
+  await requireRoom(transfers, { ...deployment, room, interrupt });
+  if (isDryRun) return [];
+  if (builds.length > 0) await build(builds, preparation);
+  if (cover.stoppedServices.length > 0) await validate(preparation, { onlyConverts: true });
+  return [{ ...preparation, volumeNodes, transfers }];
 }
 
 /** Rolls out one application after the other, until one fails. Returns the exit code. */
 async function rollOutAll(plans: readonly Planned[]): Promise<number> {
   for (const deployment of plans) {
-    const { project, tasks, options, io } = deployment;
+    const { project, isDryRun, options, io } = deployment;
     if (plans.length > 1 && !options.json) await io.out(`${project.application.name}:\n`);
-    for (const task of tasks) await task.beforeRollout?.();
+    if (isMoving(deployment) && !isDryRun) await noteTakeOver(deployment);
     const code = await rollOut(deployment);
     if (code !== exitCode.ok) return code;
-    for (const task of tasks) await task.rolledOut?.();
+    if (!isDryRun) await awaitCovers(deployment);
   }
   return exitCode.ok;
 }
@@ -332,6 +368,10 @@ function rollOut(
     isUndone: request.takeOver !== undefined,
     fields: Object.assign({}, ...tasks.map(({ json }) => json)),
   }, io);
+}
+
+function warn(io: Io): (error: unknown) => Promise<void> {
+  return (error) => io.err(formatLines([`warning: ${reasonOf(error)}`]));
 }
 
 function fieldsOf(tasks: readonly DeployTask[]): DeployFields {

@@ -1,7 +1,7 @@
 import type { IdMaps } from "../../../agent/node/root_access.ts";
 import type { DeployRequest, GetFoldersResponse, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
-import type { ComposeApplication, FolderInPlace } from "../../compose/types.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
@@ -10,7 +10,6 @@ import type { MountData } from "../../parse/mounts.ts";
 import type { Journal } from "./journal/changes.ts";
 import type { NotePrinter } from "./notes.ts";
 import type { Paragraph } from "./question.ts";
-import type { Room } from "./room.ts";
 
 /** Flags of `deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
@@ -27,8 +26,6 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   activeServices?: string[];
   /** False to decline or end it. */
   inPlace?: boolean;
-  /** See `ComposeInput`. No flag sets it. */
-  plannedInPlace?: readonly FolderInPlace[];
   /** No flag: the volumes that later projects of a move mount too. */
   sharedVolumes?: readonly string[];
   /** See `Application.trusts_tokens`. */
@@ -70,45 +67,23 @@ export interface Deployment {
 /** What selects the files of a project. */
 export type ProjectSource = Pick<Deployment, "options" | "io">;
 
-/** A deployment with all that it must do besides the rollout. */
-export interface Planned extends Deployment {
-  tasks: DeployTask[];
-}
-
 /**
  * What one feature adds to a deployment. Planning it changes nothing, and throws for what cannot work. Each method is called on all
  * tasks of all projects before the next one, in the order below. What must be undone even if the command dies belongs in the journal.
  */
 export interface DeployTask {
   paragraph?: Paragraph;
-  /** The folders that it puts in place. */
-  inPlace?: FolderInPlace[];
   /** Fields for the result of `--json`. */
   json?: Record<string, unknown>;
   /** Fields for the calls of `AppService.Deploy`, also for the dry runs. */
   request?: DeployFields;
-  /** The folders and files that copier.ts brings into new volumes. */
-  parts?: CopiedPart[];
-  /** Whether `stop` stops services of the application, so that its volumes must be converted before. */
-  stopsServices?: boolean;
   /** Acts on the user's consent, before the agent validates the application and images are built. */
   accept?(): Promise<void>;
-  /** Throws for what cannot work on the nodes that the agent plans. The only method that a dry run calls too. */
-  check?(filling: Filling & { room: Room }): Promise<void>;
   /** Tells the cluster which volumes the following steps fill. */
   record?(interrupt: Interrupt): Promise<void>;
   /** Does what takes long and needs no downtime, after the builds. */
-  prepare?(filling: Filling): Promise<void>;
-  /** Copies what has changed during `prepare`. Whatever is written on the node from now on prolongs the downtime. */
-  catchUp?(filling: Filling): Promise<void>;
-  /** Throws if the plan no longer holds, since the question and the copies take time. */
-  recheck?(interrupt: Interrupt): Promise<void>;
-  /** Stops what writes the data, for the last project first. */
-  stop?(interrupt: Interrupt): Promise<void>;
-  fill?(filling: Filling): Promise<void>;
-  beforeRollout?(): Promise<void>;
-  /** Runs after the rollout of its project, before that of the next. */
-  rolledOut?(): Promise<void>;
+  prepare?(): Promise<void>;
+  fill?(): Promise<void>;
   /** Runs after all rollouts have succeeded. */
   finish?(): Promise<void>;
   /** Runs instead of `finish` after any failure since the question, for the last task first. Must cope with steps that did not run. */
@@ -119,27 +94,16 @@ export type DeployFields = Partial<
   Pick<DeployRequest, "takeOver" | "pullPolicy" | "keepsBuilds">
 >;
 
-/** Parameters for filling volumes. */
-export interface Filling {
-  interrupt: Interrupt;
-  /** Nodes that the agent plans for new volumes, by name. Whoever creates a volume sets its node here, so that its group can follow. */
-  volumeNodes: Record<string, string>;
-}
-
-/** A folder or file with which a new volume is filled. All parts of a volume are on one machine. */
-export interface CopiedPart {
+/** A folder of this machine with which a new volume is filled. */
+export interface CopiedFolder {
   /** What the user calls it. */
-  label: string;
-  /** These three are as in the message `SourcePart`. */
-  path: string;
-  subpath: string;
-  excluded?: string[];
-  volume: string;
-  sizeBytes: number;
-  /** Name of its node; absent if it is on this machine. */
-  node?: string;
+  readonly label: string;
+  /** Absolute, without symbolic links. */
+  readonly path: string;
+  readonly volume: string;
+  readonly sizeBytes: number;
   /** The replica whose image declares the volume. */
-  slot?: { id: string; service: Service };
+  readonly slot?: { id: string; service: Service };
   /** Set if its files have the ids of a user namespace. */
-  idMaps?: IdMaps;
+  readonly idMaps?: IdMaps;
 }

@@ -1,7 +1,10 @@
+import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { apiError } from "../../client/mod.ts";
 import { CommandError } from "../../exit.ts";
 import type { Deployment } from "./deployment.ts";
+import type { Planned } from "./planned.ts";
+import { hasOnlyBackups, protectionOf } from "./protection.ts";
 
 const ONLY_OFFSITE =
   "a single machine has only offsite backups, at their own interval; the next one has this data, " +
@@ -26,4 +29,22 @@ export async function takeFirstBackup(
     const { message } = apiError(`Cannot back up "${application}"`, api, error);
     throw new CommandError(`"${application}" is deployed, but its data has no backup yet. ${message}`);
   }
+}
+
+/** Returns the volumes with data from this machine that nothing but backups protects. */
+export async function volumesToBackUp(planned: Planned): Promise<string[]> {
+  const { project: { application }, known, cover, move } = planned;
+  const covered = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>
+    application.services.filter(({ name }) =>
+      planned.services.length === 0 || planned.services.includes(name)
+    )
+      .filter(({ template, isDisabled }) => !isDisabled && requestedVolumes(template!).includes(volume))
+      .map((service) => ({ service, volume }))
+  );
+  const all = [...covered, ...move?.copies ?? []];
+  if (all.length === 0) return [];
+  const wanted = await protectionOf(application, planned);
+  return [
+    ...new Set(all.filter(({ service }) => hasOnlyBackups(service, wanted)).map(({ volume }) => volume)),
+  ];
 }

@@ -9,7 +9,7 @@ import { printable } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
 import type { DeployOptions } from "./deployment.ts";
 import { sourceOf } from "./folders/local_folder.ts";
-import { bindsOf } from "./node_folders/binds.ts";
+import { bindsOf } from "./mounts/binds.ts";
 import { belongsToNode } from "../../../agent/spec/system_paths.ts";
 import { NotePrinter } from "./notes.ts";
 import { ask, type Paragraph } from "./question.ts";

@@ -1,5 +1,5 @@
 import { undeclaredOf } from "../../../agent/scheduling/apps/core/copies.ts";
-import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 
@@ -24,4 +24,19 @@ export async function protectionOf(
     copies: copies > 1 ? copies : 0,
     hasBackup: backup !== undefined && backup.everySeconds !== 0,
   };
+}
+
+/** Returns the number of copies that a service's volumes get; 1 for plain ones. */
+export function copiesOf(service: Service, wanted: Protection): number {
+  return (service.declaredCopies ?? service.template!.volumeCopies) || wanted.copies || 1;
+}
+
+/** Reports whether a service asks for copies or backups of its data. */
+export function isProtected(service: Service, wanted: Protection): boolean {
+  return copiesOf(service, wanted) > 1 || wanted.hasBackup || service.template!.backup !== undefined;
+}
+
+/** Reports whether backups are all that protects a service's data. */
+export function hasOnlyBackups(service: Service, wanted: Protection): boolean {
+  return isProtected(service, wanted) && copiesOf(service, wanted) === 1;
 }

@@ -8,7 +8,7 @@ import { Consent } from "./consent.ts";
 import { selectServices } from "./deploy.ts";
 import { readProject } from "./read_project.ts";
 import type { DeployOptions } from "./deployment.ts";
-import { useDeployedFolders } from "./node_folders/known_folders.ts";
+import { useDeployedFolders } from "./mounts/mod.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",

@@ -17,6 +17,5 @@ export async function readProject(
     ...input,
     services: options.activeServices ?? options.services,
     hasRealPaths: !options.printRequest && options.inPlace !== false && isRootOnNode({ options, io }),
-    plannedInPlace: options.plannedInPlace,
   });
 }

@@ -11,7 +11,6 @@ import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
-import { requestedVolumes } from "../../../spec/mounts.ts";
 import { nodesFor } from "./global_services.ts";
 import {
   APART_MS,
@@ -73,7 +72,6 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
     suspendedIds: before?.suspendedIds,
-    writtenVolumes: before?.writtenVolumes,
     ...before?.phase !== "done" && { addedIds: before?.addedIds, drainedIds: before?.drainedIds },
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
     changedAtMs: BigInt(nowMs),
@@ -327,7 +325,6 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
       serving: revision,
       addedIds: [],
       drainedIds: [],
-      writtenVolumes: [],
       servingIds,
       servingServices: [...new Set(desired.map(({ release }) => release.service!.name))],
       neverHealthy: neverHealthy(situation),
@@ -354,21 +351,10 @@ function failed(situation: Situation, { id, slot, release }: DesiredReplica, rea
       phase: "failed",
       problem,
       failures,
-      writtenVolumes: [...new Set([...rollout.writtenVolumes, ...writtenVolumes(situation)])],
       changedAtMs: BigInt(nowMs),
     }),
     logsOf: instances.has(id) ? id : undefined,
   }];
-}
-
-/** Returns the volumes of the new replicas that serve or have completed. */
-function writtenVolumes(situation: Situation): string[] {
-  const { rollout, instances, target } = situation;
-  return desiredReplicas(target).flatMap(({ id, release }) => {
-    const workload = instances.get(id)?.workload;
-    const hasWorked = hasCompleted(situation, id) || (workload !== undefined && isServing(workload));
-    return hasWorked && !rollout.servingIds.includes(id) ? requestedVolumes(release.service!.template!) : [];
-  });
 }
 
 /** Maximum length of the stored reason for a failed rollout, characters. */

@@ -38,9 +38,9 @@ export function partsWith(
     );
   // Only single files are mounted without `noCopy`.
   const whole = mounts.filter(({ mount }) => pathInPart(mount) === "" || !mount.noCopy);
-  const outerFirst = volumes.toSorted((a, b) => a.subpath.length - b.subpath.length);
+  const outerFirst = volumes;
   const pathOf = (part: VolumePart) => {
-    const isOwn = (each: VolumePart) => isSamePart(partAround(each), part);
+    const isOwn = (each: { volume: string }) => isSamePart(partAround(each), part);
     const ofNode = outerFirst.find(isOwn)?.path;
     const stored = parts.find(isOwn)?.path;
     if (ofNode !== undefined) return ofNode;

@@ -40,7 +40,9 @@ export function guardsWith(
       const service = each.name;
       const name = mountName({ service, target: mount.target });
       const before = stored.get(name);
-      const volume = origins.some((origin) => isInPart(mount, origin)) ? mount.source : before?.volume;
+      const volume = origins.some((origin) => origin.kind !== "node" && isInPart(mount, origin))
+        ? mount.source
+        : before?.volume;
       const aliases = before && sourceKey(before.mount!) === sourceKey(mount) ? before.aliases : [];
       if (volume === undefined || !["volume", "bind"].includes(mount.type)) guards.delete(name);
       else guards.set(name, create(GuardedMountSchema, { service, mount, volume, aliases }));

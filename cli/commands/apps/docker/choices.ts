@@ -1,7 +1,6 @@
 /** Decides which of Docker's volumes and host names an application takes, and what forbids the move. Without I/O. */
 
 import { posix } from "node:path";
-import { nearest } from "../../../../agent/spec/folder_volumes.ts";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
@@ -144,8 +143,8 @@ function containerProblem(
 function copiedFolders({ Mounts }: DockerContainer, { folders }: Move["application"]): string[] {
   const all = folders?.volumes ?? [];
   const written = Mounts.flatMap(({ Type, Source, RW }) => Type === "bind" && RW ? Source : [])
-    .filter((path) => !isSystemPath(path) && nearest(path, all)?.volume !== "");
-  return all.filter(({ path, node }) => node !== "" && commonFolder([path], written) !== undefined).map((
+    .filter((path) => !isSystemPath(path));
+  return all.filter(({ path }) => commonFolder([path], written) !== undefined).map((
     { path },
   ) => path);
 }

@@ -2,40 +2,30 @@
 
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
+import { create } from "@bufbuild/protobuf";
 import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { Deployment, DeployTask, Planned, ProjectSource } from "../deployment.ts";
-import { stopProject } from "./containers.ts";
-import type { DockerEngine, DockerState } from "./engine.ts";
+import type { Deployment, DeployTask, ProjectSource } from "../deployment.ts";
+import { pathsOf } from "../mounts/covering.ts";
+import type { Planned } from "../planned.ts";
+import type { DockerState } from "./engine.ts";
 import { actionOf, failureOf } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
-import {
-  checkSharedFolders,
-  copiedPaths,
-  placesOf,
-  type PlannedMove,
-  plannedSharedFolders,
-  planPlaceRecord,
-} from "./places.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf, serviceOf } from "./project.ts";
-import {
-  checkSharedVolumes,
-  plannedSharedVolumes,
-  planSharedVolumes,
-  volumesToShare,
-} from "./shared_volumes.ts";
+import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type JointMove } from "./survey.ts";
 
 /** How `deploy` reads and plans one project. */
 interface Planner {
   read(source: ProjectSource): Promise<Deployment>;
-  plan(deployment: Deployment, joint: JointMove): Promise<DeployTask[]>;
+  plan(deployment: Deployment, joint: JointMove): Promise<Planned>;
 }
 
 /**
@@ -53,35 +43,62 @@ export async function planJointMove(
   const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
   const moving = inStartOrder(all.filter((each) => !proxies.includes(each)));
   const last = moving.at(-1)!;
-  const plans: PlannedMove[] = [];
+  const plans: Planned[] = [];
   for (const [at, project] of moving.entries()) {
-    const { options, io } = project === found.project ? own : sourceOf(project, command);
-    const deployment = await read({ options: { ...options, plannedInPlace: plans.flatMap(placesOf) }, io });
-    deployment.known.shared.push(...await plannedSharedFolders(deployment));
-    deployment.known.sharedVolumes.push(...plans.flatMap(plannedSharedVolumes));
-    deployment.options.sharedVolumes = volumesToShare(deployment, {
-      ...found,
-      project,
-      later: moving.slice(at + 1),
-    });
-    const tasks = await plan(deployment, {
+    const deployment = after(plans, await read(project === found.project ? own : sourceOf(project, command)));
+    const later = moving.slice(at + 1);
+    const sharedVolumes = volumesToShare(deployment, { ...found, project, later });
+    const joint: JointMove = {
       ...found,
       project,
       others: all.filter((each) => each !== project),
+      later: [...later, ...proxies],
+      proxies: project === last ? proxies : [],
       opensWith: project === last ? "" : normalizedName(last.name),
-    });
-    plans.push({ ...deployment, tasks, replaced: project });
+    };
+    plans.push(await plan({ ...deployment, options: { ...deployment.options, sharedVolumes } }, joint));
   }
   checkSharedFolders(plans, command.action);
   checkSharedVolumes(plans, { ...command, docker: found.docker });
-  for (const each of plans) {
-    each.tasks.push(planPlaceRecord(each, { ...found, all: plans }), planSharedVolumes(each));
-  }
-  plans.at(-1)!.tasks.push(
-    ...proxies.map((project) => planStop(project, { ...command, engine: found.engine })),
-    planCuts(plans, { ...command, all, docker: found.docker }),
+  const cuts = planCuts(plans, { ...command, all, docker: found.docker });
+  const final = plans.at(-1)!;
+  return plans.with(-1, { ...final, tasks: [...final.tasks, cuts] });
+}
+
+/** Returns a deployment that knows the covered folders and shared volumes of `earlier` ones, as the cluster will report them. */
+function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
+  const { known } = deployment;
+  const covered = earlier.flatMap(({ project: { application }, cover }) =>
+    pathsOf(cover).map((path) =>
+      create(SharedFolderSchema, { application: application.name, path, node: known.node })
+    )
   );
-  return plans;
+  const sharedVolumes = [...known.sharedVolumes, ...earlier.flatMap(plannedSharedVolumes)];
+  return { ...deployment, known: { ...known, shared: [...known.shared, ...covered], sharedVolumes } };
+}
+
+/** Returns the paths of this machine whose files the services get from a volume or a revision. */
+function copiedPaths({ project, cover, isAtHome }: Planned): string[] {
+  return isAtHome ? pathsOf(cover) : project.localMounts.map(({ path }) => realPath(path));
+}
+
+/** Throws {@linkcode CommandError} if projects that get copies of their paths would no longer see the same files. */
+function checkSharedFolders(plans: readonly Planned[], action: string): void {
+  for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
+    const { project, others } = plan.move!;
+    for (const other of others) {
+      const shared = tiesOf(project, other).flatMap(({ kind, name }) =>
+        kind === "folder" ? realPath(name) : []
+      );
+      const path = commonFolder(shared, copiedPaths(plan));
+      if (path === undefined) continue;
+      throw new CommandError(printable(
+        `${action}: ${project.name} and ${other.name} would no longer share ${path}, because it is copied; ` +
+          "run this as root on a node, without --no-in-place",
+        Infinity,
+      ));
+    }
+  }
 }
 
 /** Returns the command's own project, and those that the user names or confirms. */
@@ -154,22 +171,6 @@ function sourceOf(project: DockerProject, { options, action, io }: Deployment): 
 
 function isOnlyTraefik({ containers }: DockerProject): boolean {
   return containers.length > 0 && containers.every(({ Config }) => isTraefikImage(Config.Image));
-}
-
-/** Returns the task that stops a project whose work the nodes do. */
-function planStop(
-  { name, containers }: DockerProject,
-  { engine, journal, action }: Deployment & { engine: DockerEngine },
-): DeployTask {
-  const line =
-    `! stops Docker's project ${name}: the nodes serve the routes in Traefik's labels, without the routes and protections in its own flags and files`;
-  return {
-    paragraph: { text: formatLines([line]), needsConsent: true, isOnce: true },
-    stop: (interrupt) =>
-      stopProject(containers, { services: [], engine, journal, signal: interrupt.signal }).catch((error) => {
-        throw interrupt.error(action, () => new CommandError(`${action}: ${error.message}`));
-      }),
-  };
 }
 
 /** Returns the task that says what breaks for those that stay in Docker. Throws {@linkcode UsageError} if something does, and nobody can be asked. */

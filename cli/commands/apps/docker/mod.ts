@@ -5,6 +5,7 @@
  */
 
 import { create } from "@bufbuild/protobuf";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { TakeOverSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { GuardedMountSchema, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
@@ -13,11 +14,10 @@ import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { locationOf } from "../mount_sources.ts";
-import { bindsOf, dataBinds } from "../node_folders/binds.ts";
+import { bindsOf } from "../mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
-import { DockerMove } from "./docker_move.ts";
 import { pulledDigests } from "./images.ts";
-import { partsOf, planJson, planText, planWarnings } from "./plan.ts";
+import { type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type JointMove, survey } from "./survey.ts";
 
@@ -30,7 +30,9 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
       `${action}: --from-docker moves a whole project; name no services, and other projects with --with`,
     );
   }
-  const bind = dataBinds(bindsOf(application.services), []).find(({ mount }) => mount.pinned !== false);
+  const bind = bindsOf(application.services).find(({ path, mount }) =>
+    !belongsToNode(path) && mount.pinned !== false
+  );
   if (bind === undefined || isLocalApi(deployment)) return;
   throw new UsageError(
     `${action}: it mounts ${
@@ -41,7 +43,7 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
 }
 
 /** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the move cannot work. */
-export async function planMove(deployment: Deployment, joint: JointMove): Promise<DeployTask> {
+export async function planMove(deployment: Deployment, joint: JointMove): Promise<MovePlan> {
   const { project, io } = deployment;
   const action = actionOf(deployment);
   const kept = await refuseIfPresent({ ...deployment, action });
@@ -50,15 +52,21 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
     !plan.images.some(({ imageRef }) => imageRef === image)
   );
   reportCopies(plan.copies, deployment);
-  await io.err(planWarnings(plan, deployment.known.sharedVolumes.map(({ dockerVolume }) => dockerVolume)));
   const takeOver = create(TakeOverSchema, {
     hostnames: hostnamesOf(plan),
     imageDigests: pulledDigests(plan.images),
     ports: isLocalApi(deployment) ? [plan.project, ...joint.others].flatMap(portsOf) : [],
     opensWith: joint.opensWith,
   });
+  const move = { ...plan, takeOver };
+  await io.err(planWarnings(move, deployment.known.sharedVolumes.map(({ dockerVolume }) => dockerVolume)));
+  return move;
+}
+
+/** Returns what a move adds to the question, to the result of `--json`, and to the request. */
+export function describeMove(plan: MovePlan): DeployTask {
+  const { takeOver } = plan;
   const text = planText(plan);
-  const move = new DockerMove(plan, { ...deployment, action, engine: joint.engine, others: joint.others });
   // Such a service would be refused before its image is there.
   const neverPulls = plan.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
@@ -70,12 +78,6 @@ export async function planMove(deployment: Deployment, joint: JointMove): Promis
       takeOver,
       ...neverPulls && { pullPolicy: "missing" },
     },
-    parts: partsOf(plan),
-    prepare: ({ interrupt }) => move.takeImages(takeOver.imageDigests, interrupt),
-    recheck: (interrupt) => move.recheck(interrupt),
-    stop: (interrupt) => move.stop(interrupt),
-    beforeRollout: () => move.beforeRollout(),
-    finish: () => move.finish(),
   };
 }
 

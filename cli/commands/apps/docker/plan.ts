@@ -1,14 +1,22 @@
 /** The plan of a move from Docker, and how it is shown. */
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
+import type { TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
-import type { CopiedPart } from "../deployment.ts";
+import type { CopiedFolder } from "../deployment.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
-import { foldersOf, nameOf } from "./project.ts";
+import type { DockerEngine } from "./engine.ts";
+import { type DockerProject, foldersOf, nameOf } from "./project.ts";
 
 /** What a move from Docker will do. */
 export interface MovePlan extends Move {
+  engine: DockerEngine;
+  /** The other projects that stop. */
+  others: readonly DockerProject[];
+  /** Those of them that stop with this one, and that no application replaces, because the nodes do their work. */
+  proxies: readonly DockerProject[];
+  takeOver: TakeOver;
   copies: (VolumeCopy & { sizeBytes: number })[];
   /** Copies that are not made, because the cluster has these external volumes. */
   kept: VolumeCopy[];
@@ -17,14 +25,13 @@ export interface MovePlan extends Move {
   idMaps?: IdMaps;
 }
 
-/** Returns Docker's volumes as the parts that a deployment copies. */
-export function partsOf({ copies, project, idMaps }: MovePlan): CopiedPart[] {
+/** Returns Docker's volumes as the folders that a deployment copies. */
+export function volumeFolders({ copies, project, idMaps }: MovePlan): CopiedFolder[] {
   return copies.map(({ volume, source, sizeBytes, service, slotId }) => {
     const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template!.userns;
     return {
       label: `Docker's volume ${shortName(source.Name)}`,
       path: Deno.realPathSync(source.Mountpoint),
-      subpath: "",
       volume,
       sizeBytes,
       slot: slotId === undefined ? undefined : { id: slotId, service },
@@ -41,6 +48,9 @@ export function planText(plan: MovePlan): string {
   const place = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
   return formatLines([
     ...running.length > 0 ? [`! stops Docker's project ${project.name}${place} (${running.join(", ")})`] : [],
+    ...plan.proxies.map(({ name }) =>
+      `! stops Docker's project ${name}: the nodes serve the routes in Traefik's labels, without the routes and protections in its own flags and files`
+    ),
     ...copies.map(({ source: { Name }, volume, sizeBytes }) =>
       `! copies Docker's volume ${shortName(Name)}${Name === volume ? "" : ` to ${volume}`} (${
         formatBytes(sizeBytes)

@@ -29,9 +29,9 @@ export interface FoundDocker extends Pick<Move, "docker" | "project"> {
 }
 
 /** The place of one project in a move. */
-export interface JointMove extends FoundDocker {
-  /** The other projects that stop. */
-  others: readonly DockerProject[];
+export interface JointMove extends FoundDocker, Pick<MovePlan, "others" | "proxies"> {
+  /** Those of the `others` whose applications start later, or that none replaces. */
+  later: readonly DockerProject[];
   /** See `TakeOver.opens_with`. */
   opensWith: string;
 }
@@ -62,8 +62,8 @@ export async function localEngine(io: Deployment["io"]): Promise<Omit<FoundDocke
 /** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
 export async function survey(
   deployment: Deployment,
-  { engine, info, docker, project, others, kept }: JointMove & { kept: readonly string[] },
-): Promise<MovePlan> {
+  { engine, info, docker, project, others, proxies, kept }: JointMove & { kept: readonly string[] },
+): Promise<Omit<MovePlan, "takeOver">> {
   const move: Move = {
     application: deployment.project.application,
     docker: without(others, docker),
@@ -76,6 +76,9 @@ export async function survey(
   const idMaps = copies.length > 0 || has("userns", info) ? idMapsOfEngine(info, deployment.io) : undefined;
   return {
     ...move,
+    engine,
+    others,
+    proxies,
     copies: await Promise.all(
       copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
     ),

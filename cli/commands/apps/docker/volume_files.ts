@@ -2,6 +2,7 @@
 
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
+import { diskUsage } from "../mounts/disk_usage.ts";
 import type { DockerVolume } from "./engine.ts";
 
 /**
@@ -38,7 +39,5 @@ export async function sizeOf({ Name, Mountpoint }: DockerVolume): Promise<number
         : `the folder ${Mountpoint} of the volume ${Name} cannot be read; run this command as root`,
     );
   }
-  // Files that disappear meanwhile make du fail, but it still prints the sum.
-  const du = new Deno.Command("du", { args: ["--summarize", "--block-size=1", Mountpoint], stderr: "null" });
-  return parseInt(new TextDecoder().decode((await du.output()).stdout)) || 0;
+  return await diskUsage(Mountpoint);
 }

@@ -18,7 +18,7 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
     using view = await privateView({ path: `${dir}/shifted` }, { idMaps, isReadOnly: true });
     const allowlist = { paths: () => [{ path: view.path, access: "ro" as const }] };
     const sources = new NodeSources({ allowlist, dataDir: dir });
-    using copy = await sources.copy({ path: view.path, excluded: [], subpath: "" }, { root });
+    using copy = await sources.copy(view, { target: root });
     await copy.begin(signal);
     await copy.catchUp(signal);
     await copy.finish(signal);

@@ -9,8 +9,8 @@ import { enteredFolder } from "../../../compose/in_place.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import { FILE_NAMES, OVERRIDE_NAMES } from "../../../compose/model/default_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
-import { ownSharedVolumes } from "../in_place/shared_volumes.ts";
-import type { Bind } from "../node_folders/binds.ts";
+import { ownSharedVolumes } from "../mounts/shared_volumes.ts";
+import type { Bind } from "../mounts/binds.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Leaving } from "./leaving.ts";
 

@@ -10,326 +10,25 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node_folder.proto.
  */
 export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSIsCgpOb2RlU291cmNlEgwKBHBhdGgYASABKAkSEAoIZXhjbHVkZWQYAiADKAkiZwoNU3VydmV5UmVxdWVzdBIpCgdzb3VyY2VzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTb3VyY2USFgoObWVhc3VyaW5nX25vZGUYAiABKAkSEwoLYXBwbGljYXRpb24YCiABKAkiqwEKDlN1cnZleVJlc3BvbnNlEicKBW5vZGVzGAEgAygLMhguaHlwZXJjb3JlLnYxLk5vZGVTdXJ2ZXkSOgoHbWlzc2luZxgCIAMoCzIpLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZS5NaXNzaW5nRW50cnkaLgoMTWlzc2luZ0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFKBAgDEAQikwEKCk5vZGVTdXJ2ZXkSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhEKCWlzX2NhbGxlZBgDIAEoCBIqCgdzb3VyY2VzGAQgAygLMhkuaHlwZXJjb3JlLnYxLlNvdXJjZUZhY3RzEicKBXVzZXJzGAUgAygLMhguaHlwZXJjb3JlLnYxLlNvdXJjZVVzZXIizwEKC1NvdXJjZUZhY3RzEgwKBGtpbmQYASABKAkSEQoJcmVhbF9wYXRoGAIgASgJEg8KB3JlZnVzYWwYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoARJECg5uZXR3b3JrX21vdW50cxgFIAMoCzIsLmh5cGVyY29yZS52MS5Tb3VyY2VGYWN0cy5OZXR3b3JrTW91bnRzRW50cnkaNAoSTmV0d29ya01vdW50c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiZQoKU291cmNlVXNlchIMCgRwYXRoGAEgASgJEhEKCXJlYWRfb25seRgCIAEoCBIQCgh3b3JrbG9hZBgDIAEoCRITCgthcHBsaWNhdGlvbhgEIAEoCRIPCgdzZXJ2aWNlGAUgASgJIj0KClNvdXJjZVBhcnQSDAoEcGF0aBgBIAEoCRIQCghleGNsdWRlZBgCIAMoCRIPCgdzdWJwYXRoGAMgASgJIqABCgtGaWxsUmVxdWVzdBInCgVwYXJ0cxgHIAMoCzIYLmh5cGVyY29yZS52MS5Tb3VyY2VQYXJ0EhMKC2FwcGxpY2F0aW9uGAggASgJEgwKBG5vZGUYAyABKAkSDgoGdm9sdW1lGAQgASgJEhMKC3ZvbHVtZV9ub2RlGAUgASgJEhQKDGlzX3ByZWNvcGllZBgGIAEoCEoECAEQAkoECAIQAyLDAQoOUHJlY29weVJlcXVlc3QSJwoFcGFydHMYCSADKAsyGC5oeXBlcmNvcmUudjEuU291cmNlUGFydBITCgthcHBsaWNhdGlvbhgKIAEoCRIMCgRub2RlGAMgASgJEg4KBnZvbHVtZRgEIAEoCRISCgpzaXplX2J5dGVzGAUgASgEEg4KBmNvcGllcxgGIAEoDRISCgptaW5fY29waWVzGAcgASgNEhEKCXNuYXBzaG90cxgIIAEoCEoECAEQAkoECAIQAyIyChJDYXRjaFVwQ29weVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIOCgZ2b2x1bWUYAiABKAkiDgoMRmlsbFJlc3BvbnNlMqcCChFOb2RlRm9sZGVyU2VydmljZRJDCgZTdXJ2ZXkSGy5oeXBlcmNvcmUudjEuU3VydmV5UmVxdWVzdBocLmh5cGVyY29yZS52MS5TdXJ2ZXlSZXNwb25zZRI9CgRGaWxsEhkuaHlwZXJjb3JlLnYxLkZpbGxSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZRJFCgdQcmVjb3B5EhwuaHlwZXJjb3JlLnYxLlByZWNvcHlSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZTABEkcKB0NhdGNoVXASIC5oeXBlcmNvcmUudjEuQ2F0Y2hVcENvcHlSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkZpbGxSZXNwb25zZWIGcHJvdG8z");
-
-/**
- * A folder or file of a node.
- *
- * @generated from message hypercore.v1.NodeSource
- */
-export type NodeSource = Message<"hypercore.v1.NodeSource"> & {
-  /**
-   * Absolute path.
-   *
-   * @generated from field: string path = 1;
-   */
-  path: string;
-
-  /**
-   * Folders below it whose content is left out, as relative paths.
-   *
-   * @generated from field: repeated string excluded = 2;
-   */
-  excluded: string[];
-};
-
-/**
- * Describes the message hypercore.v1.NodeSource.
- * Use `create(NodeSourceSchema)` to create a new message.
- */
-export const NodeSourceSchema: GenMessage<NodeSource> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 0);
-
-/**
- * @generated from message hypercore.v1.SurveyRequest
- */
-export type SurveyRequest = Message<"hypercore.v1.SurveyRequest"> & {
-  /**
-   * @generated from field: repeated hypercore.v1.NodeSource sources = 1;
-   */
-  sources: NodeSource[];
-
-  /**
-   * Name or id of the only node to ask. It also measures the sources. Empty for all nodes.
-   *
-   * @generated from field: string measuring_node = 2;
-   */
-  measuringNode: string;
-
-  /**
-   * The application whose allowed paths count, besides those of all workloads.
-   *
-   * @generated from field: string application = 10;
-   */
-  application: string;
-};
-
-/**
- * Describes the message hypercore.v1.SurveyRequest.
- * Use `create(SurveyRequestSchema)` to create a new message.
- */
-export const SurveyRequestSchema: GenMessage<SurveyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 1);
-
-/**
- * @generated from message hypercore.v1.SurveyResponse
- */
-export type SurveyResponse = Message<"hypercore.v1.SurveyResponse"> & {
-  /**
-   * @generated from field: repeated hypercore.v1.NodeSurvey nodes = 1;
-   */
-  nodes: NodeSurvey[];
-
-  /**
-   * Why the other members did not answer, by their names.
-   *
-   * @generated from field: map<string, string> missing = 2;
-   */
-  missing: { [key: string]: string };
-};
-
-/**
- * Describes the message hypercore.v1.SurveyResponse.
- * Use `create(SurveyResponseSchema)` to create a new message.
- */
-export const SurveyResponseSchema: GenMessage<SurveyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 2);
-
-/**
- * @generated from message hypercore.v1.NodeSurvey
- */
-export type NodeSurvey = Message<"hypercore.v1.NodeSurvey"> & {
-  /**
-   * @generated from field: string node = 1;
-   */
-  node: string;
-
-  /**
-   * @generated from field: string node_id = 2;
-   */
-  nodeId: string;
-
-  /**
-   * Whether the client has called this node.
-   *
-   * @generated from field: bool is_called = 3;
-   */
-  isCalled: boolean;
-
-  /**
-   * In the order of the request.
-   *
-   * @generated from field: repeated hypercore.v1.SourceFacts sources = 4;
-   */
-  sources: SourceFacts[];
-
-  /**
-   * The paths of the node that its workloads mount and that overlap a source.
-   *
-   * @generated from field: repeated hypercore.v1.SourceUser users = 5;
-   */
-  users: SourceUser[];
-};
-
-/**
- * Describes the message hypercore.v1.NodeSurvey.
- * Use `create(NodeSurveySchema)` to create a new message.
- */
-export const NodeSurveySchema: GenMessage<NodeSurvey> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 3);
-
-/**
- * @generated from message hypercore.v1.SourceFacts
- */
-export type SourceFacts = Message<"hypercore.v1.SourceFacts"> & {
-  /**
-   * "folder", "empty" (a folder), "file", "other" (a socket, pipe or device), "absent", "agent" (overlaps the agent's data directory),
-   * or "refused".
-   *
-   * @generated from field: string kind = 1;
-   */
-  kind: string;
-
-  /**
-   * The path without symbolic links; empty if it is refused.
-   *
-   * @generated from field: string real_path = 2;
-   */
-  realPath: string;
-
-  /**
-   * Why it is refused, with the way out.
-   *
-   * @generated from field: string refusal = 3;
-   */
-  refusal: string;
-
-  /**
-   * Only if it was measured.
-   *
-   * @generated from field: double size_bytes = 4;
-   */
-  sizeBytes: number;
-
-  /**
-   * Types of the network file systems at and below it, by mount point.
-   *
-   * @generated from field: map<string, string> network_mounts = 5;
-   */
-  networkMounts: { [key: string]: string };
-};
-
-/**
- * Describes the message hypercore.v1.SourceFacts.
- * Use `create(SourceFactsSchema)` to create a new message.
- */
-export const SourceFactsSchema: GenMessage<SourceFacts> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 4);
-
-/**
- * @generated from message hypercore.v1.SourceUser
- */
-export type SourceUser = Message<"hypercore.v1.SourceUser"> & {
-  /**
-   * @generated from field: string path = 1;
-   */
-  path: string;
-
-  /**
-   * @generated from field: bool read_only = 2;
-   */
-  readOnly: boolean;
-
-  /**
-   * Name or id of the workload.
-   *
-   * @generated from field: string workload = 3;
-   */
-  workload: string;
-
-  /**
-   * Empty unless it is a replica.
-   *
-   * @generated from field: string application = 4;
-   */
-  application: string;
-
-  /**
-   * @generated from field: string service = 5;
-   */
-  service: string;
-};
-
-/**
- * Describes the message hypercore.v1.SourceUser.
- * Use `create(SourceUserSchema)` to create a new message.
- */
-export const SourceUserSchema: GenMessage<SourceUser> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 5);
-
-/**
- * A folder or file of a node, and its place in a volume.
- *
- * @generated from message hypercore.v1.SourcePart
- */
-export type SourcePart = Message<"hypercore.v1.SourcePart"> & {
-  /**
-   * See NodeSource. It must have no symbolic link.
-   *
-   * @generated from field: string path = 1;
-   */
-  path: string;
-
-  /**
-   * @generated from field: repeated string excluded = 2;
-   */
-  excluded: string[];
-
-  /**
-   * Relative path of the folder or file in the volume; empty for a folder that is all of it. No part lies within another.
-   *
-   * @generated from field: string subpath = 3;
-   */
-  subpath: string;
-};
-
-/**
- * Describes the message hypercore.v1.SourcePart.
- * Use `create(SourcePartSchema)` to create a new message.
- */
-export const SourcePartSchema: GenMessage<SourcePart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 6);
-
-/**
- * @generated from message hypercore.v1.FillRequest
- */
-export type FillRequest = Message<"hypercore.v1.FillRequest"> & {
-  /**
-   * @generated from field: repeated hypercore.v1.SourcePart parts = 7;
-   */
-  parts: SourcePart[];
-
-  /**
-   * See SurveyRequest.
-   *
-   * @generated from field: string application = 8;
-   */
-  application: string;
-
-  /**
-   * Name or id of the node with the source.
-   *
-   * @generated from field: string node = 3;
-   */
-  node: string;
-
-  /**
-   * @generated from field: string volume = 4;
-   */
-  volume: string;
-
-  /**
-   * Name of the node that gets the volume.
-   *
-   * @generated from field: string volume_node = 5;
-   */
-  volumeNode: string;
-
-  /**
-   * Completes the Precopy that is under way for this volume.
-   *
-   * @generated from field: bool is_precopied = 6;
-   */
-  isPrecopied: boolean;
-};
-
-/**
- * Describes the message hypercore.v1.FillRequest.
- * Use `create(FillRequestSchema)` to create a new message.
- */
-export const FillRequestSchema: GenMessage<FillRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 7);
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSKOAQoOUHJlY29weVJlcXVlc3QSDAoEcGF0aBgBIAEoCRITCgthcHBsaWNhdGlvbhgCIAEoCRIOCgZ2b2x1bWUYBCABKAkSEgoKc2l6ZV9ieXRlcxgFIAEoBBIOCgZjb3BpZXMYBiABKA0SEgoKbWluX2NvcGllcxgHIAEoDRIRCglzbmFwc2hvdHMYCCABKAgiNQoSQ2F0Y2hVcENvcHlSZXF1ZXN0Eg4KBnZvbHVtZRgCIAEoCRIPCgdpc19sYXN0GAMgASgIIhQKEkZvbGRlckNvcHlSZXNwb25zZTKvAQoRTm9kZUZvbGRlclNlcnZpY2USSwoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2UwARJNCgdDYXRjaFVwEiAuaHlwZXJjb3JlLnYxLkNhdGNoVXBDb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.PrecopyRequest
  */
 export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
   /**
-   * See FillRequest.
+   * Absolute, without symbolic links.
    *
-   * @generated from field: repeated hypercore.v1.SourcePart parts = 9;
+   * @generated from field: string path = 1;
    */
-  parts: SourcePart[];
+  path: string;
 
   /**
-   * @generated from field: string application = 10;
+   * The application whose allowed paths count, besides those of all workloads.
+   *
+   * @generated from field: string application = 2;
    */
   application: string;
-
-  /**
-   * @generated from field: string node = 3;
-   */
-  node: string;
 
   /**
    * @generated from field: string volume = 4;
@@ -337,7 +36,7 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
   volume: string;
 
   /**
-   * The measured size of the parts.
+   * The measured size of the folder.
    *
    * @generated from field: uint64 size_bytes = 5;
    */
@@ -366,21 +65,23 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
  * Use `create(PrecopyRequestSchema)` to create a new message.
  */
 export const PrecopyRequestSchema: GenMessage<PrecopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 8);
+  messageDesc(file_hypercore_v1_node_folder, 0);
 
 /**
  * @generated from message hypercore.v1.CatchUpCopyRequest
  */
 export type CatchUpCopyRequest = Message<"hypercore.v1.CatchUpCopyRequest"> & {
   /**
-   * @generated from field: string node = 1;
-   */
-  node: string;
-
-  /**
    * @generated from field: string volume = 2;
    */
   volume: string;
+
+  /**
+   * Completes the volume. Nothing may write to the folder any more.
+   *
+   * @generated from field: bool is_last = 3;
+   */
+  isLast: boolean;
 };
 
 /**
@@ -388,69 +89,49 @@ export type CatchUpCopyRequest = Message<"hypercore.v1.CatchUpCopyRequest"> & {
  * Use `create(CatchUpCopyRequestSchema)` to create a new message.
  */
 export const CatchUpCopyRequestSchema: GenMessage<CatchUpCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 9);
+  messageDesc(file_hypercore_v1_node_folder, 1);
 
 /**
- * @generated from message hypercore.v1.FillResponse
+ * @generated from message hypercore.v1.FolderCopyResponse
  */
-export type FillResponse = Message<"hypercore.v1.FillResponse"> & {
+export type FolderCopyResponse = Message<"hypercore.v1.FolderCopyResponse"> & {
 };
 
 /**
- * Describes the message hypercore.v1.FillResponse.
- * Use `create(FillResponseSchema)` to create a new message.
+ * Describes the message hypercore.v1.FolderCopyResponse.
+ * Use `create(FolderCopyResponseSchema)` to create a new message.
  */
-export const FillResponseSchema: GenMessage<FillResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_node_folder, 10);
+export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_node_folder, 2);
 
 /**
- * Copies folders and files of nodes into volumes; see docs/explanations/compose.md. A node reads only what it allows workloads to
- * read. Implemented in agent/storage/volumes/node_folder_service.ts.
+ * Copies folders of the called node into new volumes of it; see docs/explanations/compose.md. The node reads only what it allows the
+ * application to read. Implemented in agent/storage/volumes/node_folder_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService
  */
 export const NodeFolderService: GenService<{
   /**
-   * Tells what the nodes have at some paths.
-   *
-   * @generated from rpc hypercore.v1.NodeFolderService.Survey
-   */
-  survey: {
-    methodKind: "unary";
-    input: typeof SurveyRequestSchema;
-    output: typeof SurveyResponseSchema;
-  },
-  /**
-   * Creates a volume with folders and files. The volume exists only once it is complete.
-   *
-   * @generated from rpc hypercore.v1.NodeFolderService.Fill
-   */
-  fill: {
-    methodKind: "unary";
-    input: typeof FillRequestSchema;
-    output: typeof FillResponseSchema;
-  },
-  /**
-   * Creates a volume on its parts' own node, and copies them while they are in use. Sends one message then, and keeps them open until
-   * the call is canceled. The volume is incomplete until a Fill, so AppService.BeginCopy must have recorded it.
+   * Creates a volume, and copies a folder while it is in use. Sends one message then, and keeps the folder open until the call is
+   * canceled. The volume is incomplete until the last CatchUp, so AppService.BeginCopy must have recorded it.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.Precopy
    */
   precopy: {
     methodKind: "server_streaming";
     input: typeof PrecopyRequestSchema;
-    output: typeof FillResponseSchema;
+    output: typeof FolderCopyResponseSchema;
   },
   /**
-   * Copies what has changed since a Precopy, and notes the changes from now on, so that its Fill visits no other file. Call it after all
-   * other copying on that node, since the node must note each change of the whole file system.
+   * Copies what has changed, and notes the changes from now on, so that the next call visits no other file. Call it after all other
+   * copying on the node, since the node must note each change of the whole file system.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.CatchUp
    */
   catchUp: {
     methodKind: "unary";
     input: typeof CatchUpCopyRequestSchema;
-    output: typeof FillResponseSchema;
+    output: typeof FolderCopyResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_node_folder, 0);

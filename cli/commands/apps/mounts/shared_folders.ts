@@ -1,14 +1,12 @@
-/** Mounts at, in or around a folder that another application has in place. They stay mounts of that node, which gives them the live files. */
+/** Mounts at, in or around a covered folder of another application. They stay mounts of that node, which gives them the live files. */
 
-import { relative } from "node:path";
 import { namedNode, overlaps } from "../../../../agent/spec/folders.ts";
-import { entryFor } from "../../../../agent/spec/mount_sources.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import type { GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { SharedFolder } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { DeployTask } from "../deployment.ts";
+import type { Paragraph } from "../question.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 
 /** A mount that gets the live files of another application's folder. */
@@ -28,30 +26,15 @@ export function useSharedFolders({ application: { services } }: ComposeApplicati
   });
 }
 
-/** Gives mounts like `../blog/uploads` the path that they have on the node, because a checkout elsewhere has other files there. */
-export function keepSharedMounts(project: ComposeApplication, { shared }: Known): void {
-  for (const { service, mount } of shared.flatMap(({ mounts }) => mounts)) {
-    const local = entryFor({ service, target: mount!.target }, project.localMounts);
-    const [up, ...rest] = relative(project.folder, local?.path ?? project.folder).split("/");
-    if (up !== ".." || !mount!.source.endsWith(rest.filter((name) => name !== "..").join("/"))) continue;
-    const template = project.application.services.find(({ name }) => name === service)!.template!;
-    const at = template.mounts.findIndex(({ target }) => target === mount!.target);
-    if (at < 0) template.mounts.push({ ...mount!, readOnly: true });
-    else template.mounts[at] = { ...mount!, readOnly: template.mounts[at].readOnly };
-    template.files = template.files.filter(({ target }) => target !== mount!.target);
-    project.localMounts = project.localMounts.filter((each) => each !== local);
-  }
-}
-
-/** Returns the task that asks about the mounts that the application does not have yet. */
-export function planSharing(all: readonly Sharing[]): DeployTask[] {
+/** Returns the question about the mounts that the application does not have yet. */
+export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined {
   const added = all.filter(({ folder, path }) => !folder.mounts.some(({ mount }) => mount!.source === path));
-  if (added.length === 0) return [];
+  if (added.length === 0) return undefined;
   const lines = added.map(({ service, folder: { application, path, node } }) =>
     `! ${service.name} sees the live files that ${application} has at ${path}, so it stays on ${node}, and waits while they are away`
   );
   const advice = '  one Compose file that lists both projects under "include" would fail over as a whole';
-  return [{ paragraph: { text: formatLines([...new Set(lines), advice]), needsConsent: true } }];
+  return { text: formatLines([...new Set(lines), advice]), needsConsent: true };
 }
 
 /** Reports whether a mount means this folder, and not the same path on another node. */

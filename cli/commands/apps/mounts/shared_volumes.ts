@@ -1,9 +1,9 @@
 /**
- * Volumes that several of Docker's projects have shared. Each belongs to the application that has moved in first, and is in place beside the
- * data directory of its home. The others mount that path, like any folder in place. See docs/guides/several-projects.md.
+ * Volumes that several of Docker's projects have shared. Each belongs to the application that has moved in first, and is mounted beside the
+ * data directory of its home. The others mount that path, like any covered folder. See docs/guides/several-projects.md.
  */
 
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import type { Place } from "../../../../agent/node/root_access.ts";
@@ -13,7 +13,7 @@ import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
-import type { Candidate } from "./candidates.ts";
+import { rootAccess } from "./root.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;
 
@@ -22,30 +22,28 @@ export function sharedVolumePath(volume: string, { options }: Pick<Deployment, "
   return `${Deno.realPathSync(options.dataDir)}-shared/${volume}`;
 }
 
-/** Creates the folder around such a path. As in Docker, only root gets to the files, which may be private keys. */
-export async function createSharedParent(path: string): Promise<void> {
-  await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
-}
-
 /** Returns the names of an application's own volumes that others share. */
 export function ownSharedVolumes({ known }: Pick<Deployment, "known">): string[] {
   return (known.folders?.origins ?? []).filter(({ isShared, isIncomplete }) => isShared && !isIncomplete)
     .map(({ volume }) => volume);
 }
 
-/** Returns the shared volumes that a move or `--in-place` would put in place. */
-export function sharedCandidates(deployment: Deployment): Candidate[] {
-  const { project: { application: { services }, inPlace }, options } = deployment;
-  const volumes = options.sharedVolumes ?? (options.inPlace ? ownSharedVolumes(deployment) : []);
-  return volumes.flatMap((volume) => {
-    const path = sharedVolumePath(volume, deployment);
-    const mounts = services.flatMap((service) =>
-      service.template!.mounts.filter(({ type, source }) => type === "volume" && source === volume)
-        .map(({ target, readOnly }) => ({ service, target, path, isReadOnly: readOnly, isOfProject: false }))
-    );
-    if (mounts.length === 0 || inPlace.some((each) => each.path === path)) return [];
-    return { ...mounts[0], realPath: path, mounts, sharedVolume: volume };
-  });
+/** Returns the volumes that a move mounts for its later projects. Throws {@linkcode CommandError} if this node cannot mount one. */
+export async function planSharedVolumes(deployment: Deployment): Promise<{ path: string; volume: string }[]> {
+  const all = (deployment.options.sharedVolumes ?? []).map((volume) => ({
+    path: sharedVolumePath(volume, deployment),
+    volume,
+  }));
+  for (const { path, volume } of all) {
+    const obstacle = await rootAccess(deployment)!.placeObstacle(path);
+    if (obstacle === undefined) continue;
+    throw new CommandError(printable(
+      `${deployment.action}: other projects cannot share its volume ${volume} at ${path}: ${obstacle}; ` +
+        "change that, or put the services that mount it into one project",
+      Infinity,
+    ));
+  }
+  return all;
 }
 
 /** Returns the mounts of the volumes that other applications share with this one. */
@@ -78,8 +76,8 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
       ));
     }
     const bind = { type: "bind", source: join(shared.path, subpath), target, readOnly };
-    // A move validates all applications before the path exists; see `planSharedVolumes`.
-    const createSource = sharer.options.plannedInPlace?.some(({ path }) => path === shared.path);
+    // A move validates all applications before the path exists.
+    const createSource = sharer.options.fromDocker;
     mounts[mounts.indexOf(mount)] = create(MountSchema, { ...bind, createSource });
   }
 }
@@ -87,7 +85,7 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
 function absenceOf({ application, path, isOutdated }: SharedVolume): string | undefined {
   if (isOutdated) return 'has returned to Docker; follow it with "hypercore down --to-docker"';
   if (path !== "") return undefined;
-  return `is not in place; first run "hypercore up --in-place" for ${application}, as root on a node`;
+  return `no node shows; first run "hypercore checkout ${application} FOLDER" as root on a node`;
 }
 
 /** Throws {@linkcode CommandError} if other applications run with a shared volume that one of these places shows. */

@@ -1,0 +1,23 @@
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { Deployment } from "../deployment.ts";
+import type { ForeignPath } from "../mounts/folders_to_cover.ts";
+import { DockerEngine } from "./engine.ts";
+import { labelOf, nameOf } from "./project.ts";
+import type { JointMove } from "./survey.ts";
+
+/** Returns the folders of Docker's other projects, and what they and its running containers mount; none if no engine answers. */
+export async function pathsInDocker({ project, io }: Deployment, joint?: JointMove): Promise<ForeignPath[]> {
+  const engine = DockerEngine.find(io);
+  const docker = joint?.docker ?? (await engine?.answers() ? await engine!.state() : undefined);
+  return (docker?.containers ?? []).flatMap((container) => {
+    const name = labelOf(container, "oneoff") ? labelOf(container, "project") : undefined;
+    if (name ? normalizedName(name) === project.application.name : !container.State.Running) return [];
+    const owner = name ? `Docker's project ${name}` : `Docker's container ${nameOf(container)}`;
+    const isMovingIn = joint?.later.some((each) => each.name === name);
+    const mounted = container.Mounts.filter(({ Type }) => Type === "bind")
+      .map(({ Source }) => ({ path: realPath(Source), owner, isMovingIn }));
+    const folder = name && labelOf(container, "project.working_dir");
+    return folder ? [...mounted, { path: realPath(folder), owner }] : mounted;
+  });
+}

@@ -1,0 +1,100 @@
+/** Asks the cluster and this machine what speaks for and against covering a project's folders. Changes nothing. */
+
+import { posix } from "node:path";
+import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import { commonFolder, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
+import { owningApplication } from "../../../../agent/spec/replica_name.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { Deployment } from "../deployment.ts";
+import { isProtected, type Protection } from "../protection.ts";
+import { excludedFolders, includedFolders } from "./exclusions.ts";
+import { type CoverFacts, foldersAround, type ForeignPath } from "./folders_to_cover.ts";
+import { rootAccess } from "./root.ts";
+
+/** Matches the folders in which a machine, or one of its users, keeps the files of many programs. */
+const COMMON_FOLDER =
+  /^\/(srv|opt|mnt|media|home|usr\/local|(root|home\/[^/]+)(\/\.(ssh|gnupg|config|cache|local|local\/share))?)$/;
+
+/** A deployment, with what only its command can tell. */
+export interface CoverRequest extends Deployment {
+  readonly wanted: Protection;
+  /** Returns the paths that Docker's other projects and containers use on this machine. */
+  readonly pathsInDocker: () => Promise<ForeignPath[]>;
+}
+
+/** A path of the called node that one of its workloads mounts. */
+export interface UsedPath extends ForeignPath {
+  readonly application: string | undefined;
+  /** Undefined unless the workload is a replica. */
+  readonly service: string | undefined;
+}
+
+/** Returns the facts about these real paths of this machine. Throws `UsageError` for flags that cannot apply. */
+export async function coverFacts(paths: readonly string[], request: CoverRequest): Promise<CoverFacts> {
+  const { project: { folder: projectFolder, application: { name, services } }, known, wanted } = request;
+  const remote = services.filter(({ isGlobal, template }) =>
+    isGlobal || template!.onePerNode || ![undefined, known.node, known.nodeId].includes(namedNode(template!))
+  );
+  const asking = services.filter((each) => request.isAtHome && isProtected(each, wanted));
+  const facts: CoverFacts = {
+    projectFolder,
+    isProject: !isCommon(projectFolder, request),
+    protectedServices: asking.map(({ name }) => name),
+    remoteServices: remote.map(({ name }) => name),
+    covered: known.folders?.volumes.map(({ path }) => path) ?? [],
+    excluded: excludedFolders(request),
+    included: includedFolders(request),
+    foreign: [],
+    obstacles: new Map(),
+  };
+  const open = paths.filter((path) =>
+    !belongsToNode(path) && commonFolder([path], facts.covered) === undefined
+  );
+  if (asking.length === 0 || open.length === 0) return facts;
+  const obstacles = new Map<string, string>();
+  for (
+    const folder of new Set([
+      ...open.flatMap((path) => foldersAround(path, projectFolder)),
+      ...facts.included,
+    ])
+  ) {
+    const obstacle = await machineObstacle(folder, request);
+    if (obstacle !== undefined) obstacles.set(folder, obstacle);
+  }
+  const ofOthers = (await usedPaths(request)).filter(({ application }) => application !== name);
+  return { ...facts, obstacles, foreign: [...ofOthers, ...await request.pathsInDocker()] };
+}
+
+/** Returns the bind mounts of the called node's workloads, also of stopped ones. */
+export async function usedPaths({ known, api, action }: Deployment): Promise<UsedPath[]> {
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
+  const workloads = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) =>
+    workloads
+  );
+  return workloads.flatMap((workload) => {
+    const request = workload.sourceRequest;
+    if (request === undefined || hasEnded(workload)) return [];
+    const application = owningApplication(request);
+    const service = request.replica?.service;
+    const owner = service ? `${application}/${service}` : `the workload ${request.name || workload.id}`;
+    return request.mounts.filter(({ type }) => type === "bind")
+      .map(({ source }) => ({ path: realPath(posix.resolve("/", source)), owner, application, service }));
+  });
+}
+
+async function machineObstacle(folder: string, deployment: Deployment): Promise<string | undefined> {
+  const { known } = deployment;
+  const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, folder));
+  if (shared !== undefined) return `${shared.path} is a covered folder of ${shared.application}`;
+  if (isCommon(folder, deployment)) return "it is a home directory or system folder";
+  const holders = known.homes.filter(({ paths }) => paths.includes(folder)).map(({ node }) => node);
+  if (holders.length > 0 && !holders.includes(known.node)) return `its data is on ${holders[0]}`;
+  return await rootAccess(deployment)!.placeObstacle(folder);
+}
+
+function isCommon(folder: string, { project, io }: Deployment): boolean {
+  if (folder === project.folder && !project.ownsFolder) return true;
+  return COMMON_FOLDER.test(folder) || belongsToNode(folder) || folder === io.env("HOME");
+}

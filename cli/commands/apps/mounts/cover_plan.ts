@@ -1,0 +1,150 @@
+/** What a deployment does to cover folders. folders_to_cover.ts chooses them, and covering.ts acts. See docs/explanations/compose.md. */
+
+import { existsSync } from "node:fs";
+import { dirname } from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { create } from "@bufbuild/protobuf";
+import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { AppFoldersSchema, type Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { nodeVolumeName } from "../../../../runtime/volumes/generated_names.ts";
+import { shareCopies } from "../../../compose/volume_copies.ts";
+import { CommandError } from "../../../exit.ts";
+import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
+import { isIncomplete } from "../copy_record.ts";
+import type { CopiedFolder, Deployment } from "../deployment.ts";
+import type { Paragraph } from "../question.ts";
+import { usedPaths } from "./cover_facts.ts";
+import { diskUsage } from "./disk_usage.ts";
+import { rememberedExclusions } from "./exclusions.ts";
+import { type CoverFacts, foldersAround, obstacleOf } from "./folders_to_cover.ts";
+import { planSharedVolumes } from "./shared_volumes.ts";
+
+/** The folders that a deployment covers. */
+export interface CoverPlan {
+  /** Only the new ones. */
+  readonly folders: readonly CopiedFolder[];
+  /** See shared_volumes.ts. */
+  readonly sharedVolumes: readonly { readonly path: string; readonly volume: string }[];
+  /** Names of the services that have the originals now. */
+  readonly stoppedServices: readonly string[];
+  /** See `AppFolders.excluded`. */
+  readonly excluded: readonly string[];
+  /** The working directory of the user's shell. */
+  readonly shellFolder: string;
+  readonly paragraph: Paragraph;
+}
+
+/** Names and measures the volumes for the folders that were chosen. Throws {@linkcode CommandError} if a job uses one. */
+export async function planCovering(
+  paths: readonly string[],
+  deployment: Deployment & { facts: CoverFacts },
+): Promise<CoverPlan> {
+  const { project: { application }, action, io } = deployment;
+  const users = (paths.length === 0 ? [] : await usedPaths(deployment)).filter((each) =>
+    each.application === application.name && !belongsToNode(each.path) && commonFolder([each.path], paths)
+  );
+  const job = users.find(({ service }) => service === undefined);
+  if (job !== undefined) {
+    throw new CommandError(
+      printable(`${action}: ${job.owner} uses ${job.path}; wait for its end, or remove it`, Infinity),
+    );
+  }
+  const plan = {
+    folders: await withVolumes(paths, deployment),
+    sharedVolumes: await planSharedVolumes(deployment),
+    stoppedServices: [...new Set(users.map(({ service }) => service!))].sort(),
+    excluded: rememberedExclusions(deployment),
+    shellFolder: io.cwd(),
+  };
+  return { ...plan, paragraph: paragraphOf(plan, deployment.facts) };
+}
+
+/** Makes the services mount the volumes of the covered folders, and tells the agent about the new ones. */
+export function applyCovering(
+  application: Application,
+  { cover: { folders, excluded }, known }: Pick<Deployment, "known"> & { cover: CoverPlan },
+): void {
+  const volumes = folders.map(({ path, volume }) => ({ path, volume, node: known.node }));
+  for (const service of application.services) {
+    service.template = withFolderVolumes(service, [...known.folders?.volumes ?? [], ...volumes]).template;
+  }
+  shareCopies(application.services.map(({ template }) => template!));
+  if (volumes.length === 0 && isDeepStrictEqual(excluded, known.folders?.excluded ?? [])) return;
+  application.folders = create(AppFoldersSchema, { volumes, excluded: [...excluded] });
+  for (const { path, volume } of folders) {
+    application.sources!.copies.push(
+      create(VolumeOriginSchema, { volume, kind: "node", locations: [{ path, node: known.node }] }),
+    );
+  }
+}
+
+/** Never takes the name of an existing volume, which has other files. */
+async function withVolumes(paths: readonly string[], deployment: Deployment): Promise<CopiedFolder[]> {
+  if (paths.length === 0) return [];
+  const { project: { application }, api, action } = deployment;
+  const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
+  const taken = volumes.map(({ name }) => name).filter((name) => !isIncomplete(name, deployment));
+  const nameOf = (path: string, count = 1): string => {
+    const name = nodeVolumeName(application.name, { path, count });
+    return taken.includes(name) ? nameOf(path, count + 1) : name;
+  };
+  return await Promise.all(
+    paths.map(async (path) => ({
+      label: path,
+      path,
+      volume: nameOf(path),
+      sizeBytes: await diskUsage(path),
+    })),
+  );
+}
+
+function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Paragraph {
+  const { folders, sharedVolumes, stoppedServices } = plan;
+  const { projectFolder } = facts;
+  const paths = folders.map(({ path }) => path);
+  const isPartial = paths.some((path) => path !== projectFolder && isWithin(path, projectFolder));
+  const obstacle = isPartial && obstacleOf(projectFolder, { ...facts, mounted: [] });
+  const repository = paths.includes(projectFolder) ? repositoryAround(projectFolder) : undefined;
+  const around = facts.foreign.filter((each) =>
+    !each.isMovingIn && !belongsToNode(each.path) && paths.some((path) => isWithin(path, each.path))
+  );
+  const subjects = folders.map(({ path, sizeBytes }) => `${path} (${formatBytes(sizeBytes)})`).join(", ");
+  const stop = stoppedServices.length > 0
+    ? `, and stops ${stoppedServices.join(", ")} to complete the copy`
+    : "";
+  const lines = [
+    ...folders.length > 0 ? [`! covers ${subjects}${stop}`] : [],
+    ...obstacle ? [`= does not cover all of ${projectFolder}: ${obstacle}`] : [],
+    ...repository
+      ? [`= Git will not find its repository from ${projectFolder}; run it in ${repository}`]
+      : [],
+    ...new Set(
+      around.map(({ owner, path }) =>
+        `! ${owner} uses ${path}, and may no longer see the covered files in it`
+      ),
+    ),
+    ...sharedVolumes.map(({ path, volume }) =>
+      `! shows the volume ${volume} to other applications at ${path}`
+    ),
+  ];
+  const general = [
+    "A covered folder is a volume that is mounted at the folder's own path. The original is set aside.",
+    'It cannot itself be renamed, "rsync -x" skips it, and every access fails while another node has the data.',
+  ];
+  return {
+    text: formatLines([...lines, ...folders.length > 0 ? general : []]),
+    needsConsent: lines.length > 0,
+    alternative: folders.length > 0 ? "--exclude-folder PATH leaves a folder as it is" : undefined,
+  };
+}
+
+/** Returns the top folder of the Git repository of which a folder is a part. Git does not look beyond a mount point. */
+function repositoryAround(folder: string): string | undefined {
+  if (existsSync(`${folder}/.git`)) return undefined;
+  return foldersAround(dirname(folder), "/").findLast((each) => existsSync(`${each}/.git`));
+}

@@ -1,0 +1,53 @@
+/** `--exclude-folder`, `--include-folder`, and the same choices in the Compose files. */
+
+import { resolve } from "node:path";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { UsageError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment.ts";
+import { bindsOf } from "./binds.ts";
+
+/** Returns the paths that are never covered. Throws {@linkcode UsageError} for one that nothing uses, or that is covered already. */
+export function excludedFolders(deployment: Deployment): string[] {
+  const { project, known, options } = deployment;
+  const binds = bindsOf(project.application.services);
+  const used = [project.folder, ...resolved(binds.map(({ path }) => path), deployment)];
+  const added = resolved(options.excludeFolder, deployment);
+  const declared = resolved(project.excludedFolders, deployment);
+  for (const path of [...added, ...declared]) {
+    const setting = added.includes(path) ? "--exclude-folder" : "x-hypercore.excluded_folders";
+    const refuse = (reason: string) => new UsageError(printable(`${setting}: "${path}" ${reason}`, Infinity));
+    const folder = known.folders?.volumes.find((each) => isWithin(path, each.path));
+    if (folder !== undefined) {
+      throw refuse(
+        `lies in the covered folder ${folder.path}; move it out of that folder, ` +
+          'or first make that a plain folder again with "hypercore down --to-docker"',
+      );
+    }
+    if (added.includes(path) && commonFolder([path], used) === undefined) {
+      throw refuse("overlaps neither the project nor a path that a service mounts");
+    }
+  }
+  // Several nodes write to these, as to a network file system.
+  const shared = binds.filter(({ mount }) => mount.pinned === false).map(({ path }) => path);
+  return [...new Set([...rememberedExclusions(deployment), ...declared, ...resolved(shared, deployment)])];
+}
+
+/** Returns the paths of `--exclude-folder`, also of earlier deployments, that no `--include-folder` has taken back. */
+export function rememberedExclusions(deployment: Deployment): string[] {
+  const { known, options } = deployment;
+  const all = new Set([...known.folders?.excluded ?? [], ...resolved(options.excludeFolder, deployment)]);
+  return [...all.difference(new Set(includedFolders(deployment)))];
+}
+
+/** Returns the paths of `--include-folder`. A folder stays covered, so they need not be remembered. */
+export function includedFolders(deployment: Deployment): string[] {
+  return resolved(deployment.options.includeFolder, deployment);
+}
+
+function resolved(paths: readonly string[] | undefined, { isAtHome, io }: Deployment): string[] {
+  const absolute = (paths ?? []).map((path) => resolve(io.cwd(), path));
+  return isAtHome ? absolute.map(realPath) : absolute;
+}

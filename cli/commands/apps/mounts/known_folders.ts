@@ -1,0 +1,65 @@
+/** What the cluster and this node remember of a project's folders. */
+
+import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { PlaceService } from "../../../../proto/gen/hypercore/v1/place_pb.ts";
+import { type Api, connectApi } from "../../../client/mod.ts";
+import type { ComposeApplication } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
+import { printable } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment.ts";
+import { rootAccess } from "./root.ts";
+
+/** Returns what the cluster remembers of a project's folders. */
+export function knownFolders(
+  { application }: ComposeApplication,
+  { api, action }: { api: Api; action: string },
+): Promise<GetFoldersResponse> {
+  return api.client(AppService).getFolders({ application: application.name }).catch(api.failure(action));
+}
+
+/** Reads a project. If an interrupted command has left folders for the agent to cover, lets it do that, and reads the project again. */
+export async function readSettled(
+  read: () => Promise<ComposeApplication>,
+  { options, io }: Pick<Deployment, "options" | "io">,
+): Promise<ComposeApplication> {
+  const project = await read();
+  const application = project.application.name;
+  const places = await rootAccess({ project, options, io })?.places() ?? [];
+  if (places.every(({ isPlaced }) => isPlaced)) return project;
+  const api = connectApi(options, io);
+  await api.client(PlaceService).settle({ application, awaitsInspection: true }, { timeoutMs: 0 })
+    .catch(api.failure(`Cannot deploy "${application}"`));
+  return await read();
+}
+
+/** Throws {@linkcode CommandError} if the path of a covered folder shows other files than those that the services would get. */
+export async function requireLivePaths(
+  deployment: Pick<Deployment, "project" | "known" | "options" | "action" | "io">,
+): Promise<void> {
+  const { project, known, options, action } = deployment;
+  const refuse = (reason: string) => new CommandError(printable(`${action}: ${reason}`, Infinity));
+  const covered = known.folders?.volumes ?? [];
+  if (options.inPlace === false && covered.length > 0) {
+    throw refuse(
+      `${
+        covered[0].path
+      } is covered; before --no-in-place, make it a plain folder with "hypercore down --to-docker"`,
+    );
+  }
+  const root = rootAccess(deployment);
+  if (root === undefined) return;
+  for (const { path, mountPath } of await root.strayPaths()) {
+    const reason = mountPath === path
+      ? "a file system was mounted over it; unmount that"
+      : `they were renamed to ${mountPath}; undo that renaming`;
+    throw refuse(`${path} no longer leads to its live files, because ${reason}, and try again`);
+  }
+  const mounted = (await root.places()).filter(({ isPlaced }) => isPlaced).map(({ volume }) => volume);
+  const bare = covered.find(({ volume }) => !mounted.includes(volume));
+  // Folders outside the project may be covered on another node.
+  if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
+  throw refuse(
+    `the files of ${bare.path} are in the volume ${bare.volume}, which is not mounted there; ` +
+      `mount it with "hypercore checkout ${project.application.name} FOLDER"`,
+  );
+}
