@@ -43,7 +43,9 @@ export function howToSave(path: string): string {
 
 /** Returns the paths that a workload needs on any node to which it goes, besides those that all nodes allow. */
 export function unpinnedPaths({ mounts }: Mounting): string[] {
-  return mounts.filter((mount) => mount.type === "bind" && !isPinned(mount) && !isPublicPath(mount.source))
+  return mounts.filter((mount) =>
+    mount.type === "bind" && !isPinned(mount) && !isPublicPath(mount.source) && mount.home === ""
+  )
     .map(({ source }) => source);
 }
 

@@ -15,6 +15,7 @@ import { type ContainerOptions, parseContainerOptions, parseEnv } from "./contai
 import { parseDomain } from "./domain.ts";
 import { writtenFolders } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
+import { asRunOn } from "./home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { reservedMemoryMib, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
 import * as limits from "./limits.ts";
@@ -167,7 +168,8 @@ export interface ParseContext {
  * Validates a spawn request and applies defaults. Throws `invalid` with the field, the value (except for
  * environment variables) and the reason.
  */
-export function parseSpawn(request: VmSpawnRequest, context: ParseContext): WorkloadSpec {
+export function parseSpawn(given: VmSpawnRequest, context: ParseContext): WorkloadSpec {
+  const request = asRunOn(given, context.nodeName);
   if (request.node !== "" && request.node !== context.nodeName) {
     throw invalid("node", request.node, `this node is "${context.nodeName}"`);
   }

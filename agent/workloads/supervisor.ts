@@ -7,6 +7,7 @@ import type { WorkloadContext } from "./context.ts";
 import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
+import { asRunOn } from "../spec/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import { type Action, reconcile } from "./reconcile.ts";
@@ -490,7 +491,7 @@ export class Supervisor {
     const context = this.#context;
     const known = context.workloads.get(container.id);
     if (known !== undefined) return known;
-    const spec = parseStored(record.request);
+    const spec = parseStored(asRunOn(record.request, context.options.node.nodeName));
     const workload = new Workload(container.id, spec, record, context.changed);
     workload.container = container;
     context.workloads.set(container.id, workload);

@@ -162,6 +162,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.Mount.propagation": "Of a bind mount: \"rslave\" or \"rshared\"; empty for none.",
   "cluster.services.api.Mount.tmpfs_options": "Options of a tmpfs as for mount(8), such as \"exec\" and \"uid=1000\".",
   "cluster.services.api.Mount.snapshots": "A volume, and those that are used with it, become disk images even without mirrors, so that they have snapshots.",
+  "cluster.services.api.Mount.home": "Of a read-only bind mount: name of the only node that has the source, which the workload prefers. On others, it gets the\nContentFile with the same target.",
   "cluster.services.api.RuntimeSelection": "A containerd runtime and its options.",
   "cluster.services.api.RuntimeSelection.name": "\"runc\", \"crun\", \"runsc\", \"vm\" or any containerd runtime name.",
   "cluster.services.api.RuntimeSelection.options": "Options of the runtime, for \"vm\": \"provider\" and \"kernel\". Unknown keys are refused.",

@@ -27,6 +27,7 @@ import type { Records } from "../../cluster/records/records.ts";
 import { requiredRecords } from "../../cluster/secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
+import { preferredHome } from "../../spec/home_paths.ts";
 import { checkPinnedImage } from "../../spec/host_privileges.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
@@ -326,9 +327,11 @@ export class Placer {
     const tiers = choice
       ? [choice.preferred]
       : volumes.preferred(request, all, { isMove: options.dataFrom !== undefined });
-    const preferred = tiers.map((tier) => tier.filter((node) => allowed.includes(node))).filter((tier) =>
-      tier.length > 0
-    );
+    const homeName = preferredHome(request);
+    const home = allowed.filter(({ name }) => name === homeName);
+    const preferred = [home, ...tiers].map((tier) => tier.filter((node) => allowed.includes(node))).filter((
+      tier,
+    ) => tier.length > 0);
     if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
       return { nodes: allowed, reason };
     }

@@ -97,7 +97,9 @@ export class ReadFolders implements AsyncDisposable {
 
   async #foldersOf(request: VmSpawnRequest) {
     const { records, manager } = this.#options;
-    const paths = request.mounts.filter(({ type, readOnly }) => type === "bind" && readOnly)
+    const paths = request.mounts.filter(({ type, readOnly, home }) =>
+      type === "bind" && readOnly && home === ""
+    )
       .map(({ source }) => posix.resolve("/", source)).filter((path) => !isSystemPath(path));
     // Such replicas each mean the folder of their own node.
     if (paths.length === 0 || request.replica?.isGlobal || request.onePerNode) return [];
