@@ -113,17 +113,21 @@ export class SiteMachines implements AsyncDisposable {
 
   /**
    * Cuts the power of a machine, runs `meanwhile` with the time of the cut by `performance.now`, boots the machine, and waits until all
-   * copies are in sync. Link and disk fail before any process ends, so nothing in the page cache reaches a copy.
+   * copies of `count` volumes are in sync. Link and disk fail before any process ends, so nothing in the page cache reaches a copy.
    */
-  async withoutPower(index: number, meanwhile: (cutAtMs: number) => Promise<void>): Promise<void> {
-    await untilProtected(this.agents);
+  async withoutPower(
+    index: number,
+    meanwhile: (cutAtMs: number) => Promise<unknown>,
+    count?: number,
+  ): Promise<void> {
+    await untilProtected(this.agents, count);
     const node = this.nodes[index], { wrapper } = node.agent;
     await this.lan.unplug([index]);
     const cutAtMs = performance.now();
     await node.powerCut();
     await meanwhile(cutAtMs);
     await Object.assign(await boot(node, this.lan, index), { wrapper }).run();
-    await untilProtected(this.agents);
+    await untilProtected(this.agents, count);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
