@@ -23,10 +23,11 @@ fi
 former_directory() {
   known=$(readlink /proc/self/cwd)
   known=${known% (deleted)}
+  last=${known##*/}
   for process in $$ "$PPID"; do
     path=$(tr '\0' '\n' 2>/dev/null <"/proc/$process/environ" | sed -n 's/^PWD=//p')
     case $path in /*) ;; *) continue ;; esac
-    case $(readlink -m -- "$path") in *"${known##*/}") known=$path && break ;; esac
+    case $(readlink -m -- "$path") in *"$last") known=$path && break ;; esac
   done
   printf '%s\n' "$known"
 }

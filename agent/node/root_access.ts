@@ -10,7 +10,7 @@ import {
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { type AskedFolder, PlaceConsent } from "../../runtime/places/consent.ts";
 import { leadsTo, mountsOfPlace } from "../../runtime/places/covers.ts";
-import { PlaceEnding, type Remains } from "../../runtime/places/ending.ts";
+import { PlaceTransitions, type Remains } from "../../runtime/places/transitions.ts";
 import { type Place, PlaceStore } from "../../runtime/places/place_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/places/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
@@ -19,6 +19,7 @@ import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
+import { PlaceMounts } from "../../runtime/places/mod.ts";
 
 export { allowCommand, entryFor, PlainCopy, subjectOf };
 export type { Destination, Place };
@@ -83,10 +84,9 @@ export class RootAccess {
   /** Returns the paths of the application's folders in place that no longer lead to their mounts, and where those are. */
   async strayPaths(): Promise<{ path: string; mountPath: string }[]> {
     return (await this.places()).flatMap((place) => {
-      const { failing } = mountsOfPlace(place);
-      if (failing === undefined) return [];
-      return [place.path, failing.path].filter((path) => !leadsTo(path, place))
-        .map((path) => ({ path, mountPath: failing.path }));
+      if (!place.isPlaced) return [];
+      const mountPath = mountsOfPlace(place).failing?.path ?? place.path;
+      return leadsTo(place.path, place) ? [] : { path: place.path, mountPath };
     });
   }
 
@@ -135,7 +135,7 @@ export class RootAccess {
     return PlainCopy.open(destination, this.#places);
   }
 
-  /** Ends a folder in place, so that its path is gone. See {@linkcode PlaceEnding.end}. */
+  /** Ends a folder in place, so that its path is gone. See {@linkcode PlaceTransitions.end}. */
   endPlace(path: string): Promise<void> {
     return this.#end([path], "nothing");
   }
@@ -149,8 +149,8 @@ export class RootAccess {
     paths: readonly string[] | undefined,
     remains: Remains,
   ): Promise<void> {
-    const ending = new PlaceEnding(this.#places);
-    for (const { id } of await this.#placesAt(paths)) await ending.end(id, remains);
+    const transitions = new PlaceTransitions(new PlaceMounts(this.dataDir));
+    for (const { id } of await this.#placesAt(paths)) await transitions.end(id, remains);
   }
 
   async #placesAt(paths: readonly string[] | undefined): Promise<Place[]> {

@@ -16,6 +16,5 @@ export function adviseSnapshots(volume: string): string {
 
 /** Returns the ways to end an application's folders in place on a node, which begin with "as root". */
 export function adviseEndOfHome(node: string): string {
-  return `as root in the project's folder on ${node}, run "hypercore up --no-in-place", which keeps the data in the cluster, ` +
-    `or "hypercore down --to-docker", which writes it into plain folders`;
+  return `as root in the project's folder on ${node}, run "hypercore down --to-docker", which makes plain folders again, also without Docker`;
 }

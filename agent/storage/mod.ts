@@ -9,7 +9,7 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
-import { blockPlaces } from "../../runtime/places/mod.ts";
+import { blockPlaces } from "../../runtime/places/transitions.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";

@@ -5,6 +5,9 @@ import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
 import { locationOf, type Place, type PlacedFolder, type PlaceStore } from "./place_store.ts";
 import { isOnNetwork } from "./systemd.ts";
+import { hasDiskAt } from "./covers.ts";
+import { PlaceMounts } from "./mod.ts";
+import { PlaceTransitions } from "./transitions.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
@@ -14,7 +17,7 @@ export type AskedFolder = PlacedFolder & Pick<Place, "sentAtMs">;
 export class PlaceConsent {
   constructor(private readonly store: PlaceStore, private readonly application: string) {}
 
-  /** Returns why a real path cannot be in place; undefined if it can, or is. A missing folder can. */
+  /** Returns why a real path cannot be covered; undefined if it can, or is. A missing folder can. */
   async obstacle(path: string): Promise<string | undefined> {
     const overlaps = (other: string) => isWithin(path, other) || isWithin(other, path);
     const other = (await this.store.list()).filter((each) =>
@@ -22,7 +25,7 @@ export class PlaceConsent {
     ).find((each) => overlaps(locationOf(each)));
     if (other?.application === this.application && locationOf(other) === path) return undefined;
     if (other !== undefined) {
-      return `${locationOf(other)} is in place for the application ${other.application}`;
+      return `${locationOf(other)} is a covered folder of ${other.application}`;
     }
     const reserved = [await Deno.realPath(this.store.dataDir), DOCKER_DIR].find(overlaps);
     if (reserved !== undefined) return `it overlaps ${reserved}`;
@@ -49,20 +52,24 @@ export class PlaceConsent {
     for (const { path, volume, subpath, sentAtMs } of folders) {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
-      const known = await store.get(id);
+      const known = await this.#recover(id);
       const reason = known?.isPlaced &&
           (known.volume !== volume || known.subpath !== subpath || locationOf(known) !== path)
         ? `it shows volume "${known.volume}" at ${
           locationOf(known)
-        }; end that first with "hypercore up --no-in-place"`
+        }; release that first with "hypercore down --to-docker"`
         : isVolumeName(volume)
         ? await this.obstacle(path)
         : "the name of its volume is invalid";
       if (reason !== undefined) {
-        throw new RuntimeError("precondition", `Cannot leave "${path}" in place: ${reason}`);
+        throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
       }
       if (known?.isPlaced) continue;
-      await store.put({ id, application, path, volume, subpath, askedAtMs, sentAtMs });
+      const original = {
+        inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
+        isMountPoint: hasDiskAt(path),
+      };
+      await store.put({ ...original, id, application, path, volume, subpath, askedAtMs, sentAtMs });
       added.defer(() => this.#withdraw(id));
     }
     for (const { id } of isAsked ? own : []) {
@@ -74,8 +81,12 @@ export class PlaceConsent {
     return () => kept.disposeAsync();
   }
 
+  #recover(id: string): Promise<Place | undefined> {
+    return new PlaceTransitions(new PlaceMounts(this.store.dataDir)).recover(id);
+  }
+
   async #withdraw(id: string): Promise<void> {
     using _lock = await this.store.lock(id);
-    if (!(await this.store.get(id))?.isPlaced) await this.store.remove(id);
+    if (!(await this.#recover(id))?.isPlaced) await this.store.remove(id);
   }
 }

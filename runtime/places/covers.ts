@@ -6,22 +6,38 @@ import { RuntimeError } from "../lib/errors.ts";
 import {
   type HostMount,
   isFailingMount,
+  isHidden,
   mountId,
   parseMountTable,
   readMountTable,
 } from "../volumes/mount_table.ts";
 import { locationOf, type Place, PLACE_PREFIX } from "./place_store.ts";
+import { mayBeCover, placeMounts } from "../volumes/place_mounts.ts";
 
 const PROBE_TIMEOUT_MS = 30_000;
 
-/** Returns the failing mount of a place, and the mount that covers it, as far as they exist. */
+/** Returns the failing mount of a place, and the mount that covers it, as far as they exist and no later mount hides them. */
 export function mountsOfPlace(
   place: Place,
   table = readMountTable(),
 ): { failing?: HostMount; cover?: HostMount } {
-  const all = table.filter(isFailingMount).filter(({ type }) => type === `fuse.${place.id}`);
-  const failing = all.find(({ path }) => path === locationOf(place)) ?? all.at(0);
-  return { failing, cover: table.find(({ parentId }) => parentId === failing?.id) };
+  const all = placeMounts(table).filter(({ failing }) => failing.type === `fuse.${place.id}`);
+  return all.find(({ path }) => path === locationOf(place)) ?? all.at(0) ?? {};
+}
+
+/** Returns the covers of a place that no later mount hides. */
+export function coversOf({ id }: Place): HostMount[] {
+  const table = readMountTable();
+  return coversIn(table, id).filter((cover) => !isHidden(cover, table));
+}
+
+/** Reports whether a path is the mount point of a file system of the user's, whether or not a place lies on that. */
+export function hasDiskAt(path: string): boolean {
+  const table = readMountTable();
+  const id = placeMounts(table).find((each) => each.path === path)?.failing.parentId;
+  return table.some((each) =>
+    each.path === path && (id === undefined ? !isHidden(each, table) : each.id === id)
+  );
 }
 
 /** Reports whether a path leads to a mount of a place. It does not after a folder around it was renamed, or mounted over. */
@@ -41,7 +57,7 @@ export function coversIn(table: readonly HostMount[], placeId = PLACE_PREFIX): H
   const failing = new Set(
     table.filter(isFailingMount).filter(({ type }) => type.startsWith(`fuse.${placeId}`)).map(({ id }) => id),
   );
-  return table.filter(({ parentId }) => failing.has(parentId));
+  return table.filter((mount) => failing.has(mount.parentId) && mayBeCover(mount));
 }
 
 /** Reports whether a cover is unbindable also in a new mount namespace, where a container runtime binds. Some kernels drop the flag there. */

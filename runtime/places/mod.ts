@@ -1,27 +1,25 @@
 /**
- * Folders in place: a part of a volume is mounted at the path from which it came. Such a path has three layers: a bare, immutable folder,
- * a mount on which every access fails, and, while this node has the volume, the cover with the live files. {@linkcode PlaceMounts} changes
- * them, place_store.ts has root's consent, and plain_copy.ts makes a plain folder again. agent/storage/places decides when to cover.
+ * Covered folders: a volume is mounted at the path from which it came. Such a path has three layers: a bare, immutable folder, a mount on
+ * which every access fails, and, while this node has the volume, the cover with the live files. {@linkcode PlaceMounts} changes them,
+ * place_store.ts has root's consent, transitions.ts exchanges them with a plain folder, and plain_copy.ts fills that.
+ * agent/storage/places decides when to cover.
  */
 
-import { readdirSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { syncDirectory } from "../lib/files.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
 import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mount_table.ts";
-import { isWithin, nameWithTime } from "../volumes/names.ts";
-import { coversIn, mountsOfPlace, openMount } from "./covers.ts";
-import { type Entry, PlaceCalls } from "./place_calls.ts";
+import { ORIGINALS } from "../volumes/names.ts";
+import { coversIn, coversOf, hasDiskAt, mountsOfPlace, openMount } from "./covers.ts";
+import { PlaceCalls } from "./place_calls.ts";
 import { locationOf, type Place, type PlacedFolder, PlaceStore } from "./place_store.ts";
 import { programsIn, remainingWriters } from "./programs.ts";
 import { UNMAPPED_ID } from "../userns/id_ranges.ts";
 
-/** Name of the folders that keep originals. */
-export const ORIGINALS = ".hypercore-originals";
 /** How long the programs of the machine may take to close their files. */
 const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
@@ -29,40 +27,58 @@ const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 export class PlaceMounts {
   readonly calls = new PlaceCalls();
   readonly volumes: VolumeStore;
-  readonly #dataDir: string;
+  readonly store: PlaceStore;
 
   constructor(dataDir: string) {
-    this.#dataDir = dataDir;
+    this.store = new PlaceStore(dataDir);
     this.volumes = new VolumeStore(`${dataDir}/${VOLUMES_DIR}`);
   }
 
-  /** Renames the original aside, and puts the failing mount at its path. Returns the place to store. Can be repeated after a crash. */
-  async take(place: Place): Promise<Place> {
-    using root = openRoot("/");
-    using parent = root.openOrCreate(dirname(place.path));
-    const entry = { parent, name: basename(place.path) };
-    const placed = { ...place, isPlaced: true };
-    const inner = mountsAt(place.path).at(1);
-    if (inner !== undefined) throw refusal(place, `a file system is mounted at ${inner.path}`);
-    if (readMountTable().some(({ path, type }) => path === place.path && type !== `fuse.${place.id}`)) {
-      this.block({ ...placed, isMountPoint: true });
-      return { ...placed, isMountPoint: true };
-    }
-    using originals = await this.openOriginals(parent);
-    const aside = {
-      parent: originals,
-      name: nameWithTime(`${place.id.slice(-6)}-${entry.name}`, place.askedAtMs),
-    };
-    if (mountsOfPlace(place).failing === undefined) await this.#swap(place, { entry, aside });
-    if (await originals.stat(aside.name) === undefined) return placed;
-    return { ...placed, original: `${await Deno.realPath(originals.path)}/${aside.name}` };
-  }
-
-  /** Sets up the failing mount of a place that was taken, unless it is there. */
+  /**
+   * Sets up the failing mount of a place that was taken, unless its path leads there. Throws `precondition` without its bare folder: a new
+   * one would be hidden by a disk that is mounted later.
+   */
   block(place: Place): void {
     if (mountsOfPlace(place).failing !== undefined) return;
-    using parent = openWithoutLinks(dirname(locationOf(place)));
-    this.#block(place, { parent, name: basename(locationOf(place)) });
+    const { id, application, isMountPoint } = place;
+    const path = locationOf(place);
+    if (!existsSync(path)) {
+      throw refusal(place, "it is missing; mount its disk, or else create it as an empty folder");
+    }
+    using parent = openWithoutLinks(dirname(path));
+    using bare = parent.open(basename(path));
+    if (!isMountPoint && (hasDiskAt(path) || !isBare(bare))) {
+      throw refusal(place, "the path leads to other files; unmount them, or move them away");
+    }
+    this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
+    if (!isMountPoint) this.calls.setImmutable(bare, true);
+    // The cover then comes and goes in the namespaces of services too.
+    using failing = parent.open(basename(path));
+    this.calls.setPropagation(failing, "shared");
+  }
+
+  /** Opens the file system below a place that is a mount point. The path fails until it is covered again. */
+  openBelow(place: Place): ForeignFile {
+    this.unblock(place);
+    try {
+      return openWithoutLinks(locationOf(place));
+    } finally {
+      this.block(place);
+    }
+  }
+
+  /** Makes the result of {@linkcode openBelow} read-only, since the root of a file system cannot be deleted under a shell. Stores that. */
+  async freeze(place: Place, below: ForeignFile): Promise<Place> {
+    const mount = readMountTable().find(({ id }) => id === mountId(below.fd));
+    if (mount?.path !== locationOf(place) || mount.options[0] !== "rw") return place;
+    const frozen = await this.store.put({ ...place, isFrozen: true });
+    this.calls.makeReadOnly(below);
+    return frozen;
+  }
+
+  /** Undoes {@linkcode freeze}. */
+  thaw(place: Place, below: ForeignFile): void {
+    if (place.isFrozen && hasDiskAt(locationOf(place))) this.calls.makeWritable(below);
   }
 
   /** Removes all mounts of a place. The caller replaces the bare folder at once. */
@@ -105,9 +121,13 @@ export class PlaceMounts {
     this.calls.setPropagation(opened, isUnbindable ? "unbindable" : "private");
   }
 
-  /** Lets the path fail. Files that are open stay usable. */
-  uncover({ id }: Place): void {
-    for (let cover; (cover = coversIn(readMountTable(), id).at(0));) this.#detach(cover);
+  /** Lets the path fail. Files that are open stay usable; without such, a shell in the folder can no longer write. */
+  uncover(place: Place): void {
+    for (let cover; (cover = coversOf(place).at(0));) {
+      using opened = openMount(cover);
+      this.calls.makeReadOnly(opened);
+      this.calls.detach(opened);
+    }
   }
 
   /**
@@ -116,7 +136,7 @@ export class PlaceMounts {
    */
   async seal(place: Place, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
-      for (const cover of coversIn(readMountTable(), place.id)) {
+      for (const cover of coversOf(place)) {
         using opened = openMount(cover);
         if (!this.calls.makeReadOnly(opened)) {
           throw busy(place, await programsIn(cover.path, { isWriting: true }));
@@ -126,6 +146,10 @@ export class PlaceMounts {
       await stopContainers?.();
       using files = await this.openFiles(place).catch(ignoreAbsentFiles);
       const writers = await remainingWriters(place.id, files);
+      // These covers are hidden by later mounts.
+      for (const { path } of coversIn(readMountTable(), place.id)) {
+        writers.push(...await programsIn(path, { isWriting: true }));
+      }
       if (writers.length > 0) throw busy(place, writers);
     }, CLOSING);
   }
@@ -137,7 +161,7 @@ export class PlaceMounts {
   async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
     const path = await Deno.readLink(parent.path);
     const { dev } = await Deno.stat(parent.path);
-    const dataDir = await Deno.realPath(this.#dataDir);
+    const dataDir = await Deno.realPath(this.store.dataDir);
     for (const candidate of [dataDir, mountsAt(path)[0].path, path]) {
       using outer = candidate === path ? parent.open(".") : openWithoutLinks(candidate);
       if (mountId(outer.fd) !== mountId(parent.fd) || (await Deno.stat(outer.path)).dev !== dev) continue;
@@ -154,57 +178,15 @@ export class PlaceMounts {
     );
   }
 
-  /** Replaces the original by the failing mount. After a failure, the original is back. */
-  async #swap(place: Place, { entry, aside }: { entry: Entry; aside: Entry }): Promise<void> {
-    const found = await entry.parent.stat(entry.name);
-    if (found?.isDirectory === false) throw refusal(place, "it is not a folder");
-    const isRenamed = found !== undefined && await aside.parent.stat(aside.name) === undefined;
-    if (isRenamed) this.calls.rename(entry, aside);
-    try {
-      this.#block(place, entry);
-    } catch (error) {
-      if (isRenamed) this.calls.rename(aside, entry);
-      throw error;
-    }
-    for (const { parent } of [aside, entry]) await syncDirectory(parent.path);
-  }
-
-  #block({ id, application, isMountPoint }: Place, entry: Entry): void {
-    using bare = this.calls.openOrCreate(entry);
-    this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
-    if (!isMountPoint) this.calls.setImmutable(bare, true);
-    // The cover then comes and goes in the namespaces of services too.
-    using failing = entry.parent.open(entry.name);
-    this.calls.setPropagation(failing, "shared");
-  }
-
   #detach(mount: HostMount): void {
     using opened = openMount(mount);
     this.calls.detach(opened);
   }
 }
 
-/**
- * Sets up the failing mounts of a node after a boot, without its agent, `except` at or below some paths. Returns a sentence for each that it
- * cannot. Can be repeated.
- */
-export async function blockPlaces(
-  dataDir: string,
-  { except = [] }: { except?: readonly string[] } = {},
-): Promise<string[]> {
-  const store = new PlaceStore(dataDir);
-  const problems: string[] = [];
-  const mounts = new PlaceMounts(dataDir);
-  for (const { id, path } of await store.list()) {
-    try {
-      using lock = await store.tryLock(id);
-      const place = lock && await store.get(id);
-      if (place?.isPlaced && !except.some((each) => isWithin(locationOf(place), each))) mounts.block(place);
-    } catch (error) {
-      problems.push(`Cannot block "${path}": ${reasonOf(error)}`);
-    }
-  }
-  return problems;
+/** Reports whether a folder is empty. */
+export function isBare({ path }: ForeignFile): boolean {
+  return readdirSync(path).length === 0;
 }
 
 /**
@@ -236,7 +218,8 @@ function ignoreAbsentFiles(error: unknown): undefined {
   if (!isAbsent) throw error;
 }
 
-function refusal({ path }: PlacedFolder, reason: string): RuntimeError {
+/** Returns why a path cannot be covered. */
+export function refusal({ path }: PlacedFolder, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot show the live files at "${path}": ${reason}`);
 }
 

@@ -10,6 +10,7 @@ const [AT_EMPTY_PATH, OPEN_TREE_CLONE, MOVE_BETWEEN_DESCRIPTORS] = [0x1000n, 1n,
 const [READ_ONLY, NOSUID_NODEV] = [1n, 6n];
 const PROPAGATIONS = { unbindable: 1n << 17n, private: 1n << 18n, shared: 1n << 20n };
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL] = [0x8008_6601n, 0x4008_6602n, 0x10];
+const ENOSPC = 28;
 const NONE = new Uint8Array(1);
 
 /** A name in an opened directory. */
@@ -20,7 +21,7 @@ export interface Entry {
 
 /**
  * The system calls for places. They take opened files, so no link or rename can redirect them. They are synchronous, so that a path shows
- * the states between them only for an instant. Each throws `failed`.
+ * the states between them only for an instant. Each throws `failed` or `exhausted`.
  */
 export class PlaceCalls {
   /** Mounts a FUSE file system that has no server, so that every access fails with ENOTCONN. */
@@ -68,6 +69,10 @@ export class PlaceCalls {
     return this.#check("make a mount read-only", this.#setAttributes(mount, { set: READ_ONLY }), EBUSY);
   }
 
+  makeWritable(mount: ForeignFile): void {
+    this.#check("make a mount writable", this.#setAttributes(mount, { cleared: READ_ONLY }));
+  }
+
   /** Unmounts, even if the mount is in use. */
   detach(mount: ForeignFile): void {
     this.#check("unmount", libc.umount2(cString(mount.path), MNT_DETACH));
@@ -106,8 +111,8 @@ export class PlaceCalls {
     this.#check(`remove "${name}"`, libc.unlinkat(parent.fd, cString(name), AT_REMOVEDIR));
   }
 
-  #setAttributes({ fd }: { fd: number }, { set = 0n, propagation = 0n }): bigint {
-    const attributes = new Uint8Array(BigUint64Array.of(set, 0n, propagation, 0n).buffer);
+  #setAttributes({ fd }: { fd: number }, { set = 0n, cleared = 0n, propagation = 0n }): bigint {
+    const attributes = new Uint8Array(BigUint64Array.of(set, cleared, propagation, 0n).buffer);
     return libc.syscallOfMounts(
       SYS_MOUNT_SETATTR,
       BigInt(fd),
@@ -129,6 +134,7 @@ export class PlaceCalls {
     if (result >= 0) return true;
     const errno = lastErrno();
     if (errno === tolerated) return false;
+    if (errno === ENOSPC) throw new RuntimeError("exhausted", `Cannot ${action}: the disk is full`);
     throw new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
   }
 }

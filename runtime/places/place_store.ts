@@ -31,13 +31,21 @@ export interface Place extends PlacedFolder {
   sentAtMs?: number;
   /** Whether the failing mount has taken the path. */
   isPlaced?: boolean;
-  /** Path to which the original was renamed. */
+  /** Inode number of the folder that was copied. Absent if it was missing, and may be created, or if another one has taken its path. */
+  inode?: number;
+  /** Path to which the original was renamed, or, before `isPlaced`, may have been. */
   original?: string;
   /** Whether the original is a file system of its own, which stays below the failing mount. */
   isMountPoint?: boolean;
+  /** Whether that file system's mount was writable, and was made read-only. */
+  isFrozen?: boolean;
+  /** Path of the plain folder that takes the path; set once its release is decided. */
+  successor?: string;
+  /** Result of `listEdits` for the original, until they are carried over. */
+  edits?: string[];
   /** Present path, if a folder around it was renamed. */
   movedTo?: string;
-  /** Some of the files that changed in the original after its copy; absent until it was searched. */
+  /** Some of the files that changed in the original after its copy, if the volume lacks that; absent until it was searched. */
   lateChanges?: string[];
 }
 
@@ -72,6 +80,13 @@ export class PlaceStore {
   async put(place: Place): Promise<Place> {
     await writeAtomically(`${this.#dir}/${place.id}.json`, JSON.stringify(place));
     return place;
+  }
+
+  /** Takes the lock of a place and changes these fields, unless it has ended. */
+  async update({ id, original }: Place, fields: Partial<Place>): Promise<void> {
+    using _lock = await this.lock(id);
+    const present = await this.get(id);
+    if (present?.isPlaced && present.original === original) await this.put({ ...present, ...fields });
   }
 
   /** Forgets a place. The caller holds its lock. */

@@ -12,12 +12,13 @@ import { placeMounts } from "../volumes/place_mounts.ts";
 import { copyInto, disarm } from "../volumes/setuid_files.ts";
 import { PlaceConsent } from "./consent.ts";
 import { barsContainers, leadsTo, mountsOfPlace } from "./covers.ts";
-import { PlaceEnding, type Remains } from "./ending.ts";
-import { blockPlaces, ORIGINALS, PlaceMounts } from "./mod.ts";
+import { blockPlaces, PlaceTransitions, type Remains } from "./transitions.ts";
+import { PlaceMounts } from "./mod.ts";
 import { PlaceStore } from "./place_store.ts";
 import { PlainCopy } from "./plain_copy.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
+import { ORIGINALS } from "../volumes/names.ts";
 
 /** A machine on a tmpfs, whose folder `site 1/data` is in place. `prepare` is a script that runs in that folder's parent before. */
 async function placedFolder(prepare = "") {
@@ -35,13 +36,13 @@ async function placedFolder(prepare = "") {
     volume,
   );
   await consent.give([{ path, volume: "site.files", subpath: "part" }]);
-  const place = await store.put(await mounts.take((await store.list())[0]));
+  const place = await new PlaceTransitions(mounts).take((await store.list())[0]);
   const cover = async () => {
     using files = await mounts.openFiles(place);
     mounts.cover(place, files);
   };
   const end = async (remains: Remains | "files") => {
-    const ending = new PlaceEnding(store);
+    const ending = new PlaceTransitions(mounts);
     if (remains !== "files") return await ending.end(place.id, remains);
     using copy = await PlainCopy.open(place, store);
     for (const step of ["begin", "finish"] as const) await copy[step](new AbortController().signal);
@@ -51,12 +52,11 @@ async function placedFolder(prepare = "") {
   return Object.assign(stack.move(), { dir, path, store, mounts, volume, consent, place, cover, end, photo });
 }
 
-Deno.test("a path in place is live or fails, and its original leaves the project", async () => {
+Deno.test("a covered path is live or fails, and its original leaves the project", async () => {
   await using site = await placedFolder();
   const { dir, path, place, mounts, store, photo } = site;
   assert.match(await photo(), FAILS);
   assert.equal(await shell('ls -A "$1/site 1"; cat "$2/photo"', dir, place.original!), "data\nold");
-  assert.deepEqual(await mounts.take(place), place);
   await site.cover();
   assert.equal(await photo(), "live");
   assert.deepEqual(mountsOfPlace(place).cover!.options.slice(0, 3), ["rw", "nosuid", "nodev"]);
@@ -75,7 +75,7 @@ Deno.test("a path in place is live or fails, and its original leaves the project
   assert.match(await photo(), FAILS);
 });
 
-Deno.test("a path in place follows no link, in the volume or in its parents", async () => {
+Deno.test("a covered path follows no link, in the volume or in its parents", async () => {
   await using site = await placedFolder();
   const { dir, place, mounts, volume, store, consent } = site;
   await shell('cd "$1"; mv "site 1" renamed; mkdir -p other/data; ln -s other "site 1"', dir);
@@ -86,11 +86,11 @@ Deno.test("a path in place follows no link, in the volume or in its parents", as
   await shell('cd "$1"; mv part moved; ln -s moved part', volume);
   await assert.rejects(site.cover, /has no folder "part"/);
   assert.match((await consent.obstacle(`${dir}/site 1/more`))!, /symbolic link/);
-  assert.match((await consent.obstacle(`${place.path}/inner`))!, /is in place/);
+  assert.match((await consent.obstacle(`${place.path}/inner`))!, /is a covered folder/);
   assert.match((await consent.obstacle(volume))!, /overlaps/);
 });
 
-Deno.test("a path in place is sealed only once no program can write there", async () => {
+Deno.test("a covered path is sealed only once no program can write there", async () => {
   await using site = await placedFolder();
   const { path, place, mounts } = site;
   await site.cover();
@@ -111,7 +111,7 @@ Deno.test("a path in place is sealed only once no program can write there", asyn
   assert.equal(await service.run(`cat '${path}/photo'`), "live");
 });
 
-Deno.test("a path in place is not sealed while its volume cannot be searched", async () => {
+Deno.test("a covered path is not sealed while its volume cannot be searched", async () => {
   await using site = await placedFolder();
   const { place, mounts, volume } = site;
   await shell('rm -r "$1"; ln -s "$1" "$1"', volume);
@@ -142,7 +142,7 @@ Deno.test("a path does not lead to its place below a renamed or covered parent",
   assert(!leadsTo(`${dir}/old/data`, place));
 });
 
-Deno.test("a path in place ends with the live files, the original or nothing", async () => {
+Deno.test("a covered path ends with the live files, the original or nothing", async () => {
   const cases: [Remains | "files", RegExp, prepare?: string][] = [
     ["files", /^live$/],
     ["original", /^old$/],
@@ -187,7 +187,7 @@ Deno.test("no setuid bit or capability leaves a covered folder", async () => {
   assert.equal(await tools(site.path), "755");
 });
 
-Deno.test("the copy that ends a path in place follows no link in its draft", async () => {
+Deno.test("the copy that ends a covered path follows no link in its draft", async () => {
   await using site = await placedFolder();
   const draft = `${site.store.dataDir}/${ORIGINALS}/draft-${site.place.id}`, other = `${site.dir}/other`;
   await shell('mkdir "$1" "$2"; ln -s "$2" "$1/files"', draft, other);
@@ -195,7 +195,7 @@ Deno.test("the copy that ends a path in place follows no link in its draft", asy
   assert.equal(await shell('ls "$1"', other), "");
 });
 
-Deno.test("the FUSE mount of a user is no path in place", () => {
+Deno.test("the FUSE mount of a user is no covered path", () => {
   const place = {
     id: "place_1",
     application: "site",

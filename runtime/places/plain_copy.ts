@@ -8,11 +8,12 @@ import { type IdMaps, privateView } from "../userns/private_view.ts";
 import { unpackFiles, volumeSize } from "../volumes/file_tools.ts";
 import { LiveCopy } from "../volumes/live_copy.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
-import { isWithin, nameWithTime } from "../volumes/names.ts";
+import { DISK_ENTRIES, isWithin, nameWithTime } from "../volumes/names.ts";
 import { disarm } from "../volumes/setuid_files.ts";
-import { ORIGINALS, PlaceMounts } from "./mod.ts";
+import { PlaceMounts } from "./mod.ts";
 import type { Entry } from "./place_calls.ts";
 import { locationOf, type Place, type PlacedFolder, type PlaceStore } from "./place_store.ts";
+import { PlaceTransitions } from "./transitions.ts";
 
 /** Name of the copy within a draft, which only root can enter. */
 const FILES = "files";
@@ -137,20 +138,20 @@ export class PlainCopy implements Disposable {
       await this.#swapEntries(from, {
         folder: this.#fixed,
         aside,
-        spared: [...this.destination.spared ?? [], ORIGINALS],
+        spared: [...this.destination.spared ?? [], ...DISK_ENTRIES],
       });
     }
-    if (place !== undefined) this.#mounts.unblock(place);
-    if (this.#fixed === undefined) {
-      using bare = place && this.#mounts.calls.openOrCreate(this.#target);
-      if (bare !== undefined) this.#mounts.calls.setImmutable(bare, false);
-      this.#swap(from, { to: this.#target, aside });
-    }
+    if (this.#fixed === undefined && place === undefined) this.#swap(from, { to: this.#target, aside });
     await syncFileSystem(this.#originals.path);
-    if (place !== undefined) await this.#store.remove(place.id);
+    if (place !== undefined) {
+      await new PlaceTransitions(this.#mounts).release(
+        place,
+        join(await Deno.readLink(from.parent.path), from.name),
+      );
+    }
     await this.discard();
     const kept = await this.#originals.stat(name);
-    const path = `${await Deno.realPath(this.#originals.path)}/${name}`;
+    const path = `${await Deno.readLink(this.#originals.path)}/${name}`;
     if (!kept?.isDirectory || !await isEmptyDirectory(path)) return kept && path;
     this.#mounts.calls.removeEmpty(aside);
   }
@@ -174,6 +175,8 @@ export class PlainCopy implements Disposable {
     const place = this.#place = (await this.#store.list()).find((each) =>
       each.isPlaced && locationOf(each) === path
     );
+    if (place?.successor !== undefined) throw this.#refusal("the agent is completing its release; try again");
+    if (place !== undefined) mounts.block(place);
     const [outer, ...inner] = mountsAt(path);
     const other = inner.find((mount) => !spared.some((each) => isWithin(mount.path, join(path, each))));
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
@@ -183,9 +186,8 @@ export class PlainCopy implements Disposable {
     this.#target = { parent, name };
     if (place?.isMountPoint) {
       using _lock = await this.#store.lock(place.id);
-      mounts.unblock(place);
-      this.#fixed = this.#held.use(parent.open(name));
-      mounts.block(place);
+      this.#fixed = this.#held.use(mounts.openBelow(place));
+      mounts.thaw(place, this.#fixed);
     } else if (place === undefined && (outer.path === path || spared.length > 0)) {
       this.#fixed = this.#held.use(parent.openOrCreate(name));
     }

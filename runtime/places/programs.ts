@@ -3,7 +3,7 @@
 import { readdir } from "node:fs/promises";
 import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
-import { parseMountTable } from "../volumes/mount_table.ts";
+import { isHidden, parseMountTable } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
 import { coversIn } from "./covers.ts";
 
@@ -15,9 +15,20 @@ const LIST_TIMEOUT_MS = 60_000;
 /** Returns the programs that work in a folder or write to its files, each as `NAME (pid N)`. With `isWriting`, only the latter. */
 export async function programsIn(folder: string, { isWriting = false } = {}): Promise<string[]> {
   const found = (await listHandles()).filter(({ target, isFile }) =>
-    isWithin(target, folder) && (isFile || !isWriting)
+    isWithin(target, folder) && (isFile || (!isWriting && !target.endsWith(" (deleted)")))
   );
   return await describe(found.map(({ pid }) => pid));
+}
+
+/** Returns the relative paths of the working directories in a folder, also of those that were entered through a cover that has gone. */
+export async function enteredDirectories(folder: ForeignFile): Promise<string[]> {
+  const root = await Deno.readLink(folder.path);
+  const paths: string[] = [];
+  for (const { link, target } of (await listHandles()).filter(({ isFile }) => !isFile)) {
+    const inner = isWithin(target, root) ? target.slice(root.length) : target;
+    if (await isDetachedIn({ link, target: inner }, folder)) paths.push(inner.slice(1) || ".");
+  }
+  return paths;
 }
 
 /**
@@ -32,7 +43,8 @@ export async function remainingWriters(placeId: string, files: ForeignFile | und
     const namespace = await namespaceOf(pid);
     if (seen.has(namespace)) continue;
     seen.add(namespace);
-    const covers = coversIn(parseMountTable(await readOf(pid, "mountinfo")), placeId);
+    const table = parseMountTable(await readOf(pid, "mountinfo"));
+    const covers = coversIn(table, placeId).filter((cover) => !isHidden(cover, table));
     if (covers.some(({ options }) => options.includes("rw"))) pids.push(pid);
   }
   if (files === undefined) return await describe(pids);

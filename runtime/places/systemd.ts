@@ -7,7 +7,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
-import { blockPlaces } from "./mod.ts";
+import { blockPlaces } from "./transitions.ts";
 import { locationOf, PlaceStore } from "./place_store.ts";
 
 const COMMAND_TIMEOUT_MS = 60_000;

@@ -139,3 +139,8 @@ export function kernelDirectory(path: string): string | undefined {
   if (isWithin(path, "/dev/shm")) return undefined;
   return RESERVED.find((each) => path === each || path.startsWith(`${each}/`));
 }
+
+/** Name of the folders that keep the originals of covered folders. */
+export const ORIGINALS = ".hypercore-originals";
+/** Entries at the top of a file system that are not the user's, and so stay there when its folder is covered. */
+export const DISK_ENTRIES = ["lost+found", ORIGINALS];

@@ -19,6 +19,8 @@ export interface AppHomesOptions {
   store: AppFoldersOptions["store"] & Pick<AppStore, "groupWith" | "allFolders" | "servesWith">;
   core: Pick<ClusterCore, "unreachable">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
+  /** Reports whether this node is that home, and finds now that the path does not lead to its volume. Records lag by seconds. */
+  isCutOff?(path: string, home: Home): boolean;
 }
 
 /** Tells users where the files of folders in place are. The applications need not exist. */
@@ -79,7 +81,7 @@ export class AppHomes {
   }
 
   /** See `HomeFolderState.absence`. */
-  #absence({ volume, problem }: HomeFolder, home: Home): string {
+  #absence({ path, volume, problem }: HomeFolder, home: Home): string {
     const { core, volumeRecords } = this.#options;
     const holder = volumeRecords.holders(volume).at(0);
     if (holder === undefined) return `its volume ${volume} no longer exists`;
@@ -88,7 +90,10 @@ export class AppHomes {
       return `${home.node} is lost, and ${place}; for a new home, run "hypercore up --in-place" as root in the project's folder on a node`;
     }
     const isDown = core.unreachable([home.nodeId]).length > 0;
-    if (holder.nodeId === home.nodeId) return isDown ? `${home.node} is unreachable` : problem;
+    if (holder.nodeId === home.nodeId) {
+      if (isDown) return `${home.node} is unreachable`;
+      return problem || (this.#options.isCutOff?.(path, home) ? "the path does not lead to its volume" : "");
+    }
     if (volumeRecords.homes.isMovedAway(volume, home)) {
       return `${place} after a move, and return with ${this.#wayBack(volume, home)}`;
     }

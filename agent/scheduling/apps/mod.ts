@@ -173,7 +173,13 @@ export function openApps(options: AppsOptions): Apps {
   });
   cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
   const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
-  const homes = new AppHomes({ store, core, volumeRecords });
+  const homes = new AppHomes({
+    store,
+    core,
+    volumeRecords,
+    isCutOff: (path, home) =>
+      home.nodeId === nodeId && options.volumes.copies.places?.isCutOff(path) === true,
+  });
   const appsView = new LiveAppsView({
     nodeId,
     config: config.cluster,

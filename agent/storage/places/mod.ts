@@ -6,9 +6,8 @@
 import { PlaceService, type SettlePlacesRequest } from "../../../proto/gen/hypercore/v1/place_pb.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { exists } from "../../../runtime/lib/files.ts";
+import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { barsContainers, mountsOfPlace } from "../../../runtime/places/covers.ts";
@@ -21,6 +20,9 @@ import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
 import type { PlacedVolumes } from "../volumes/placed_volumes.ts";
 import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
+import { PlainCopy } from "../../../runtime/places/plain_copy.ts";
+import { shutOutShells } from "../../../runtime/places/stale_shells.ts";
+import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
 /** Interval of reconciling while a place is not live, and otherwise; milliseconds. */
 const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
@@ -31,7 +33,6 @@ export interface PlacesOptions extends Omit<ReconcilerOptions, "store" | "mounts
   nodeName: string;
   dataDir: string;
   homes: HomeRecords;
-  log: Log;
 }
 
 /** The folders in place of this node. Their mounts outlast the agent. */
@@ -104,6 +105,36 @@ export class Places implements Feature, PlacedVolumes {
     return await this.seal(names.filter((_, at) => !stored[at]?.isMirrored));
   }
 
+  isCutOff(path: string): boolean {
+    const place = this.#known.find((each) => locationOf(each) === path);
+    return place === undefined || mountsOfPlace(place).cover?.path !== path;
+  }
+
+  async releaseEmpty(name: string): Promise<void> {
+    const { signal } = this.#closing;
+    for (const place of await this.#read()) {
+      if (place.volume !== name || mountsOfPlace(place).cover === undefined) continue;
+      if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
+      // The copy takes along what is written meanwhile, and the folder's owner and mode.
+      using copy = await PlainCopy.open({ ...place, path: locationOf(place) }, this.#store);
+      await copy.begin(signal);
+      await copy.finish(signal);
+      await copy.install();
+      await this.#publishing.run();
+    }
+  }
+
+  async shutOutShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
+    // An image is shut down when it is unmounted.
+    if (isMirrored || (await this.pathsOf(name)).length === 0) return;
+    await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(shutOutShells).catch((error) =>
+      this.#options.log.warn("cannot shut programs out of a replaced volume", {
+        name,
+        reason: reasonOf(error),
+      })
+    );
+  }
+
   uncover(name: string): void {
     using _ban = this.#reconciler.ban([name]);
     for (const place of this.#known.filter(({ volume }) => volume === name)) {
@@ -128,9 +159,10 @@ export class Places implements Feature, PlacedVolumes {
       const { signal } = this.#woken = new AbortController();
       try {
         const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
-        for (const place of due) void this.#reconcile(place);
         for (const place of due) {
-          if (!place.lateChanges && !this.#turns.isBusy(place.id)) void this.#inspect(place);
+          void this.#reconcile(place).then(async () => {
+            if (!place.lateChanges && !this.#turns.isBusy(place.id)) await this.#inspect(place);
+          });
         }
         await this.#publishing.run();
       } catch (error) {
@@ -193,12 +225,16 @@ export class Places implements Feature, PlacedVolumes {
     const leasedIds = [...leased.keys()];
     const all = await this.#read();
     const placed = all.filter(({ isPlaced }) => isPlaced);
-    for (const id of leasedIds) if (!placed.some((each) => each.id === id)) leased.delete(id);
+    for (const id of leasedIds.filter((id) => !placed.some((each) => each.id === id))) {
+      leased.delete(id);
+      if (!this.#turns.isBusy(id)) this.#reconciler.closeOriginal(id);
+    }
     const byApplication = Map.groupBy(placed, ({ application }) => application);
     for (const [application, places] of byApplication) {
       const folders = await Promise.all(places.map(async (place) => {
-        const folder = await this.#describe(place);
-        return leased.has(place.id)
+        // Screens invite the user to delete the original, which until its inspection would count as an edit.
+        const folder = await this.#describe({ ...place, original: place.lateChanges && place.original });
+        return leased.has(place.id) && mountsOfPlace(place).cover !== undefined
           ? folder
           : { ...folder, problem: folder.problem || "its volume is not mounted there yet" };
       }));
@@ -245,7 +281,5 @@ async function originalWarning(
 ): Promise<string | undefined> {
   const programs = await programsIn(original);
   if (programs.length === 0) return undefined;
-  return `the original of ${path} is still used by ${
-    programs.join(", ")
-  }; restart that, or enter the folder again`;
+  return `the original of ${path} is still used by ${programs.join(", ")}; restart that`;
 }

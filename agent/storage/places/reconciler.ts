@@ -1,20 +1,23 @@
-import { existsSync } from "node:fs";
 import { join, relative } from "node:path";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
-import { type ForeignFile, openWithoutLinks } from "../../../runtime/files/foreign_trees.ts";
+import { type ForeignFile } from "../../../runtime/files/foreign_trees.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
-import { mountsOfPlace } from "../../../runtime/places/covers.ts";
+import { hasDiskAt, mountsOfPlace } from "../../../runtime/places/covers.ts";
 import type { PlaceMounts } from "../../../runtime/places/mod.ts";
 import { locationOf, type Place, type PlaceStore } from "../../../runtime/places/place_store.ts";
-import { lastPassMs, lateChanges } from "../../../runtime/volumes/late_changes.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
 import type { VolumePart } from "../../spec/volume_parts.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { HomeRecords } from "../volumes/home_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { presentDirectory } from "../../../runtime/lib/working_directory.ts";
+import { inspectOriginal } from "../../../runtime/places/inspection.ts";
+import { PlaceTransitions } from "../../../runtime/places/transitions.ts";
+import { isWithin } from "../../../runtime/volumes/names.ts";
 
 export interface ReconcilerOptions {
   nodeId: string;
@@ -28,6 +31,7 @@ export interface ReconcilerOptions {
     /** Reports whether a deployment has succeeded that mounts this part. */
     servesWith(application: string, part: VolumePart): boolean;
   };
+  log: Log;
   signal: AbortSignal;
 }
 
@@ -37,7 +41,7 @@ export class Reconciler {
   readonly leased = new Map<string, string>();
   readonly #options: ReconcilerOptions;
   /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their places. */
-  readonly #originals = new Map<string, ForeignFile | undefined>();
+  readonly #originals = new Map<string, ForeignFile>();
   readonly #bans = new Set<{ names: readonly string[] }>();
   /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
   #banCount = 0;
@@ -58,17 +62,21 @@ export class Reconciler {
   async reconcile(id: string): Promise<void> {
     const { store, mounts, apps } = this.#options;
     using lock = await store.tryLock(id);
-    let place = lock && await store.get(id);
+    const transitions = new PlaceTransitions(mounts);
+    let place = lock && await transitions.recover(id);
     if (place === undefined) return;
+    // An agent that was started by hand could run no program once its working directory has gone.
+    if (isWithin(presentDirectory() ?? "/", locationOf(place))) Deno.chdir("/");
     if (!place.isPlaced) {
       if (!apps.servesWith(place.application, place)) return;
-      using opened = new DisposableStack();
-      const original = opened.use(this.#openIfPresent(place.path));
-      place = await store.put(await mounts.take(place));
-      if (place.isMountPoint) {
-        this.#originals.set(id, original);
-        opened.move();
-      }
+      place = await transitions.take(place);
+    }
+    if (
+      place.isMountPoint && place.lateChanges === undefined && hasDiskAt(locationOf(place)) &&
+      !this.#originals.has(id)
+    ) {
+      this.#originals.set(id, mounts.openBelow(place));
+      place = await mounts.freeze(place, this.#originals.get(id)!);
     }
     const volume = await this.#heldVolume(place);
     const source = volume &&
@@ -85,31 +93,16 @@ export class Reconciler {
     if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(place, volume);
   }
 
-  /** Does what visits all files of a new place. That follows its cover, for which other applications may wait. */
+  /** See {@linkcode inspectOriginal}. */
   async inspect(id: string): Promise<void> {
-    const { store, signal } = this.#options;
-    const place = await store.get(id);
-    if (place === undefined || place.lateChanges !== undefined || mountsOfPlace(place).cover === undefined) {
-      return;
-    }
-    using original = this.#originals.get(id) ?? this.#openIfPresent(place.original);
+    await inspectOriginal(id, { ...this.#options, below: this.#originals.get(id) });
+    if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOriginal(id);
+  }
+
+  /** Lets the file system below a place be unmounted. No inspection may be running. */
+  closeOriginal(id: string): void {
+    this.#originals.get(id)?.[Symbol.dispose]();
     this.#originals.delete(id);
-    const sinceMs = await this.#copiedAtMs(place);
-    const found = original === undefined ? [] : await lateChanges(original, { sinceMs, signal });
-    using _lock = await store.lock(id);
-    const present = await store.get(id);
-    if (present?.isPlaced) await store.put({ ...present, lateChanges: found });
-  }
-
-  /** Returns the time up to which the volume has the original's changes. After a move, only its age tells. */
-  async #copiedAtMs({ volume, sentAtMs = 0 }: Place): Promise<number> {
-    const { store } = this.#options.volumes;
-    return Math.max(sentAtMs, await lastPassMs(store, volume) ?? 0) ||
-      ((await store.get(volume))?.createdAtMs ?? 0);
-  }
-
-  #openIfPresent(path: string | undefined): ForeignFile | undefined {
-    return path !== undefined && existsSync(path) ? openWithoutLinks(path) : undefined;
   }
 
   async #show(place: Place, { name, isMirrored }: StoredVolume): Promise<void> {

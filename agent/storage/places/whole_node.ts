@@ -1,10 +1,11 @@
 /** What the commands about a whole node need from its folders in place. None of it needs the agent. */
 
 import { exists } from "../../../runtime/lib/files.ts";
-import { PlaceEnding } from "../../../runtime/places/ending.ts";
+import { PlaceTransitions } from "../../../runtime/places/transitions.ts";
 import { locationOf, PlaceStore } from "../../../runtime/places/place_store.ts";
 import { adviseEndOfHome, RELEASE_FOLDERS } from "../../spec/advice.ts";
 import { originalText } from "../../spec/home_text.ts";
+import { PlaceMounts } from "../../../runtime/places/mod.ts";
 
 export { blockAtBoot, endLeftJobs } from "../../../runtime/places/systemd.ts";
 
@@ -21,9 +22,9 @@ export async function placesObstacle(dataDir: string): Promise<string | undefine
 /** Ends all folders in place, and leaves their data in the volumes. Yields a sentence for each. */
 export async function* releasePlaces(dataDir: string): AsyncGenerator<string> {
   const store = new PlaceStore(dataDir);
-  const ending = new PlaceEnding(store);
+  const transitions = new PlaceTransitions(new PlaceMounts(dataDir));
   for (const place of await store.list()) {
-    await ending.end(place.id, "nothing");
+    await transitions.end(place.id, "nothing");
     const state = place.isMountPoint ? "shows the stale files of its own file system again" : "is removed";
     if (place.isPlaced) yield `${locationOf(place)} ${state}; its data stays in the volume ${place.volume}`;
     if (place.original && await exists(place.original)) yield* originalText(place);

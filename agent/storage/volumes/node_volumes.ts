@@ -32,6 +32,7 @@ import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { VolumeContent } from "./volume_content.ts";
 import { PLACE_PREFIX } from "../../../runtime/places/place_store.ts";
+import { adviseEndOfHome } from "../../spec/advice.ts";
 
 /** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
 const DELETE_MS = 2_000;
@@ -368,16 +369,41 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return keptAs;
   }
 
+  /** Releases the covered folder of a volume of this node if it is empty, and the volume can be removed next. Throws like {@linkcode remove}. */
+  async releaseEmpty({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
+    const { places, cluster: { registers } } = this.copies;
+    if (places === undefined || (await places.pathsOf(name)).length === 0) return;
+    const { value, isCurrent } = await registers.read(registers.records.get(id)!);
+    if (!isCurrent) throw noMajority(value);
+    await places.releaseEmpty(name);
+  }
+
+  /** Throws `precondition` if a volume is a covered folder of any node, even of a lost one. Only the user's `rm` deletes those files. */
+  async #requireUncovered(name: string): Promise<void> {
+    const { places, cluster: { registers } } = this.copies;
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
+    for (const { application, node, folders, isLost } of registers.records.homes.all()) {
+      const folder = folders.find(({ volume }) => volume === name);
+      if (folder === undefined) continue;
+      const wayOut = isLost
+        ? `bring it to another node with "hypercore checkout ${application} FOLDER", and delete its files there first`
+        : `delete its files there first, or keep them: ${adviseEndOfHome(node)}`;
+      throw refuse(`it is the covered folder ${folder.path} on ${node}; ${wayOut}`);
+    }
+    const [path] = await places?.pathsOf(name) ?? [];
+    if (path === undefined) return;
+    throw refuse(
+      `its node still covers ${path} with it; as root there, run "hypercore volume remove ${path}"`,
+    );
+  }
+
   /** Removes a volume from the cluster after `vacate` has disposed of its directory. Returns the result of that; undefined without a directory. */
   async #freeName<T>(name: string, vacate: (volume: StoredVolume) => Promise<T>): Promise<T | undefined> {
     const { store, nodeId } = this.#options;
     const copies = this.copies;
     const { registers } = copies.cluster;
-    const [path] = await copies.places?.pathsOf(name) ?? [];
-    if (path !== undefined) {
-      const reason = `it is in place at ${path}; end that first with "hypercore up --no-in-place"`;
-      throw new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
-    }
+    await this.#requireUncovered(name);
     return await copies.lock.run(name, async () => {
       const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
       if (own === undefined) return undefined;

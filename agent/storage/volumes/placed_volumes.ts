@@ -1,4 +1,5 @@
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
+import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
 /** What the volumes of a node need from its folders in place, by their names. Implemented in agent/storage/places/mod.ts. */
 export interface PlacedVolumes {
@@ -15,6 +16,12 @@ export interface PlacedVolumes {
   seal(names: readonly string[]): Promise<Disposable>;
   /** Like {@linkcode seal}, but only for plain directories. The unmount of an image ends all writes by itself. */
   sealPlain(names: readonly string[]): Promise<Disposable>;
+  /** Reports whether a path that this node has published does not lead to its volume at this moment. */
+  isCutOff(path: string): boolean;
+  /** Makes a plain folder of the path that a volume covers, if it is live here and the user has emptied it. */
+  releaseEmpty(name: string): Promise<void>;
+  /** Keeps shells that are still inside a volume from reading it, after it was set aside under another name. */
+  shutOutShells(volume: StoredVolume, keptAs: string): Promise<void>;
   /** Lets the paths of a volume fail, because this node's copy is outdated. Never throws. */
   uncover(name: string): void;
 }

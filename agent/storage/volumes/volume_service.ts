@@ -40,7 +40,7 @@ import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import { VolumeExports, type VolumeExportsOptions } from "./volume_export.ts";
 import type { VolumeRecords } from "./volume_records.ts";
-import { adviseEndOfHome, adviseNodeLost } from "../../spec/advice.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;
@@ -66,29 +66,23 @@ export interface LocalVolumesOptions {
     | "checkRoom"
     | "requireRoom"
     | "giveUp"
+    | "releaseEmpty"
     | "setAside"
     | "restores"
     | "copies"
     | "operations"
     | "store"
   >;
-  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers" | "homes">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
 }
 
 /** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
 export function localVolumes(options: LocalVolumesOptions): Volumes {
   const { nodeId, nodeName, manager, volumeRecords } = options;
-  const requireNotInPlace = async (action: string, name: string) => {
+  const find = async (name: string) => {
     const volume = (await manager.volumes()).find((each) => each.name === name);
     if (volume === undefined) throw notFound(name);
-    const home = volumeRecords.homes.ofVolumes([name]);
-    if (home === undefined) return volume;
-    const { path } = home.folders.find((each) => each.volume === name)!;
-    throw refusal(
-      action,
-      name,
-      `it is in place at ${path} on ${home.node}; first, ${adviseEndOfHome(home.node)}`,
-    );
+    return volume;
   };
   const running = () =>
     Promise.all(
@@ -126,7 +120,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       return create(ListVolumesResponseSchema, { volumes, closedMirrors, operations });
     },
     async remove({ name, lost }) {
-      const volume = await requireNotInPlace("remove", name);
+      const volume = await find(name);
       const isMissing = volume.path === undefined && !volume.isMirrored;
       if (isMissing && !lost) {
         throw refusal(
@@ -135,13 +129,14 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           "its data is missing on its node; --lost gives up that data, and frees the name",
         );
       }
+      if (!isMissing && volume.usedBy === undefined) await options.volumes.releaseEmpty(volume);
       if (isMissing && volume.usedBy === undefined) {
         await options.volumes.giveUp(volume);
       } else await manager.removeVolume(name);
       return {};
     },
     async setAside({ name }) {
-      const { usedBy } = await requireNotInPlace("set aside", name);
+      const { usedBy } = await find(name);
       if (usedBy !== undefined) throw refusal("set aside", name, `workload ${usedBy} uses it`);
       return { keptAs: await options.volumes.setAside(name) };
     },

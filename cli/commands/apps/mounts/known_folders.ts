@@ -50,7 +50,7 @@ export async function requireLivePaths(
   if (root === undefined) return;
   for (const { path, mountPath } of await root.strayPaths()) {
     const reason = mountPath === path
-      ? "a file system was mounted over it; unmount that"
+      ? "its disk is missing or another one hides it; mend that"
       : `they were renamed to ${mountPath}; undo that renaming`;
     throw refuse(`${path} no longer leads to its live files, because ${reason}, and try again`);
   }

@@ -1,0 +1,83 @@
+import { Buffer } from "node:buffer";
+import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { exists, isEmptyDirectory } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
+import { mountsOfPlace } from "./covers.ts";
+import { carryEdits, forgetMoments, listEdits, MAX_LATE_EDITS, momentMs } from "./late_edits.ts";
+import type { PlaceMounts } from "./mod.ts";
+import type { Place } from "./place_store.ts";
+import { shutOutShells } from "./stale_shells.ts";
+import { DISK_ENTRIES } from "../volumes/names.ts";
+
+/** Number of files that {@linkcode Place.lateChanges} names. */
+const EXAMPLES = 3;
+
+interface Inspecting {
+  mounts: PlaceMounts;
+  /** The original if it is a mount point, and so has no path any more. */
+  below?: ForeignFile;
+  log: Log;
+  signal: AbortSignal;
+}
+
+/**
+ * Ends the use of a newly covered folder's original: shuts out the shells in it, and carries its last edits into the volume. That visits
+ * all files, so it follows the cover, for which other applications may wait. Repeat it until the place has `lateChanges`.
+ */
+export async function inspectOriginal(id: string, inspecting: Inspecting): Promise<void> {
+  const { mounts: { store, volumes }, below, log, signal } = inspecting;
+  const place = await store.get(id);
+  if (!place?.isPlaced || place.lateChanges !== undefined) return;
+  const { volume, original, path } = place;
+  if (below === undefined && (original === undefined || !await exists(original))) {
+    if (!place.isMountPoint) await store.update(place, { lateChanges: [] });
+    return;
+  }
+  const open = () => below?.open(".") ?? openWithoutLinks(original!);
+  const sinceMs = await momentMs("last-pass-began", { store: volumes, volume }) ?? place.askedAtMs;
+  using before = open();
+  const earlier = place.edits ?? await listEdits(before, { sinceMs, signal });
+  // From now on, ctimes no longer tell the user's changes from ours.
+  if (place.edits === undefined) await store.update(place, { edits: earlier });
+  if (original !== undefined) {
+    using _lock = await store.lock(id);
+    if (!await exists(original)) return; // it is back at its path
+    await shutOutShells(original).catch((error) =>
+      log.warn("cannot shut programs out of an original folder", { path, reason: reasonOf(error) })
+    );
+  }
+  if (mountsOfPlace(place).cover === undefined) return;
+  using after = open();
+  const later = await listEdits(after, { sinceMs, ignoresRenames: true, signal });
+  const edits = [...new Set([...earlier, ...later])].filter((each) =>
+    !place.isMountPoint || !DISK_ENTRIES.includes(each.split("/")[1])
+  );
+  // An empty folder, as `checkout` takes one, is no request to delete the volume's files.
+  const isEdited = edits.length > 0 && !await isEmptyDirectory(after.path);
+  const left = isEdited ? await carry(edits, { ...inspecting, place, original: after }) : [];
+  // The last ones are files rather than the folders around them.
+  const lateChanges = left.slice(-EXAMPLES).map((each) =>
+    Buffer.from(each, "latin1").toString().replace("./", "")
+  );
+  await store.update(place, { edits: undefined, lateChanges });
+  await forgetMoments({ store: volumes, volume });
+}
+
+/** Returns edits that the volume has not got. */
+async function carry(
+  edits: string[],
+  { place: { volume, path, inode }, original, mounts: { volumes }, log, signal }: Inspecting & {
+    place: Place;
+    original: ForeignFile;
+  },
+): Promise<string[]> {
+  const copiedAtMs = await momentMs("last-pass-ended", { store: volumes, volume });
+  if (copiedAtMs === undefined || inode === undefined || edits.length > MAX_LATE_EDITS) return edits;
+  const target = await Deno.realPath(volumes.dataPath(volume));
+  return await carryEdits(edits, { original, target, copiedAtMs, signal }).catch((error) => {
+    signal.throwIfAborted();
+    log.warn("cannot carry edits into a covered folder", { path, reason: reasonOf(error) });
+    return edits;
+  });
+}

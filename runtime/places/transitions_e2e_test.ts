@@ -1,0 +1,249 @@
+import assert from "node:assert/strict";
+import { makeStateDir } from "../../tests/support/state_dir.ts";
+import { until } from "../../tests/support/until.ts";
+import { silentLog } from "../lib/log.ts";
+import { run } from "../mirror/context.ts";
+import { PlaceConsent } from "./consent.ts";
+import { leadsTo, mountsOfPlace } from "./covers.ts";
+import { inspectOriginal } from "./inspection.ts";
+import { MAX_LATE_EDITS, momentMs, noteMoment } from "./late_edits.ts";
+import { PlaceMounts } from "./mod.ts";
+import type { Place } from "./place_store.ts";
+import { PlainCopy } from "./plain_copy.ts";
+import { shutOutShells } from "./stale_shells.ts";
+import { FAILS, OpenShell, shell } from "./testing.ts";
+import { blockPlaces, PlaceTransitions } from "./transitions.ts";
+
+const { signal } = new AbortController();
+const OWN_DISK = "mount -t tmpfs tmpfs disk/blog";
+const FILES = "cat compose.yaml data/rows; stat -c '%u %a' . data";
+const AS_BEFORE = "file\nrows\n33 2750\n70 700";
+
+/** A machine on a tmpfs, whose folder `disk/blog` has root's consent and a copy in a volume. `prepare` runs before it gets its files. */
+async function copiedProject(prepare = "") {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await makeStateDir("hc-cover-"), (dir) => Deno.remove(dir));
+  const path = `${dir}/disk/blog`;
+  const mounts = new PlaceMounts(`${dir}/agent`);
+  const { store } = mounts;
+  const volume = mounts.volumes.dataPath("blog.files");
+  /** Runs a script in the project's folder, in which $1 is the volume's directory and $2 the machine's. */
+  const sh = (script: string) => shell(`cd "$2/disk/blog" && { ${script}; }`, volume, dir);
+  stack.defer(() => run(["umount", "--lazy", dir]));
+  await shell(
+    `mount -t tmpfs --make-private -o size=8m tmpfs "$2"; cd "$2"; mkdir -p disk/blog "$1"; ${prepare}
+    cd disk/blog; install -d -o 70 -m 700 data; echo file >compose.yaml; echo rows >data/rows; chown 33 .; chmod 2750 .; cp -a . "$1"`,
+    volume,
+    dir,
+  );
+  await new PlaceConsent(store, "blog").give([{ path, volume: "blog.files", subpath: "" }]);
+  const [pending] = await store.list();
+  const transitions = new PlaceTransitions(mounts);
+  const cover = async (place: Place) => {
+    using files = await mounts.openFiles(place);
+    mounts.cover(place, files);
+    return place;
+  };
+  const take = async () => await cover(await transitions.take(pending));
+  const inspect = async () => {
+    await inspectOriginal(pending.id, { mounts, log: silentLog, signal });
+    return (await store.get(pending.id))!.lateChanges;
+  };
+  /** Does what a starting agent does, short of taking the folder. */
+  const restart = async () => {
+    assert.deepEqual(await blockPlaces(store.dataDir), []);
+    const place = await store.get(pending.id);
+    if (place?.isPlaced && !mountsOfPlace(place).cover) await cover(place);
+  };
+  const lastPass = async () => {
+    const target = { store: mounts.volumes, volume: "blog.files" };
+    await nextFileTime(dir);
+    await noteMoment("last-pass-began", target);
+    await noteMoment("last-pass-ended", target);
+    await nextFileTime(dir);
+  };
+  const parts = { dir, path, volume, mounts, store, pending, transitions };
+  return Object.assign(stack.move(), { ...parts, sh, cover, take, inspect, restart, lastPass });
+}
+
+/** Waits until the coarse clock of files has advanced. */
+async function nextFileTime(dir: string): Promise<void> {
+  const startMs = Date.now();
+  await until("the clock of files advances", () => {
+    Deno.writeTextFileSync(`${dir}/clock`, "tick");
+    return Deno.statSync(`${dir}/clock`).mtime!.getTime() > startMs + 1;
+  });
+}
+
+/** Returns transitions whose change number `at` fails. If they `die`, so do all later ones, which leaves what a kill leaves. */
+function interrupted(dataDir: string, { at, dies }: { at: number; dies: boolean }): PlaceTransitions {
+  const mounts = new PlaceMounts(dataDir);
+  const calls = ["openOrCreate", "rename", "mountFailing", "setImmutable", "detach", "removeEmpty"];
+  let count = 0;
+  for (const [target, names] of [[mounts.calls, calls], [mounts.store, ["put", "remove"]]] as const) {
+    for (const name of names) {
+      const real = Reflect.get(target, name).bind(target);
+      Reflect.set(target, name, (...args: unknown[]) => {
+        if (++count === at || (dies && count > at)) throw new Error("interrupted");
+        return real(...args);
+      });
+    }
+  }
+  return new PlaceTransitions(mounts);
+}
+
+for (const change of ["covering", "undoing", "releasing"]) {
+  Deno.test(`all files stay at their path wherever ${change} is interrupted`, async () => {
+    for (const prepare of ["", OWN_DISK]) {
+      for (const fault of ["full disk", "kill", "power cut"]) {
+        for (let at = 1, isDone = false; !isDone; at++) {
+          await using site = await copiedProject(prepare);
+          const place = change === "covering" ? site.pending : await site.take();
+          if (change === "releasing") await site.sh('cp -a . "$2/draft"');
+          const faulty = interrupted(site.store.dataDir, { at, dies: fault !== "full disk" });
+          try {
+            if (change === "covering") await faulty.take(place);
+            else if (change === "undoing") await faulty.end(place.id, "original");
+            else await faulty.release(place, `${site.dir}/draft`);
+            isDone = true;
+          } catch (error) {
+            assert.match(String(error), /interrupted/);
+          }
+          if (fault === "power cut") site.mounts.unblock(place);
+          // The guard of the journal repeats that.
+          if (change === "undoing") await site.transitions.end(place.id, "original");
+          await site.restart();
+          assert.equal(await site.sh(`touch new; ${FILES}`), AS_BEFORE, `${fault} at ${at} ${prepare}`);
+        }
+      }
+    }
+  });
+}
+
+Deno.test("a disk that is really full leaves a folder as it is, plain or covered", async () => {
+  await using site = await copiedProject();
+  await site.sh('cat /dev/zero >"$2/full"');
+  await assert.rejects(site.take, /space|full/);
+  assert.equal(await site.sh(`rm "$2/full"; ${FILES}`), AS_BEFORE);
+  using copy = await PlainCopy.open(await site.take(), site.store);
+  await copy.begin(signal);
+  await site.sh('cat /dev/zero >"$2/full"');
+  await assert.rejects(copy.install(), /space|full/);
+  assert.equal(await site.sh(`rm "$2/full"; ${FILES}`), AS_BEFORE);
+  await copy.install();
+  assert.equal(
+    await site.sh(`${FILES}; ls -A; mountpoint .`),
+    `${AS_BEFORE}\ncompose.yaml\ndata\n. is not a mountpoint`,
+  );
+});
+
+Deno.test("shells in a folder and its subfolders fail until they enter it anew", async () => {
+  await using site = await copiedProject();
+  await using top = new OpenShell();
+  await using inner = new OpenShell();
+  await top.run(`cd ${site.path}`);
+  await inner.run(`cd ${site.path}/data`);
+  await site.lastPass();
+  const place = await site.take();
+  await site.sh("echo live >data/rows");
+  const assertShutOut = async () => {
+    for (const command of ["cat data/rows", "cat rows", "cat ../compose.yaml", "touch new"]) {
+      for (const each of [top, inner]) assert.match(await each.run(command), /No such file/);
+    }
+  };
+  await top.run("echo late >>compose.yaml");
+  assert.deepEqual(await site.inspect(), []);
+  await assertShutOut();
+  assert.equal(await top.run("cd .; cat compose.yaml"), "file\nlate");
+  assert.equal(await inner.run("cd .; cat rows"), "live");
+  // As after a restore.
+  site.mounts.uncover(place);
+  await shutOutShells(site.volume);
+  await assertShutOut();
+  // As after a crash among the renames.
+  await shell(
+    'cd "$1/.."; ln -s /opened/blog/data blog.old; mkdir blog.new; mv blog/data/rows blog.new',
+    place.original!,
+  );
+  await site.transitions.end(place.id, "original");
+  assert.equal(await site.sh(FILES), AS_BEFORE.replace("file", "file\nlate"));
+});
+
+Deno.test("a shell below a covered mount point cannot write, and its edits are kept", async () => {
+  await using site = await copiedProject(OWN_DISK);
+  const { mounts } = site;
+  await using user = new OpenShell();
+  await site.lastPass();
+  await user.run(`cd ${site.path}; echo late >compose.yaml`);
+  const place = await site.take();
+  using below = mounts.openBelow(place);
+  await site.cover(await mounts.freeze(place, below));
+  await inspectOriginal(place.id, { mounts, below, log: silentLog, signal });
+  assert.match(await user.run("touch new"), /Read-only/);
+  assert.equal(await user.run("cd .; cat compose.yaml"), "late");
+  await site.transitions.end(place.id, "original");
+  assert.equal(await site.sh("touch new"), "");
+});
+
+Deno.test("edits after the last pass reach the volume, unless one collides", async () => {
+  const untouched = "compose.yaml:file data/rows:rows";
+  const cases: [user: string, service: string, files: string, left?: number][] = [
+    [
+      "sed -i s/file/edit/ compose.yaml; echo 1 >data/new",
+      "echo live >data/rows",
+      "compose.yaml:edit data/new:1 data/rows:live",
+    ],
+    ["mv data old; rm compose.yaml", "echo 1 >log", "log:1 old/rows:rows"],
+    ["echo 1 >data/new", "rm data/rows", "compose.yaml:file data/new:1"],
+    ["rm -r data", "echo live >data/rows", "compose.yaml:file data/rows:live"],
+    ["echo edit | tee compose.yaml data/rows", "echo live >data/rows", "compose.yaml:file data/rows:live", 1],
+    ["echo edit >data/rows", "echo 1 >data/rows-wal", "compose.yaml:file data/rows-wal:1 data/rows:rows", 1],
+    ["echo 1 >data/compose.yaml", "rm -r data; ln -s . data", "compose.yaml:file", 1],
+    ["rm -r *", ":", untouched],
+    ["cd ..; mv blog old; mkdir blog; echo clone >blog/compose.yaml", ":", untouched, 2],
+    [`seq ${MAX_LATE_EDITS} | xargs touch`, ":", untouched, 3],
+  ];
+  for (const [user, service, files, left = 0] of cases) {
+    await using site = await copiedProject();
+    await site.lastPass();
+    await site.sh(`${user}; cd "$1"; ${service}`);
+    await site.take();
+    assert.equal((await site.inspect())!.length, left, user);
+    assert.equal(await site.sh("echo $(grep -r . | sort)"), files, user);
+    assert.equal(
+      await momentMs("last-pass-ended", { store: site.mounts.volumes, volume: "blog.files" }),
+      undefined,
+    );
+  }
+});
+
+Deno.test("a missing bare folder is never created, and other files are never hidden", async () => {
+  await using site = await copiedProject();
+  const { dir, path, store: { dataDir } } = site;
+  await shell('cd "$1"; mv disk renamed', dir);
+  await assert.rejects(site.take, /it is missing/);
+  await shell('cd "$1"; mv renamed disk', dir);
+  const place = await site.take();
+  await shell('mount -t tmpfs tmpfs "$1/disk"', dir);
+  assert.deepEqual(mountsOfPlace(place), {});
+  assert.match((await blockPlaces(dataDir))[0], /it is missing; mount its disk/);
+  assert.equal(await shell('mkdir "$1" "$1/other"', path), "");
+  assert.match((await blockPlaces(dataDir))[0], /leads to other files/);
+  await Deno.remove(`${path}/other`);
+  await site.restart();
+  assert.equal(await site.sh(FILES), AS_BEFORE);
+  await site.mounts.seal(place);
+  assert.match(await shell('ls "$1"', path), FAILS);
+});
+
+Deno.test("a folder's own disk is covered again if it is mounted late", async () => {
+  for (const isAway of [false, true]) {
+    await using site = await copiedProject(OWN_DISK);
+    const place = await site.take();
+    if (isAway) site.mounts.uncover(place);
+    await shell('mount -c -t tmpfs tmpfs "$1"', site.path);
+    assert(!leadsTo(site.path, place));
+    await site.restart();
+    assert.equal(await site.sh(FILES), AS_BEFORE);
+  }
+});
