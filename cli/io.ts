@@ -19,6 +19,10 @@ export interface Io {
   readonly stdinIsTerminal: boolean;
   readonly stdoutIsTerminal: boolean;
   readonly stderrIsTerminal: boolean;
+  /** Whether standard output gets colors, if a flag says so. */
+  readonly hasColors?: boolean;
+  /** Whether progress is left out. Warnings and errors are not. */
+  readonly isQuiet?: boolean;
   /** Returns the size of the terminal; undefined without one. */
   windowSize(): { columns: number; rows: number } | undefined;
   /** Enables or disables the raw mode of the terminal on standard input. */
@@ -46,6 +50,11 @@ export interface Io {
   startDetached?(args: readonly string[]): Promise<void>;
   /** Called when the agent is ready. A bundle then stores its compiled code. */
   onReady?(): Promise<void>;
+}
+
+/** Reports whether standard output gets colors. */
+export function hasColors(io: Io): boolean {
+  return io.hasColors ?? (io.stdoutIsTerminal && !io.env("NO_COLOR"));
 }
 
 /** Returns the {@linkcode Io} of the real process, and enters its working directory anew. */

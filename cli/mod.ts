@@ -12,6 +12,7 @@ import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
 import { meantCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
+import { displayOf } from "./options/display.ts";
 import { applySettings } from "./options/settings.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
 
@@ -28,13 +29,18 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
 }
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */
-export async function run(args: readonly string[], io: Io): Promise<number> {
+export async function run(args: readonly string[], given: Io): Promise<number> {
+  // The commands get it before the flags that change it are parsed.
+  const io = { ...given };
   let code: number = exitCode.failed;
   const pending: Promise<void>[] = [];
   const finish = (finished: number) => code = finished;
   const wholeProgram = async () => (await import("./commands/mod.ts")).buildProgram(io, finish);
   const program = programOf(args[0], io, finish) ?? await wholeProgram();
-  program.hook("preAction", (_root, command) => applySettings(command, { io, wholeProgram }));
+  program.hook("preAction", (root, command) => {
+    Object.assign(io, displayOf({ ...root.opts(), ...command.opts() }));
+    return applySettings(command, { io, wholeProgram });
+  });
   configure(program, pending, io);
   try {
     await program.parseAsync([...args], { from: "user" });

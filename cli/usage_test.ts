@@ -119,6 +119,7 @@ Deno.test("help and version exit with 0, no command with 2", async () => {
   assert.equal((await runCli(["help", "spawn"])).code, 0);
   assert.match((await runCli(["spawn", "--help"])).out, /--image-ref/);
   assert.match((await runCli(["--version"])).out, /^hypercore \d+\.\d+\.\d+\n/);
+  assert.match((await runCli(["version", "--short"])).out, /^\d+\.\d+\.\d+\n$/);
   assert.equal(JSON.parse((await runCli(["version", "--json"])).out).build, "source");
   assert.equal((await runCli([])).code, 2);
 });

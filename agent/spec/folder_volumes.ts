@@ -2,7 +2,11 @@
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { type Mount, MountSchema, type VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Mount,
+  MountSchema,
+  type VmSpawnRequest,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderVolume, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { isSystemPath, isWithin } from "../../runtime/volumes/names.ts";
 

@@ -26,7 +26,7 @@ export interface Selection {
 /** Until disposal, shows the progress of operations on standard error: in place on a terminal, and as further lines elsewhere. */
 export function showProgress(
   api: Pick<Api, "client">,
-  { io, ...selection }: Selection & { io: Pick<Io, "err" | "status"> },
+  { io, ...selection }: Selection & { io: Pick<Io, "err" | "status" | "isQuiet"> },
 ): AsyncDisposable {
   const ended = new AbortController();
   const { signal } = ended;
@@ -37,7 +37,7 @@ export function showProgress(
       const more = lines.splice(MAX_SHOWN).length;
       const text = formatLines(more > 0 ? [...lines, `… and ${more} more`] : lines);
       if (io.status) await io.status(text);
-      else if (text !== "") await io.err(text);
+      else if (text !== "" && !io.isQuiet) await io.err(text);
     }
   };
   const failure = report().catch((error) => signal.aborted ? undefined : error);

@@ -11,9 +11,12 @@ import { printable } from "../output/mod.ts";
 import { type PlaceMount, placeMounts } from "../../runtime/volumes/place_mounts.ts";
 
 /** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
-export function awayFolder({ files, cwd }: ComposeInput): PlaceMount | undefined {
+export function awayFolder({ files, projectDirectory, cwd }: ComposeInput): PlaceMount | undefined {
   if (Deno.build.os !== "linux") return undefined;
-  return enteredFolder(resolve(cwd, files.at(0) ?? "."), placeMounts().filter(({ cover }) => !cover));
+  return enteredFolder(
+    resolve(cwd, files.at(0) ?? projectDirectory ?? "."),
+    placeMounts().filter(({ cover }) => !cover),
+  );
 }
 
 /** Throws a {@linkcode CommandError} that says where the Compose files are, if they are away. */

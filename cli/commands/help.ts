@@ -2,10 +2,10 @@ import { type CommandUnknownOpts, type HelpConfiguration, Option } from "@comman
 
 /** The program's commands by heading, in the order of `--help`. */
 const COMMAND_GROUPS = {
-  "Everyday:": "deploy list logs exec run restart stop start down pull apps dashboard",
+  "Everyday:": "deploy ps logs exec run restart stop start down pull build config apps dashboard",
   "Applications and workloads:":
-    "spawn scale update rollback checkout kill remove inspect stats events attach cp port-forward extend move",
-  "Data:": "volume backup backups restore acknowledge offsite recover secret image images login logout",
+    "spawn list scale update rollback checkout kill remove inspect stats events attach cp port-forward extend move",
+  "Data:": "volume backup backups restore acknowledge offsite recover secret image login logout",
   "Cluster:": "check members info join-token join leave cordon uncordon drain node settings webhook gossip",
   "Access and trust:": "context token certificates audit policy proof attest identity beacon",
   "This machine:": "install upgrade uninstall agent completion version help",
@@ -25,7 +25,7 @@ const CONNECTION_FLAGS = [
 const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   hypercore: ["up", "logs -f web", "exec db sh", "-p shop ps", "spawn nginx:1 --name web -p 8080:80"],
   deploy: ["up", "up --pull always web", "deploy -f compose.prod.yaml -p shop --dry-run"],
-  list: ["ps", "ps shop", "ps -A"],
+  ps: ["ps", "ps shop", "ps -A"],
   logs: ["logs -f --tail 10 web", "logs --since 1h shop/db"],
   exec: ["exec db sh", "exec -T db pg_dumpall -U postgres > all.sql", "exec -it shop/web.2 sh"],
   run: ["run --rm web ./manage.py migrate", "run --rm -it alpine:3 sh"],

@@ -4,7 +4,7 @@
  * Shell completion is generated from the tree (completion.ts), and asks `hypercore names` (names.ts).
  */
 
-import { Argument, type Command } from "@commander-js/extra-typings";
+import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import { addAccessCommands } from "./access/mod.ts";
 import { addAgentCommand } from "./agent/mod.ts";
 import { addAppCommands } from "./apps/mod.ts";
@@ -15,6 +15,7 @@ import { addInstallCommands } from "./install/mod.ts";
 import { addUpgradeCommands } from "./upgrade/mod.ts";
 import type { Io } from "../io.ts";
 import { addClientOptions, jsonOption } from "../options/mod.ts";
+import { onlyFlag } from "../options/settings.ts";
 import { addPolicyCommands } from "./policy/mod.ts";
 import { addRunningWorkloadCommands, addWorkloadCommands } from "./workloads/mod.ts";
 import { exitCode, type Finish } from "../exit.ts";
@@ -64,8 +65,12 @@ export function buildProgram(io: Io, finish: Finish): Command {
 
   program.command("version").description("print version, build and runtime")
     .addOption(jsonOption())
-    .action(async ({ json }) => {
-      await io.out(`${json ? JSON.stringify(versionInfo()) : versionText()}\n`);
+    .addOption(onlyFlag(new Option("--short", "print only the number")))
+    .addOption(onlyFlag(new Option("-f, --format <format>").choices(["pretty", "json"]).hideHelp()))
+    .action(async ({ json, short, format }) => {
+      const info = versionInfo();
+      const whole = json || format === "json" ? JSON.stringify(info) : versionText(info);
+      await io.out(`${short ? info.version : whole}\n`);
       finish(exitCode.ok);
     });
   program.command("completion").description("print a completion script for a shell")

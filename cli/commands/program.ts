@@ -1,4 +1,5 @@
 import { Command } from "@commander-js/extra-typings";
+import { ansiOption, progressOption } from "../options/display.ts";
 import { addProjectOptions } from "../options/mod.ts";
 import type { Finish } from "../exit.ts";
 import type { Io } from "../io.ts";
@@ -22,6 +23,8 @@ export function programOf(name: string, io: Io, finish: Finish): Command | undef
 /** Creates the root of the command tree, without commands. */
 export function emptyProgram(): Command {
   return addProjectOptions(new Command("hypercore"))
+    .addOption(ansiOption())
+    .addOption(progressOption())
     .description("Leaderless container orchestrator: every node runs the same agent.")
     .configureHelp(HELP)
     .enablePositionalOptions();

@@ -4,6 +4,7 @@
  * The reader of Compose files is loaded only if there is a project, and a name could belong to it.
  */
 
+import { resolve } from "node:path";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { connectApi } from "../client/mod.ts";
 import { defaultFiles } from "../compose/model/default_files.ts";
@@ -24,10 +25,14 @@ export interface Lookup {
 
 /** Returns the input for the Compose reader. Flags after the command take precedence over those before it. */
 export function composeInput(options: ClientOptions & ProjectOptions, io: Io): ComposeInput {
-  const { file = [], projectName, profile = [], envFile = [] } = { ...options.project, ...options };
+  const { file = [], projectName, projectDirectory, profile = [], envFile = [] } = {
+    ...options.project,
+    ...options,
+  };
   return {
     files: file,
     projectName,
+    projectDirectory: projectDirectory && resolve(io.cwd(), projectDirectory),
     profiles: profile,
     envFiles: envFile,
     environment: io.environment(),
@@ -37,10 +42,11 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
 
 /** Returns the flags with which `docker compose` reads the same project. */
 export function composeFlags(options: ClientOptions & ProjectOptions, io: Io): string[] {
-  const { files, projectName, profiles, envFiles } = composeInput(options, io);
+  const { files, projectName, projectDirectory, profiles, envFiles } = composeInput(options, io);
   const flags = {
     file: files,
     "project-name": projectName ? [projectName] : [],
+    "project-directory": projectDirectory ? [projectDirectory] : [],
     profile: profiles,
     "env-file": envFiles,
   };
@@ -55,7 +61,9 @@ export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOu
   if (away !== undefined) {
     return await deployedOutline(givenName({ options, io }) ?? away.application, { options, io });
   }
-  if (input.files.length > 0 || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)) {
+  if (
+    input.files.length > 0 || input.projectDirectory || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)
+  ) {
     return (await import("../compose/mod.ts")).readOutline(input);
   }
 }

@@ -10,6 +10,8 @@ const COMMANDS = new Map(Object.entries({
   convert: 'use "hypercore config"',
   create: '"hypercore up --no-deps SERVICE" creates and starts one service, and "hypercore pull" gets images',
   export: '"hypercore cp SERVICE:/PATH -" writes a tar archive',
+  images:
+    '"hypercore config --images" lists those of the project, and "hypercore image list" those of the node',
   pause: 'use "hypercore stop"; "hypercore backup" pauses the services by itself',
   port: '"hypercore ps SERVICE" shows its ports and its URL',
   publish: "run it with Docker Compose",
@@ -40,7 +42,7 @@ const FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   build: {
     "--builder": "select it with the variable BUILDX_BUILDER",
     "--check --print": '"hypercore config" checks and prints the settings of the builds',
-    "-m --memory --no-rm --provenance --sbom":
+    "-m --memory --provenance --sbom":
       'build with the builder itself, and send the image with "hypercore image push"',
     "--push": "leave it out; the images go to the cluster, which needs no registry",
     "--ssh": "set build.ssh in the Compose file",
@@ -59,19 +61,21 @@ const FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     "--index": REPLICA,
   },
   exec: { "--index": REPLICA, "--privileged": 'use "hypercore run --privileged SERVICE"' },
-  images: { "--format": "use --json" },
   kill: { "--remove-orphans": ORPHANS },
   logs: { "--index": REPLICA },
   ls: { "--filter": 'use "hypercore apps APP"', "--format -q --quiet": "use --json" },
   ps: { "--orphans": "orphans are listed unless you name the services" },
-  pull: { "--policy": 'leave it out to pull all images; "hypercore up" pulls the missing ones' },
+  pull: {
+    "--parallel": "leave it out",
+    "--policy": 'leave it out to pull all images; "hypercore up" pulls the missing ones',
+  },
   restart: { "--no-deps": "restart its replicas instead, such as SERVICE.1" },
   rm: { "-a --all": "leave it out" },
   run: {
     "-p --publish -P --service-ports":
       'publish the port in a service, and start that with "hypercore up SERVICE"; or use "hypercore port-forward"',
-    "--pull": 'run "hypercore pull SERVICE" first, or set pull_policy',
-    "-q --quiet": "redirect the output",
+    "--env-from-file": "use --env-file after run",
+    "-q --quiet --quiet-build": "put --progress quiet before run",
     "--remove-orphans": ORPHANS,
     "--use-aliases": 'start it with "hypercore up SERVICE", so that others reach it by name',
   },

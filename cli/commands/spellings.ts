@@ -4,15 +4,19 @@ import { onlyFlag } from "../options/settings.ts";
 
 const COMMAND_ALIASES = new Map([["list", "ls"], ["remove", "rm"]]);
 /** Docker's names of flags, by ours. */
-const FLAG_ALIASES = new Map([["--cpu", "cpus"], ["--mem", "memory"], ["--grace", "timeout"], [
-  "--stdin",
-  "interactive",
-]]);
+const FLAG_ALIASES = new Map([
+  ["--cpu", "cpus"],
+  ["--mem", "memory"],
+  ["--grace", "timeout"],
+  ["--stdin", "interactive"],
+  ["--no-tty", "no-TTY"],
+]);
 
 /** Gives all commands and flags of a tree their second spellings, so that these work everywhere. */
 export function addSpellings(command: CommandUnknownOpts): void {
   const alias = COMMAND_ALIASES.get(command.name());
-  if (alias !== undefined) command.alias(alias);
+  // At the top level, `ls` lists applications, as in Compose.
+  if (alias !== undefined && (alias !== "ls" || command.parent?.parent)) command.alias(alias);
   for (const option of [...command.options]) {
     const name = FLAG_ALIASES.get(option.long ?? "");
     if (name === undefined) continue;
@@ -29,9 +33,7 @@ export function addSpellings(command: CommandUnknownOpts): void {
 
 /** Commands by the name that users of Docker, Kubernetes or Serf try. */
 const OTHER_NAMES = new Map(Object.entries({
-  "build": "deploy, which also builds images",
   "compose": "the command without 'compose', such as 'hypercore up'",
-  "config": "deploy --dry-run",
   "delete": "remove",
   "describe": "inspect",
   "event": "events, or gossip event",

@@ -187,6 +187,7 @@ function contextOf(value: Value, { reaches }: Project): string {
   return text;
 }
 
-function isUrl(text: string): boolean {
+/** Reports whether a build context is a URL, and not a path. */
+export function isUrl(text: string): boolean {
   return /^([a-z][a-z0-9+-]*:\/\/|git@|github\.com\/)/.test(text);
 }

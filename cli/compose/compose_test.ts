@@ -243,8 +243,8 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
     "cpuset: '0'",
     "cap_add: [SYS_NICE, NET_ADMIN]",
     "group_add: [video, 105]",
-"dns_search: a.test",
-"external_links: [db]",
+    "dns_search: a.test",
+    "external_links: [db]",
   );
   assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))).sort(), [
     "compose.yaml:4:5: services.web.cpuset",

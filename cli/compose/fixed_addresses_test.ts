@@ -17,7 +17,10 @@ function project({ web = "", network = IPAM }) {
 Deno.test("a fixed address is refused if another setting names it", async () => {
   for (
     const [web, message] of [
-      ["command: [ping, '10.5.0.2:80']", /ipv4_address: .*web\.command\[1\] relies on 10\.5\.0\.2; use the name db/],
+      [
+        "command: [ping, '10.5.0.2:80']",
+        /ipv4_address: .*web\.command\[1\] relies on 10\.5\.0\.2; use the name db/,
+      ],
       ["env_file: web.env", /the variable DB of web relies/],
       ["dns: 10.5.0.2", /remove that entry/],
       ["extra_hosts: ['host:10.5.0.1']", /gateway: .*host-gateway/],

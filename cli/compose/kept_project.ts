@@ -34,6 +34,7 @@ export function keptProject(input: ComposeInput, parts: Parts): Project {
     folder,
     arguments: [
       ...flags("-f", input.files.length > 0 || environment.COMPOSE_FILE ? paths(parts.files) : []),
+      ...flags("--project-directory", input.projectDirectory && input.files.length > 0 ? ["."] : []),
       ...flags("--env-file", paths(input.envFiles)),
       ...flags("--profile", profiles?.map((each) => each.trim()).filter(Boolean) ?? []),
     ],

@@ -152,6 +152,7 @@ export function readOutline(input: ComposeInput): ProjectOutline {
   return {
     name,
     services,
+    keys: new Map(sections.map(([key]) => [serviceNameOf(key), key])),
     folder: reaches.folder,
     namingFolder: isNamedByFiles ? reaches.folder : undefined,
   };
@@ -166,7 +167,7 @@ function profilesOf(model: Mapping, names: readonly string[]): string[] {
 }
 
 /** Finds and merges the Compose files. */
-function readModel(input: ComposeInput) {
+export function readModel(input: ComposeInput) {
   const { files, folder, variables, reaches, defaultName } = findProjectFiles(input);
   const given = input.projectName ?? variables.setting("COMPOSE_PROJECT_NAME");
   const read = (name: string) => {

@@ -11,6 +11,8 @@ export interface ComposeInput {
   files: readonly string[];
   /** Name given with `-p`. The default is COMPOSE_PROJECT_NAME, the file's `name`, or the name of its folder, in this order. */
   projectName?: string;
+  /** Absolute path of `--project-directory`. It replaces the folder of the first file, and `cwd` in the search for files. */
+  projectDirectory?: string;
   /** Profiles given with `--profile`. If empty, those of COMPOSE_PROFILES are active. */
   profiles: readonly string[];
   /** Services that the command names. They are active whatever their profiles. */
@@ -135,6 +137,8 @@ export interface ProjectOutline {
   name: string;
   /** Names of its services in the cluster, by each name that a user may give: that one, the key, and `container_name`. */
   services: ReadonlyMap<string, string>;
+  /** Keys of its services in the files, by their names in the cluster. */
+  keys?: ReadonlyMap<string, string>;
   /** Real path of its folder; absent without files. */
   folder?: string;
   /** The same, if its files have chosen the application's name. */

@@ -101,6 +101,7 @@ export interface ClientOptions {
 export interface ProjectOptions {
   file?: string[];
   projectName?: string;
+  projectDirectory?: string;
   profile?: string[];
   envFile?: string[];
 }
@@ -114,11 +115,21 @@ export function addProjectOptions(command: Command): Command {
         new Option("-p, --project-name <name>", "name of the application (default: the folder's name)"),
       ),
     )
+    .addOption(
+      onlyFlag(
+        new Option("--project-directory <dir>", "the project's folder (default: that of the first file)"),
+      ),
+    )
     .addOption(onlyFlag(collected("--profile <name>", "also enable the services with this profile", String)))
     .addOption(
       onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", String)),
     );
   return command;
+}
+
+/** Creates a flag without a value that no variable or configuration file can set. */
+export function switchOption<const Flags extends string>(flags: Flags, description: string) {
+  return onlyFlag(new Option(flags, description));
 }
 
 /** Creates a flag of Docker's that asks for what Hypercore does anyway. It is accepted, and not shown. */

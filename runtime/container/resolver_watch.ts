@@ -54,7 +54,8 @@ export async function renewResolvers(
   if (gateway === undefined && networkMode?.type !== "host") return;
   await specs.renewResolvConf(id, {
     host,
-    dns, dnsSearch,
+    dns,
+    dnsSearch,
     gateway,
     networkMode,
     networkRules: record.networkRules ?? undefined,

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { MAX_DETACHED_EXECS } from "./execs.ts";
 import { until as eventually } from "../../tests/support/until.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ProcessSession } from "../engine.ts";
@@ -233,6 +234,23 @@ Deno.test("a starting agent ends the exec processes of an earlier one, but resum
     await eventually("three processes", async () => await execsOf(bench, id) === 3);
     await bench.replaceIo([id]);
     await eventually("their end", async () => directories() === 0 && await execsOf(bench, id) === 0);
+  });
+
+  await t.step("it leaves detached processes alone, whose number is limited", async () => {
+    const caller = new AbortController();
+    const args = ["sh", "-c", "seq 100000; exec sleep 1000"];
+    await bench.io.exec(id, { args, isDetached: true, signal: caller.signal });
+    const start = () => bench.io.exec(id, { ...SLEEP, isDetached: true, signal: caller.signal });
+    // These count from their call, and are canceled before they start.
+    const others = Promise.allSettled(Array.from({ length: MAX_DETACHED_EXECS - 1 }, start));
+    await assert.rejects(start(), { code: "exhausted" });
+    caller.abort();
+    await others;
+    await restart();
+    await eventually("it sleeps", async () => {
+      await using kill = await bench.io.exec(id, { args: ["sh", "-c", "kill $(busybox pidof -o 1 sleep)"] });
+      return await kill.exitCode === 0;
+    });
   });
 
   await t.step("it deletes a process that was never started", async () => {

@@ -46,7 +46,10 @@ export class Execs implements AsyncDisposable {
 
   /** Number of processes that count towards the limit. */
   get count(): number {
-    return this.#open.values().reduce((count, { options }) => count + (options.healthCheck || options.isDetached ? 0 : 1), 0);
+    return this.#open.values().reduce(
+      (count, { options }) => count + (options.healthCheck || options.isDetached ? 0 : 1),
+      0,
+    );
   }
 
   /** Reports whether a process starts or runs in a container. */
@@ -68,7 +71,10 @@ export class Execs implements AsyncDisposable {
     }
     const detached = [...this.#open.values()].filter((each) => each.id === id && each.options.isDetached);
     if (options.isDetached && detached.length >= MAX_DETACHED_EXECS) {
-      throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${MAX_DETACHED_EXECS} detached processes run there already`);
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot exec in "${id}": ${MAX_DETACHED_EXECS} detached processes run there already`,
+      );
     }
     const prefix = healthCheck ? CHECK_PREFIX : options.endsGroup ? GROUP_PREFIX : "exec-";
     const execId = `${prefix}${crypto.randomUUID()}`;
@@ -99,7 +105,9 @@ export class Execs implements AsyncDisposable {
     await this.#leftovers[Symbol.asyncDispose]();
     await Promise.all(
       [...this.#open.values()].map(({ options, session }) =>
-        options.healthCheck === "shell" || options.isDetached ? session?.detach() : session?.[Symbol.asyncDispose]()
+        options.healthCheck === "shell" || options.isDetached
+          ? session?.detach()
+          : session?.[Symbol.asyncDispose]()
       ),
     );
   }

@@ -77,7 +77,7 @@ export function containerResolvConf(host: HostResolvers, container: ResolvConfOp
       "search",
       ...dns.includes(HOST_GATEWAY) ? [WORKLOAD_DOMAIN] : [],
       ...networkRules?.isInternetOnly || dnsSearch.length > 0 ? [] : search,
-...dnsSearch.filter((domain) => domain !== "."),
+      ...dnsSearch.filter((domain) => domain !== "."),
     ],
     // The servers after the agent's know less than it.
     ["options", ...options.filter((option) => option !== "rotate" || servers[0] !== gateway)],

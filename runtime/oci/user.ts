@@ -58,7 +58,10 @@ export function withGroups(
   const gids = groups.map((text) => {
     const gid = known.find(({ name }) => name === text)?.gid ?? parseId(text);
     if (gid !== undefined) return gid;
-    throw new RuntimeError("invalid", `Cannot add group "${text}": the image's /etc/group lacks it; give its number`);
+    throw new RuntimeError(
+      "invalid",
+      `Cannot add group "${text}": the image's /etc/group lacks it; give its number`,
+    );
   });
   return { ...user, additionalGids: [...new Set([...user.additionalGids, ...gids])] };
 }

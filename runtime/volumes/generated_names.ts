@@ -57,6 +57,11 @@ export function slotOfVolume(name: string): string | undefined {
   return OF_SLOT.exec(name)?.slice(1).join("/");
 }
 
+/** Reports whether a name is a {@linkcode slotVolumeName} of this service. */
+export function isSlotVolumeOf(service: OfService, name: string): boolean {
+  return OF_SLOT.exec(name)?.[1] === serviceStem(service);
+}
+
 /** Reports whether a name is a {@linkcode slotVolumeName}. */
 export function isOfSlot(name: string): boolean {
   return OF_SLOT.test(name);

@@ -53,7 +53,9 @@ export class NodeSources {
     if (real !== path) throw refusal(path, `it leads to "${real}" now; deploy again`);
     const dataDir = await Deno.realPath(this.#options.dataDir);
     if (isWithin(path, dataDir) || isWithin(dataDir, path)) throw refusal(path, "it has files of the agent");
-    if (!(await Deno.lstat(path).catch(ignoreMissing))?.isDirectory) throw refusal(path, "there is no such folder");
+    if (!(await Deno.lstat(path).catch(ignoreMissing))?.isDirectory) {
+      throw refusal(path, "there is no such folder");
+    }
   }
 }
 

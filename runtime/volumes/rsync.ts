@@ -380,7 +380,6 @@ async function runOn(
   await xargs.end();
 }
 
-
 /** Returns a path without its last component; empty for the root. */
 export function parentOf(path: string): string {
   return path.slice(0, Math.max(0, path.lastIndexOf("/")));

@@ -93,4 +93,10 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
     await Array.fromAsync(apps.remove({ application }));
     assert.equal(await after(deploy()), "4");
   });
+  await t.step("a deferred pull, as of down --rmi all, makes only the next deploy ask", async () => {
+    await apps.pull({ application, imageRef, deferred: true });
+    assert.equal(await after(deploy()), "5");
+    latest = 6;
+    assert.equal(await after(deploy()), "5");
+  });
 });

@@ -82,6 +82,21 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
     await ok("move db");
     assert.deepEqual(await hostnames(), names);
   });
+  await t.step("ps and rm tell stopped services from running ones, as in Compose", async () => {
+    assert.equal(await ok("--progress quiet stop web"), "");
+    assert.equal(await ok("ps -q web"), "");
+    assert.equal(await ok("ps --services --status exited web db"), "web\n");
+    const { Service, State, Health } = JSON.parse(await ok("ps --format json db"));
+    assert.deepEqual([Service, State, Health], ["db", "running", "healthy"]);
+    assert.match((await cli("rm")).err, /no terminal to ask; --force/);
+    assert.match(await ok("rm -f"), /db has not stopped, so it stays/);
+    assert.equal(await ok("ps -a --services web db"), "db\n");
+    assert(
+      !(await ok(`--project-directory ${cwd} --ansi never up`, { cwd: "/", terminal: true })).includes(
+        "\x1b",
+      ),
+    );
+  });
   await t.step("a name of two kinds is refused with both spellings", async () => {
     const id = (await ok("spawn other:1 --name db -m 64m")).trim();
     assert.match(

@@ -79,7 +79,9 @@ export class AppFolders {
     const stored = { ...record, outdated: Object.fromEntries(outdated) };
     if (stored.volumes.length === 0) return stored;
     const used = volumesOf(store.releases(application));
-    const volumes = stored.volumes.filter(({ volume }) => used.includes(volume) || volumeRecords.holders(volume).length > 0);
+    const volumes = stored.volumes.filter(({ volume }) =>
+      used.includes(volume) || volumeRecords.holders(volume).length > 0
+    );
     return { ...stored, volumes };
   }
 
@@ -105,7 +107,10 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
 }
 
 /** Returns the names of the nodes on which the folders of services are about to be covered, by service name. */
-export function sourceNodes(services: readonly Service[], { folders }: Pick<Application, "folders">): Map<string, string> {
+export function sourceNodes(
+  services: readonly Service[],
+  { folders }: Pick<Application, "folders">,
+): Map<string, string> {
   return new Map(services.flatMap(({ name, template }) => {
     const node = folders?.volumes.find(({ volume }) => requestedVolumes(template!).includes(volume))?.node;
     return node ? [[name, node]] : [];

@@ -161,9 +161,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         services,
       );
     },
-    run({ application, temporary }, context) {
+    run({ application, temporary, detached }, context) {
       if (application === undefined) throw new RuntimeError("invalid", "Cannot run: there is no application");
-      return jobs.run(application, { ...optionsOf(context), isTemporary: temporary });
+      return jobs.run(application, { ...optionsOf(context), isTemporary: temporary, isDetached: detached });
     },
     async *update({ id, imageRef }, context) {
       if (id === "") throw missing("update", "id");

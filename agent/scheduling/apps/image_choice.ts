@@ -63,7 +63,7 @@ export class ImageChoice {
     const nowMs = this.#options.nowMs();
     const known = (service: Service) => versions.get(application, service.template!.imageRef);
     const due = request.services.filter((service) =>
-      isPullDue(service, { policy: policyOf?.(service) ?? "", known: known(service), nowMs })
+      isPullDue(service, { policy: policyOf?.(service), known: known(service), nowMs })
     );
     const { digests, failures } = await this.ask(due, signal);
     for (const service of request.services) {

@@ -42,11 +42,18 @@ export class ImageUpdates {
    * uses it. If that fails, throws and stores nothing.
    */
   async pull(
-    { application, imageRef }: { application: string; imageRef: string },
+    { application, imageRef, deferred }: { application: string; imageRef: string; deferred?: boolean },
     options: CallOptions,
   ): Promise<Omit<PulledImage, "$typeName">> {
     const { nodeId, choice, images, core, calls, nowMs } = this.#options;
     if (!choice.isRegistryTag(imageRef)) return { status: "skipped", digest: "" };
+    if (deferred) {
+      const known = () =>
+        this.#options.versions.get(application, imageRef) ??
+          pulledVersion({ imageRef, digest: "" }, { nowMs: 0, isPending: false });
+      await this.#store(application, () => [{ ...known(), isDue: true }], options);
+      return { status: "skipped", digest: "" };
+    }
     const digest = await images.resolve(imageRef, options.signal);
     const users = core.replicas(application).filter(({ isLive, workload }) =>
       isLive && workload.sourceRequest?.imageRef === imageRef

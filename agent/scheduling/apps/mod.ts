@@ -422,7 +422,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       }),
       rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
       rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
-      rules(RunServiceRequestSchema, { application: "nested", temporary: "free" }),
+      rules(RunServiceRequestSchema, { application: "nested", temporary: "free", detached: "free" }),
       rules(RemoveAppRequestSchema, {
         application: ownApplication,
         ...all("free", "removeVolumes onlyIfWithheld"),

@@ -67,7 +67,7 @@ export class ServiceJobs {
   /** Starts a job of the only service of `application`, which is validated like a deployment. Throws `not-found` before the first one. */
   async run(
     application: Application,
-    { isTemporary, ...options }: ChangeOptions & { isTemporary: boolean },
+    { isTemporary, isDetached, ...options }: ChangeOptions & { isTemporary: boolean; isDetached?: boolean },
   ): Promise<VmSpawnResponse> {
     const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
     const { name } = application;
@@ -114,6 +114,7 @@ export class ServiceJobs {
       id,
       application: name,
       isTemporary,
+      isDetached,
       replicas: core.replicas(name),
     });
     const { nodeId, response } = await placer.place(request, { ...options, id });
@@ -170,10 +171,11 @@ function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): 
 /** Returns the request for a job of a service. It gets none of the service's requests, and runs where its folders are. */
 function jobRequest(
   service: Service,
-  { id, application, isTemporary, replicas }: {
+  { id, application, isTemporary, isDetached, replicas }: {
     id: string;
     application: string;
     isTemporary: boolean;
+    isDetached?: boolean;
     replicas: readonly ListedInstance[];
   },
 ): VmSpawnRequest {
@@ -184,7 +186,7 @@ function jobRequest(
   return {
     ...requireUnbegunTtl(template),
     name: jobName({ application, service: service.name }, id),
-    job: create(JobSchema, { attached: true, temporary: isTemporary, application }),
+    job: create(JobSchema, { attached: !isDetached, temporary: isTemporary, application }),
     node: template.node || (sharer?.nodeId ?? ""),
     restart: "no",
     ports: {},

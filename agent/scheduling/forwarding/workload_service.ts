@@ -155,7 +155,10 @@ export class WorkloadApi {
     using awake = new DisposableStack();
     awake.use(await manager.keepAwake(id));
     if (start.detached) {
-      const { pid, exitCode } = await afterPause(() => engine.exec(id, { ...command, isDetached: true, signal }), signal);
+      const { pid, exitCode } = await afterPause(
+        () => engine.exec(id, { ...command, isDetached: true, signal }),
+        signal,
+      );
       const kept = awake.move();
       const release = () => kept.dispose();
       exitCode.then(release, release);

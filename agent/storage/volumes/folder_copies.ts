@@ -80,7 +80,9 @@ export class FolderCopies {
     const { volume, sizeBytes } = request;
     using operation = volumes.operations.begin(volume, { kind: "import", totalBytes: Number(sizeBytes) });
     const onProgress = ({ doneBytes }: Progress) => operation.report({ doneBytes });
-    const copy = stack.use(await sources.copy(request, { target: volumes.store.dataPath(volume), onProgress }));
+    const copy = stack.use(
+      await sources.copy(request, { target: volumes.store.dataPath(volume), onProgress }),
+    );
     await this.#create(request, signal);
     await this.#whileRoom(copy.begin, signal);
     return copy;

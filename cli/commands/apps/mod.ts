@@ -16,12 +16,14 @@ import {
   impliedOption,
   jsonOption,
   parsed,
+  switchOption,
   verboseOption,
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseAppBackup, parseBackupTime } from "../../parse/backup.ts";
 import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
 import { mountDataOption } from "../../options/mount_data.ts";
+import { progressOption } from "../../options/display.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parsePlace } from "../../parse/place.ts";
 import { parseCopies } from "../../parse/mounts.ts";
@@ -110,14 +112,11 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       const { deploy } = await import("./deploy.ts");
       finish(await deploy(services, options, io));
     });
-  composeCommand(program, "pull").description("download the newest images of services, for the next deploy")
-    .argument("[services...]", "services to pull (default: all)")
-    .addOption(jsonOption())
-    .action(async (services, options) => {
-      const { pull } = await import("./pull.ts");
-      finish(await pull(services, options, io));
-    });
-  clientCommand(program, "apps").description("list applications, or show the state and incidents of one")
+  addImageCommands(program, io, finish);
+  addConfigCommand(program, io, finish);
+  clientCommand(program, "apps").alias("ls").addOption(impliedOption("-a, --all")).description(
+    "list applications, or show the state and incidents of one",
+  )
     .addArgument(argument("[app]", "name of an application", parseName))
     .addOption(jsonOption())
     .action(async (app, options) => {
@@ -149,6 +148,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     });
   clientCommand(program, "scale").description("change the number of replicas of services")
     .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
+    .addOption(impliedOption("--no-deps"))
     .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (services, options) => {
@@ -166,6 +166,59 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await update(id ?? options.id, options, io));
     });
   addBackupCommands(program, io, finish);
+}
+
+function addImageCommands(program: Command, io: Io, finish: Finish): void {
+  composeCommand(program, "pull").description("download the newest images of services, for the next deploy")
+    .argument("[services...]", "services to pull (default: all)")
+    .addOption(switchOption("--include-deps", "also pull the images of their dependencies"))
+    .addOption(switchOption("--ignore-pull-failures", "succeed even if an image cannot be pulled"))
+    .addOption(switchOption("-q, --quiet", "print only errors"))
+    .addOption(impliedOption("--ignore-buildable"))
+    .addOption(impliedOption("--no-parallel"))
+    .addOption(jsonOption())
+    .action(async (services, options) => {
+      const { pull } = await import("./pull.ts");
+      finish(await pull(services, options, io));
+    });
+  const build = composeCommand(program, "build").description("build the images of services, for the next up")
+    .argument("[services...]", "services to build (default: all)")
+    .addOption(onlyFlag(collected("--build-arg <K=V|K>", "variable of the Dockerfile", String)))
+    .option("--no-cache", "use no layers of earlier builds")
+    .addOption(switchOption("--pull", "ask the registries for newer base images"))
+    .addOption(switchOption("--with-dependencies", "also build the images of their dependencies"))
+    .addOption(switchOption("-q, --quiet", "print only errors"))
+    .addOption(progressOption().hideHelp())
+    .action(async (services, options) => {
+      const { buildServices } = await import("./build.ts");
+      finish(await buildServices(services, options, io));
+    });
+  // Compose ignores these too.
+  for (const flag of ["--compress", "--force-rm", "--no-rm", "--parallel"]) {
+    build.addOption(impliedOption(flag));
+  }
+}
+
+function addConfigCommand(program: Command, io: Io, finish: Finish): void {
+  addClientOptions(addProjectOptions(program.command("config")))
+    .description("check the Compose files, and print them as one")
+    .argument("[services...]", "only these services and their dependencies")
+    .addOption(
+      onlyFlag(
+        new Option("--format <format>", "syntax").choices(["yaml", "json"] as const).default("yaml" as const),
+      ),
+    )
+    .addOption(onlyFlag(new Option("-o, --output <file>", "write to this file")))
+    .addOption(switchOption("-q, --quiet", "only check"))
+    .addOption(switchOption("--services", "list the services"))
+    .addOption(switchOption("--images", "list their images"))
+    .addOption(switchOption("--volumes", "list their named volumes"))
+    .addOption(switchOption("--networks", "list their networks"))
+    .addOption(switchOption("--profiles", "list all profiles"))
+    .action(async (services, options) => {
+      const { config } = await import("./config.ts");
+      finish(await config(services, options, io));
+    });
 }
 
 /** Adds a command that reads Compose files. */

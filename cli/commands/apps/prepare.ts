@@ -75,7 +75,10 @@ export async function validate(
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
 export async function build(
   builds: readonly ImageBuild[],
-  { api, action, application, interrupt, notes, io }: Preparation,
+  { api, action, application, interrupt, notes, io }: Pick<
+    Preparation,
+    "api" | "action" | "application" | "interrupt" | "notes" | "io"
+  >,
 ): Promise<void> {
   const { signal } = interrupt;
   try {
@@ -133,7 +136,7 @@ export async function buildImage(
   { builder, notes, io, signal }: {
     builder: Builder;
     notes: NotePrinter;
-    io: Pick<Io, "err" | "environment">;
+    io: Pick<Io, "err" | "environment" | "isQuiet">;
     signal: AbortSignal;
   },
 ): Promise<void> {
@@ -144,7 +147,7 @@ export async function buildImage(
   await notes.print(differences);
   const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
   const child = new Deno.Command(builder.program, {
-    args: ["build", ...args],
+    args: ["build", ...io.isQuiet ? ["--quiet"] : [], ...args],
     clearEnv: true,
     // For podman and buildah. Without the layer cache, each build would produce a new digest, so that each deployment would replace
     // all replicas. Without Docker's format, they ignore HEALTHCHECK and SHELL.
@@ -163,7 +166,7 @@ export async function buildImage(
     await writer.write(new TextEncoder().encode(text)).then(() => writer.close()).catch(() => {});
   };
   await Promise.all([
-    print(child.stdout),
+    io.isQuiet ? child.stdout.pipeTo(new WritableStream()) : print(child.stdout),
     print(child.stderr),
     dockerfile === undefined ? undefined : write(dockerfile),
   ]);

@@ -1,3 +1,4 @@
+import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
@@ -17,10 +18,18 @@ const STATUS_TEXTS: Readonly<Record<string, string>> = {
 };
 
 /** Runs `hypercore pull [SERVICE…]`. If an image fails, pulls the others, and then fails. */
-export async function pull(names: readonly string[], options: DeployOptions, io: Io): Promise<number> {
+export async function pull(
+  names: readonly string[],
+  options: DeployOptions & { includeDeps?: true; ignorePullFailures?: true; quiet?: true },
+  io: Io,
+): Promise<number> {
   const project = await readProject({ ...options, services: names }, io);
   const application = project.application.name;
-  const wanted = selectServices(project.application, names);
+  const named = selectServices(project.application, names).map(({ name }) => name);
+  const wanted = selectServices(
+    project.application,
+    options.includeDeps ? withDependencies(project.application.services, named) : named,
+  );
   const api = connectApi(options, io);
   const action = `Cannot pull the images of "${application}"`;
   await useDeployedFolders(project, { api, action, options, io });
@@ -37,7 +46,9 @@ export async function pull(names: readonly string[], options: DeployOptions, io:
         ? { status: "skipped", digest: "" }
         : await api.client(AppService).pull({ application, imageRef: image }, interrupt.callOptions);
       results.push({ image, status, digest });
-      if (!options.json) await io.out(formatLines([`${image}: ${STATUS_TEXTS[status]}`]));
+      if (!options.json && !options.quiet && !io.isQuiet) {
+        await io.out(formatLines([`${image}: ${STATUS_TEXTS[status]}`]));
+      }
     } catch (error) {
       const failure = interrupt.error(action, () => apiError(action, api, error));
       if (interrupt.signal.aborted) throw failure;
@@ -46,5 +57,7 @@ export async function pull(names: readonly string[], options: DeployOptions, io:
     }
   }
   if (options.json) await io.out(`${JSON.stringify(results, null, 2)}\n`);
-  return results.some(({ status }) => status === "failed") ? exitCode.failed : exitCode.ok;
+  return !options.ignorePullFailures && results.some(({ status }) => status === "failed")
+    ? exitCode.failed
+    : exitCode.ok;
 }

@@ -9,7 +9,7 @@ import type {
 import { type Api, apiError } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
-import type { Io } from "../../io.ts";
+import { hasColors, type Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { isWarning, type Note, type NoteKind } from "../../output/notes.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
@@ -48,12 +48,12 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   let outcome: RolloutOutcome | undefined;
   try {
     for await (const { event } of rollout.call(interrupt.callOptions)) {
-      if (event.case === "step") await view.step(event.value);
+      if (event.case === "step" && !io.isQuiet) await view.step(event.value);
       if (event.case === "outcome") outcome = event.value;
       if (event.case === "plan") {
         plan = event.value;
-        if (!rollout.json) {
-          await io.out(planText(plan, { hasColors: io.stdoutIsTerminal && !io.env("NO_COLOR") }));
+        if (!rollout.json && (!io.isQuiet || rollout.isDryRun)) {
+          await io.out(planText(plan, { hasColors: hasColors(io) }));
         }
         await notes.print([
           ...notesOf("detail", plan.details),
@@ -81,7 +81,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   if (outcome === undefined && !rollout.isDryRun) {
     throw new CommandError(`${action}: the agent did not report a result`);
   }
-  if (!rollout.json && outcome !== undefined) {
+  if (!rollout.json && !io.isQuiet && outcome !== undefined) {
     await io.out(outcome.urls.map((url) => `${printable(url)}\n`).join("") + volumesText(outcome.volumes));
   }
   return exitCode.ok;

@@ -43,7 +43,9 @@ export async function startServiceJob(
   },
 ): Promise<VmSpawnResponse> {
   if (given.name !== undefined) {
-    throw new UsageError("--name: cannot be used with a service; the job is named after the service");
+    throw new UsageError(
+      "--name: cannot be used with a service; leave it out, and use the id that --detach prints",
+    );
   }
   // Standard output belongs to the job.
   const io = { ...streams, out: streams.err };
@@ -95,13 +97,20 @@ export async function startServiceJob(
     });
     await notes.summarize();
   }
-  const services = [{ ...service, template: withFlags(service.template!, flags) }];
+  const services = [{
+    ...service,
+    pullPolicy: options.pull ?? service.pullPolicy,
+    template: withFlags(service.template!, flags),
+  }];
   const sources = application.sources!;
   sources.localMounts = sources.localMounts.filter(({ target }) =>
     !flags.mounts?.some((each) => each.target === target)
   );
   const job = await api.client(AppService)
-    .run({ application: { ...application, services }, temporary: options.rm }, interrupt.callOptions)
+    .run(
+      { application: { ...application, services }, temporary: options.rm, detached: options.detach },
+      interrupt.callOptions,
+    )
     .catch(api.failure(action, interrupt));
   await io.err(formatLines(job.warnings.map((text) => `warning: ${text}`)));
   return job;

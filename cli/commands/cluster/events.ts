@@ -16,7 +16,13 @@ const PAST_EVENTS = 10_000;
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
 
 /** Times are milliseconds since the epoch. */
-type EventsOptions = ClientOptions & { json?: true; since?: number; until?: number; follow?: true };
+type EventsOptions = ClientOptions & {
+  json?: true;
+  since?: number;
+  until?: number;
+  follow?: true;
+  allApps?: true;
+};
 
 interface Reading {
   given: readonly string[];
@@ -35,7 +41,9 @@ export async function events(words: readonly string[], options: EventsOptions, i
   if (since !== undefined && until !== undefined && until < since) {
     throw new UsageError("--until is before --since; a duration such as 1h means that long ago");
   }
-  const given = words.length === 0 ? [] : await resolveNames(words, { options, io, isReadOnly: true });
+  const given = words.length === 0 && options.allApps
+    ? []
+    : await resolveNames(words, { options, io, isReadOnly: true });
   const api = connectApi(options, io);
   const reading = { given, options, api, names: new WorkloadNames(api), io };
   const follows = until === undefined ? since === undefined || follow : until > Date.now();

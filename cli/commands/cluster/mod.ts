@@ -80,7 +80,8 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       finish(await dashboard(options, io));
     });
   clientCommand(program, "events").description("follow the events of the cluster, or show past ones")
-    .argument("[ids...]", "ids or names, APP or APP/SERVICE; everything by default")
+    .argument("[ids...]", "ids or names, APP or APP/SERVICE; by default the project, or else everything")
+    .option("-A, --all-apps", "show all events, even in a project's folder")
     .addOption(
       parsed(
         "--since <time>",

@@ -40,14 +40,12 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
       const { imagePush } = await import("./image.ts");
       finish(await imagePush(ref, options, io));
     });
-  for (const list of [clientCommand(image, "list"), clientCommand(program, "images")]) {
-    list.description("list the node's images")
-      .addOption(jsonOption())
-      .action(async (options) => {
-        const { imageList } = await import("./image.ts");
-        finish(await imageList(options, io));
-      });
-  }
+  clientCommand(image, "list").description("list the node's images")
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { imageList } = await import("./image.ts");
+      finish(await imageList(options, io));
+    });
   clientCommand(image, "remove").description("remove an image")
     .argument("<ref>", "image")
     .addOption(jsonOption())

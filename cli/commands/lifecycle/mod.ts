@@ -7,7 +7,14 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, graceOption, impliedOption, jsonOption, parsed } from "../../options/mod.ts";
+import {
+  clientCommand,
+  graceOption,
+  impliedOption,
+  jsonOption,
+  parsed,
+  switchOption,
+} from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseWorkloadId } from "../../parse/values.ts";
 
@@ -22,6 +29,7 @@ export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
 /** Adds the other commands of this folder. */
 export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
   targetCommand(program, "start").description("start stopped services or workloads")
+    .addOption(impliedOption("--wait"))
     .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
   targetCommand(program, "restart").description("restart in place, one replica at a time")
     .addOption(graceOption())
@@ -29,7 +37,16 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
   targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
     .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))
     .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
-  removalCommand(program, "down").description("remove the project's application; its volumes stay")
+  targetCommand(program, "down").description("remove the project's application; its volumes stay")
+    .addOption(graceOption())
+    .option("-v, --volumes", "also delete its volumes and their data, except the project's folders")
+    .addOption(
+      onlyFlag(
+        new Option("--rmi <images>", "also remove its images; local: those without a name").choices(
+          ["local", "all"] as const,
+        ).conflicts("toDocker"),
+      ),
+    )
     .addOption(
       onlyFlag(
         new Option("--to-docker", "write its data to plain folders and Docker's volumes").conflicts([
@@ -43,17 +60,18 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
     .action(async (ids, options) => {
       const run = options.toDocker
         ? (await import("../apps/way_back/mod.ts")).toDocker
+        : options.rmi
+        ? (await import("./down_images.ts")).downWithImages
         : (await import("./stop.ts")).down;
       finish(await run(ids, options, io));
     });
-  removalCommand(program, "remove").description("remove applications, replicas of services, or workloads")
-    .addOption(impliedOption("-f, --force"))
-    .action(async (ids, options) => finish(await (await import("./stop.ts")).remove(ids, options, io)));
-}
-
-function removalCommand(parent: Command, name: string) {
-  return targetCommand(parent, name).addOption(graceOption())
-    .option("-v, --volumes", "also delete its volumes and their data, except the project's folders");
+  targetCommand(program, "remove").addOption(graceOption()).description(
+    "remove applications, stopped services, or workloads",
+  )
+    .addOption(switchOption("-v, --volumes", "also delete its volumes; of a service only the anonymous ones"))
+    .addOption(switchOption("-s, --stop", "also remove services that run"))
+    .addOption(switchOption("-f, --force", "do not ask before services are removed"))
+    .action(async (ids, options) => finish(await (await import("./rm.ts")).rm(ids, options, io)));
 }
 
 function targetCommand(parent: Command, name: string) {

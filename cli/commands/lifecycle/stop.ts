@@ -3,11 +3,12 @@ import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
 import { liftUnneededBarrier } from "../apps/docker/barrier.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
+import { deleteProjectVolumes } from "./service_volumes.ts";
 import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
 
 /** Runs `hypercore stop`. Services and replicas keep everything; single workloads are removed. */
@@ -39,32 +40,38 @@ export async function down(given: readonly string[], options: TargetOptions, io:
     api.failure(`Cannot remove "${name}"`),
   );
   if (applications.some((each) => each.name === name)) return await remove([`${name}/`], options, io);
-  if (options.volumes) {
-    throw new CommandError(
-      `Cannot delete the volumes of "${name}": it is not deployed; use "hypercore volume list" and "hypercore volume remove"`,
-    );
-  }
+  if (options.volumes) await deleteProjectVolumes(name, { api, options, io });
   await liftUnneededBarrier(name, { options, api, io });
   await io.err(`note: there is no application "${name}"\n`);
   return exitCode.ok;
 }
 
-/** Runs `hypercore remove`. A service loses its replicas until the next deployment. Volumes stay without `--volumes`. */
-export async function remove(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
-  if (given.length === 0 && options.id === undefined) {
-    throw new UsageError(`remove what? Give a name; "hypercore down" removes the project's application`);
+async function remove(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
+  const targets = await findRemovable(given, options, io);
+  if (options.volumes && targets.selections.some(({ services }) => services.length > 0)) {
+    throw new UsageError('--volumes is for whole applications; "hypercore volume remove" deletes one volume');
   }
+  return await removeTargets(targets);
+}
+
+/** Like {@linkcode findTargets}, but refuses a name that an application shares with its service. */
+export async function findRemovable(
+  given: readonly string[],
+  options: TargetOptions,
+  io: Io,
+): Promise<Targets> {
   const targets = await findTargets(given, { verb: "remove", options, io });
   for (const { application: name, services } of targets.selections) {
     if (given.includes(name) && services.includes(name)) {
       throw ambiguity(name, { service: `${name}/${name}`, application: `${name}/` });
     }
-    if (options.volumes && services.length > 0) {
-      throw new UsageError(
-        '--volumes is for whole applications; "hypercore volume remove" deletes one volume',
-      );
-    }
   }
+  return targets;
+}
+
+/** Removes applications and workloads. A service loses its replicas until the next deployment. Returns the exit code. */
+export async function removeTargets(targets: Targets): Promise<number> {
+  const { options } = targets;
   const apps = targets.api.client(AppService);
   const code = await perform(targets, {
     async *onServices({ application, services }, call) {

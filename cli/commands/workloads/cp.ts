@@ -1,6 +1,7 @@
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
+import { expandNames } from "../../client/names.ts";
 import { fileProblem } from "../../compose/local_files.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -44,7 +45,13 @@ export async function cp(source: string, target: string, options: CopyOptions, i
   const copy = { api: connectApi(options, io), io, keepsOwners: options.archive === true, signal };
   try {
     if (from !== undefined) await download(from, target, copy);
-    else await upload(source, to!, copy);
+    else {
+      const ids = await receiversOf(place.id, copy);
+      if (source === "-" && ids.length > 1) {
+        throw new LocalError(`standard input can go to one replica only, such as ${place.id}.1`);
+      }
+      for (const id of ids) await upload(source, { ...place, id }, copy);
+    }
     return exitCode.ok;
   } catch (error) {
     if (signal.aborted) return exitCode.interrupted;
@@ -54,6 +61,12 @@ export async function cp(source: string, target: string, options: CopyOptions, i
     }
     throw apiError(action, copy.api, error);
   }
+}
+
+/** Returns the workloads that get a copy: as in Compose, all replicas of a service. */
+async function receiversOf(name: string, { api, signal }: Copy): Promise<string[]> {
+  const { workloads = [] } = name.includes("/") ? await expandNames(api, [name], signal) : {};
+  return workloads.length > 1 ? workloads.map(({ id }) => id) : [name];
 }
 
 /** Failure of a local file operation, in contrast to an error of the agent. */

@@ -39,7 +39,9 @@ export async function exec(words: readonly string[], options: ExecCommandOptions
   if (args.length === 0) throw new UsageError("which command? hypercore exec ID COMMAND [ARGUMENT…]");
   // As in Compose, -t does not force a terminal on a service, which would garble a redirected dump.
   const wanted = { stdin: options.interactive, tty: isService && options.tty ? undefined : options.tty };
-  const { stdin, tty } = options.detach ? { stdin: false, tty: false } : streamsOf({ ...wanted, isService }, io);
+  const { stdin, tty } = options.detach
+    ? { stdin: false, tty: false }
+    : streamsOf({ ...wanted, isService }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
   const api = connectApi(options, io);
   const start: ExecMessage = {

@@ -5,60 +5,101 @@ import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { composeJson, composeState } from "../../output/compose_json.ts";
 import { type ScheduleJson, type WorkloadJson, workloadsJson } from "../../output/json.ts";
-import { formatAge, formatTable, printable, terminalWidth } from "../../output/mod.ts";
-import { resolveNames } from "../project.ts";
+import { formatAge, formatLines, formatTable, printable, terminalWidth } from "../../output/mod.ts";
+import { outlineOfFiles, resolveNames } from "../project.ts";
 
-/** Runs `hypercore list [NAME…]`. Prints the workloads with these names, or else those of the project, or else all. */
-export async function list(
-  given: readonly string[],
-  options: ClientOptions & { allApps?: true; json?: true; quiet?: true },
-  io: Io,
-): Promise<number> {
+interface ListOptions extends ClientOptions {
+  allApps?: true;
+  all?: true;
+  /** States of Docker, from either flag. */
+  status?: string[];
+  filter?: string[];
+  services?: true;
+  quiet?: true;
+  format?: string;
+  trunc: boolean;
+  json?: true;
+}
+
+/** Runs `hypercore list [NAME…]` and `ps`. Prints the workloads with these names, or else those of the project, or else all. */
+export async function list(given: readonly string[], options: ListOptions, io: Io): Promise<number> {
   const names = options.allApps && given.length === 0
     ? []
     : await resolveNames(given, { options, io, isReadOnly: true });
   const api = connectApi(options, io);
   const { states } = await api.client(ClusterService).list({}).catch(api.failure("Cannot list workloads"));
   const all = states.flatMap(({ workloads }) => workloads);
-  const unknown = given.length === 0
-    ? undefined
-    : names.find((name) => !all.some((each) => namesOf(each).includes(name)));
+  // A service of the project, whose name was replaced, need not have replicas.
+  const unknown = names.find((name, index) =>
+    name === given[index]?.replace(/\/$/, "") && !all.some((each) => namesOf(each).includes(name))
+  );
   if (unknown !== undefined) {
     throw new CommandError(`Cannot list "${printable(unknown)}": no workload has this name or belongs to it`);
   }
-  const isWanted = (workload: WorkloadState) =>
-    names.length === 0 || namesOf(workload).some((name) => names.includes(name));
-  const workloads = workloadsJson(
-    states.map((state) => ({ ...state, workloads: state.workloads.filter(isWanted) })),
+  const named = all.filter((each) =>
+    names.length === 0 || namesOf(each).some((name) => names.includes(name))
   );
-  if (given.length === 0 && workloads.length < all.length && io.stdoutIsTerminal) {
+  const shown = new Set(named.filter((each) => isShown(each, options)));
+  const workloads = workloadsJson(
+    states.map((state) => ({ ...state, workloads: state.workloads.filter((each) => shown.has(each)) })),
+  );
+  if (given.length === 0 && named.length < all.length && io.stdoutIsTerminal) {
     await io.err(`note: only the workloads of "${names[0]}" are listed; -A lists all\n`);
   }
-  if (options.json) {
-    await io.out(`${JSON.stringify(workloads, null, 2)}\n`);
-  } else if (options.quiet) {
-    await io.out(workloads.map(({ id }) => `${id}\n`).join(""));
-  } else {
-    const now = Date.now();
-    const images = imageNames(workloads);
-    await io.out(formatTable(
-      ["ID", "NAME", "IMAGE", "NODE", "STATUS", "PORTS", "RESTARTS", "AGE", "URL"],
-      workloads.map((each, i) => [
-        each.id,
-        each.name,
-        images[i],
-        each.node,
-        statusText(each),
-        portsText(each),
-        restartsText(each),
-        each.createdAt === undefined ? "" : formatAge(now - Date.parse(each.createdAt)),
-        each.url,
-      ]),
-      { width: terminalWidth(io), optional: ["URL", "AGE", "RESTARTS", "IMAGE", "PORTS"] },
-    ));
+  if (shown.size < named.length && io.stdoutIsTerminal && !(options.status ?? options.filter)) {
+    await io.err(`note: -a lists ${named.length - shown.size} more, which have stopped or are jobs\n`);
   }
+  if (options.json) await io.out(`${JSON.stringify(workloads, null, 2)}\n`);
+  else if (options.quiet) await io.out(workloads.map(({ id }) => `${id}\n`).join(""));
+  else if (options.services || options.format === "json") await printForCompose([...shown], { options, io });
+  else await io.out(table(workloads, options.trunc ? terminalWidth(io) : undefined));
   return exitCode.ok;
+}
+
+function isShown(workload: WorkloadState, { all, status = [], filter = [] }: ListOptions): boolean {
+  const state = composeState(workload);
+  const wanted = [...status, ...filter];
+  if (wanted.length > 0) return wanted.includes(state);
+  return all || (state !== "exited" && state !== "removing" && !workload.sourceRequest?.job?.application);
+}
+
+/** Prints what `--services` and `--format json` print in Compose, where services have the names of their files. */
+async function printForCompose(
+  workloads: readonly WorkloadState[],
+  { options, io }: { options: ListOptions; io: Io },
+): Promise<void> {
+  const project = await outlineOfFiles({ options, io });
+  const rows = workloads.map((workload) => {
+    const { application, service = "" } = workload.sourceRequest?.replica ?? {};
+    return composeJson(workload, application === project?.name && project?.keys?.get(service) || service);
+  }).sort((a, b) => a.Name < b.Name ? -1 : 1);
+  await io.out(
+    options.services
+      ? formatLines([...new Set(rows.flatMap(({ Service }) => Service || []))])
+      : rows.map((row) => `${JSON.stringify(row)}\n`).join(""),
+  );
+}
+
+function table(workloads: readonly WorkloadJson[], width: number | undefined): string {
+  const now = Date.now();
+  const images = imageNames(workloads);
+  return formatTable(
+    ["ID", "NAME", "IMAGE", "NODE", "STATUS", "PORTS", "RESTARTS", "AGE", "URL"],
+    workloads.map((each, i) => [
+      each.id,
+      each.name,
+      images[i],
+      each.node,
+      statusText(each),
+      portsText(each),
+      restartsText(each),
+      each.createdAt === undefined ? "" : formatAge(now - Date.parse(each.createdAt)),
+      each.url,
+    ]),
+    { width, optional: ["URL", "AGE", "RESTARTS", "IMAGE", "PORTS"] },
+  );
 }
 
 /** Returns the names that select a workload. */

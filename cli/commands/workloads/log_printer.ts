@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import type { Io } from "../../io.ts";
+import { hasColors, type Io } from "../../io.ts";
 
 /** Maximum line length in UTF-16 code units; longer lines are split. */
 export const MAX_LINE_LENGTH = 1_048_576;
@@ -66,10 +66,9 @@ export class LogPrinter {
   #prefix(name: string): string {
     if (!this.#options.hasNames) return "";
     if (!this.#prefixes.has(name)) {
-      const hasColors = this.#io.stdoutIsTerminal && !this.#io.env("NO_COLOR");
       const text = `${name.padEnd(this.#width)} |`;
       const color = COLORS[this.#prefixes.size % COLORS.length];
-      this.#prefixes.set(name, hasColors ? `\x1b[${color}m${text}\x1b[0m ` : `${text} `);
+      this.#prefixes.set(name, hasColors(this.#io) ? `\x1b[${color}m${text}\x1b[0m ` : `${text} `);
     }
     return this.#prefixes.get(name)!;
   }

@@ -14,6 +14,7 @@ import {
   impliedOption,
   jsonOption,
   parsed,
+  switchOption,
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseEnvEntry, parseInteger, parseTtl, parseWorkloadId } from "../../parse/values.ts";
@@ -24,10 +25,11 @@ import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 
 /** Maximum value of `--tail`, in lines. */
 const MAX_TAIL = 1_000_000;
+const DOCKER_STATES = ["created", "running", "restarting", "paused", "removing", "exited", "dead"];
 
 /** The functions that each add one command which users and scripts run often, by its names. */
 export const FREQUENT_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
-  Object.entries({ list: addList, ls: addList, ps: addList, logs: addLogs, run: addRun, exec: addExec }),
+  Object.entries({ list: addList, ps: addList, logs: addLogs, run: addRun, exec: addExec }),
 );
 
 /** Adds the commands spawn, list and logs to `parent`: the top level or, as in the Go original, `cluster`. */
@@ -44,19 +46,48 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
   addLogs(parent, io, finish);
 }
 
+/** Adds `list` and Compose's `ps`, which differ only in what has stopped. */
 function addList(parent: Command, io: Io, finish: Finish): void {
-  clientCommand(parent, "list").alias("ps").description(
-    "list workloads; in a project's folder, only that project's",
-  )
-    .argument("[ids...]", "only these services, applications or workloads")
-    .option("-A, --all-apps", "list all workloads of the cluster, even in a project's folder")
-    .addOption(impliedOption("-a, --all"))
-    .addOption(jsonOption())
-    .option("-q, --quiet", "ids only")
-    .action(async (ids, options) => {
-      const { list } = await import("./list.ts");
-      finish(await list(ids, options, io));
-    });
+  for (const [name, subject] of [["list", "all workloads"], ["ps", "workloads that have not stopped"]]) {
+    clientCommand(parent, name).description(`list ${subject}; in a project's folder, only its own`)
+      .argument("[ids...]", "only these services, applications or workloads")
+      .option("-A, --all-apps", "list those of the whole cluster, even in a project's folder")
+      .addOption(
+        switchOption("-a, --all", "also stopped ones, and the jobs of services").hideHelp(name === "list"),
+      )
+      .addOption(
+        onlyFlag(
+          collected("--status <state>", "only those in a state of Docker, such as exited", parseState),
+        ),
+      )
+      .addOption(onlyFlag(collected("--filter <status=state>", "the same", parseStateFilter).hideHelp()))
+      .addOption(switchOption("--services", "names of their services only"))
+      .option("-q, --quiet", "ids only")
+      .addOption(
+        onlyFlag(
+          new Option("--format <format>", "json: a line with Compose's fields for each").choices([
+            "table",
+            "json",
+          ]),
+        ),
+      )
+      .addOption(switchOption("--no-trunc", "all columns, also on a narrow terminal"))
+      .addOption(jsonOption())
+      .action(async (ids, options) => {
+        const { list } = await import("./list.ts");
+        finish(await list(ids, { ...options, all: name === "list" || options.all || options.json }, io));
+      });
+  }
+}
+
+function parseState(text: string): string {
+  if (DOCKER_STATES.includes(text)) return text;
+  throw new Error(`it must be one of ${DOCKER_STATES.join(", ")}`);
+}
+
+function parseStateFilter(text: string): string {
+  if (text.startsWith("status=")) return parseState(text.slice("status=".length));
+  throw new Error("it must be status=STATE");
 }
 
 function addLogs(parent: Command, io: Io, finish: Finish): void {
@@ -75,6 +106,7 @@ function addLogs(parent: Command, io: Io, finish: Finish): void {
       parsed("--since <time>", "only lines since a time, or for a duration such as 10m", parseMoment),
     )
     .addOption(parsed("--until <time>", "only lines until a time", parseMoment))
+    .option("--no-color", "print the names without colors")
     .option("--no-log-prefix", "print no names before the lines")
     .option("-t, --timestamps", "print the time of each line")
     .addOption(jsonOption())
@@ -86,10 +118,11 @@ function addLogs(parent: Command, io: Io, finish: Finish): void {
 
 /** Adds the commands that work with running workloads, and `run`. */
 export function addRunningWorkloadCommands(program: Command, io: Io, finish: Finish): void {
-  clientCommand(program, "stats").alias("top").description(
+  clientCommand(program, "stats").description(
     "show the resource use of workloads, refreshed on a terminal",
   )
     .argument("[ids...]", "ids or names; all workloads by default")
+    .addOption(impliedOption("--no-trunc"))
     .option("--no-stream", "print once instead of refreshing")
     .addOption(jsonOption())
     .action(async (ids, options) => {

@@ -12,7 +12,7 @@ import { failureCode } from "./exec.ts";
 import { detachKeysOf, runSession, type SessionEnd, streamsOf } from "./session.ts";
 import { imageArgument, startWorkload } from "./spawn.ts";
 import { type RunOptions, securityRequest, spawnRequest } from "./spawn_options.ts";
-import { findProject, type Lookup } from "../project.ts";
+import { composeInput, findProject, type Lookup } from "../project.ts";
 
 /** Runs `hypercore run SERVICE|IMAGE [ARG…]`. Exits with the exit code of the container's process. */
 export async function run(
@@ -24,7 +24,9 @@ export async function run(
   if (image === undefined) throw new UsageError("which image? hypercore run IMAGE [ARGUMENT…]");
   const args = rest[0] === "--" ? rest.slice(1) : rest; // `--` is optional, as for exec
   const service = await findService(image, { options, io });
-  const { stdin, tty } = streamsOf({ ...options, isService: service !== undefined }, io);
+  const { stdin, tty } = options.detach
+    ? { stdin: options.stdin ?? service !== undefined, tty: options.tty === true }
+    : streamsOf({ ...options, isService: service !== undefined }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
   const request = {
     ...spawnRequest(args, { ...options, imageRef: imageArgument(image), restart: "no" }, {}),
@@ -33,10 +35,13 @@ export async function run(
     ...await readPolicy(options.policy, io),
     stdin,
     tty,
-    job: create(JobSchema, { attached: true, temporary: options.rm === true }),
+    job: create(JobSchema, { attached: !options.detach, temporary: options.rm === true }),
   };
   if (service === undefined && options.mountData?.length) {
     throw new UsageError("--mount-data: can only be used with a service");
+  }
+  if (service === undefined && options.pull) {
+    throw new UsageError('--pull: can only be used with a service; "hypercore image pull" updates an image');
   }
   const api = connectApi(options, io);
   let end: SessionEnd;
@@ -45,11 +50,18 @@ export async function run(
     ({ id } = service === undefined
       ? await startWorkload(api, request, io)
       : await (await import("../apps/service_job.ts")).startServiceJob(service, {
-        flags: request,
+        flags: (await import("../apps/job_flags.ts")).asInCompose(
+          request,
+          composeInput({ ...options, envFile: options.project?.envFile }, io),
+        ),
         options,
         api,
         io,
       }));
+    if (options.detach) {
+      await io.out(`${id}\n`);
+      return exitCode.ok;
+    }
     const start = { id, stdin, window: tty ? io.windowSize() : undefined };
     end = await runSession({
       io,

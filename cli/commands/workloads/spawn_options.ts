@@ -69,7 +69,16 @@ export type RunOptions =
     & OptionsOf<typeof addPlacementOptions>
     & OptionsOf<typeof addResourceOptions>
   >
-  & { mountData?: MountData[]; rm?: true; deps: boolean; yes?: true; verbose?: true; detachKeys: string };
+  & {
+    mountData?: MountData[];
+    rm?: true;
+    detach?: true;
+    pull?: "always" | "missing" | "never";
+    deps: boolean;
+    yes?: true;
+    verbose?: true;
+    detachKeys: string;
+  };
 
 /** Request to start a workload. */
 export type SpawnMessage = MessageInitShape<typeof VmSpawnRequestSchema> & { imageRef: string };
@@ -192,6 +201,15 @@ export function addRunOptions(command: Command): () => RunOptions {
     "do not allocate a terminal (a service gets one by default when run from a terminal)",
   );
   const whole = command.option("--rm", "remove the container when it exits")
+    .addOption(onlyFlag(new Option("-d, --detach", "run it in the background, and print its id")))
+    .addOption(
+      onlyFlag(
+        new Option("--pull <policy>", "replaces the pull_policy of a service").choices(
+          ["always", "missing", "never"] as const,
+        ),
+      ),
+    )
+    .addOption(impliedOption("--quiet-pull"))
     .option("--no-deps", "do not start the services that a service depends on")
     .addOption(mountDataOption())
     .addOption(verboseOption())
@@ -499,7 +517,7 @@ function addRequestOptions(command: Command) {
     .addOption(
       collected("--dns <address>", "name server of the workload, instead of the node's", parseIpv4Address),
     )
-.addOption(collected("--dns-search <domain>", "search domain, instead of the node's", String));
+    .addOption(collected("--dns-search <domain>", "search domain, instead of the node's", String));
 }
 
 /** Adds the options for restarts and health checks. */

@@ -4,6 +4,7 @@ import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
 import { foldersInPlace } from "../in_place.ts";
+import { statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
 
@@ -21,10 +22,17 @@ export interface ProjectFiles {
 
 /** Finds the Compose files, and reads the variable files. */
 export function findProjectFiles(
-  { files, envFiles, environment, cwd, plannedInPlace = [] }: ComposeInput,
+  { files, envFiles, environment, projectDirectory, cwd, plannedInPlace = [] }: ComposeInput,
 ): ProjectFiles {
-  const found = files.length > 0 ? files : defaultFiles(cwd);
-  const folderOf = (paths: readonly string[]) => paths.length === 0 ? cwd : dirname(resolve(cwd, paths[0]));
+  if (projectDirectory && !statOf(projectDirectory)?.isDirectory) {
+    throw new UsageError(`--project-directory: there is no folder "${printable(projectDirectory)}"`);
+  }
+  const start = projectDirectory || cwd;
+  const found = files.length > 0
+    ? files
+    : defaultFiles(start).map((path) => relative(cwd, resolve(start, path)));
+  const folderOf = (paths: readonly string[]) =>
+    projectDirectory || paths.length === 0 ? start : dirname(resolve(cwd, paths[0]));
   const listedBy = (lookup: (name: `COMPOSE_${string}`) => string | undefined) => {
     const listed = files.length === 0 && lookup("COMPOSE_FILE");
     if (!listed) return undefined;
@@ -53,7 +61,7 @@ export function findProjectFiles(
   const all = listedByFile ?? chosen;
   if (all.length === 0) {
     throw new UsageError(
-      `Cannot find a Compose file: there is no ${FILE_NAMES[0]} in "${printable(cwd)}"; give one with -f`,
+      `Cannot find a Compose file: there is no ${FILE_NAMES[0]} in "${printable(start)}"; give one with -f`,
     );
   }
   return {

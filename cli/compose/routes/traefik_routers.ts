@@ -10,7 +10,7 @@ import { parseRoute } from "../../../agent/spec/routing.ts";
 import { HttpCookieSchema, HttpRouteSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseDomainName } from "../../parse/values.ts";
 import type { ReadService } from "../dependencies.ts";
-import { entryOf, textOf, type Value } from "../value.ts";
+import { textOf, type Value } from "../value.ts";
 import {
   isTrue,
   type LabelRoute,

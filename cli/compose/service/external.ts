@@ -11,3 +11,12 @@ export function externalName(definition: Value, key: string): string | undefined
     (external.kind === "mapping" ? entryOf(external, "name") : undefined);
   return name === undefined ? key : textOf(name);
 }
+
+/** Returns the name that Compose gives the volume, network, secret or config with this key and definition. */
+export function definedName(
+  definition: Value | undefined,
+  { key, application }: { key: string; application: string },
+): string {
+  const given = entryOf(definition, "name");
+  return (definition && externalName(definition, key)) ?? (given && textOf(given) || `${application}_${key}`);
+}

@@ -75,7 +75,10 @@ export const NETWORK_KEYS: KeyReaders = {
     for (const item of itemsOf(value)) {
       const [name, alias = name] = textOf(item).split(":");
       if (alias === name) continue;
-      throw invalid(item, `remove it, and list ${printable(alias)} in the aliases of the other service's network`);
+      throw invalid(
+        item,
+        `remove it, and list ${printable(alias)} in the aliases of the other service's network`,
+      );
     }
   },
   extra_hosts(value, { template }) {
@@ -152,7 +155,10 @@ function refuseProtections(options: Value): void {
   }
   const isOpen = entryOf(options, "com.docker.network.bridge.enable_icc");
   if (isOpen !== undefined && /^(0|f|false)$/i.test(String(plain(isOpen)))) {
-    throw invalid(isOpen, "the services of a network can reach each other; give them separate networks instead");
+    throw invalid(
+      isOpen,
+      "the services of a network can reach each other; give them separate networks instead",
+    );
   }
 }
 
@@ -174,13 +180,13 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
       if (["", "bridge", "overlay", "default"].includes(textOf(entry))) continue;
       throw invalid(
         entry,
-        `the driver ${printable(textOf(entry))} is not supported, so a service has no address in the LAN; ${INSTEAD_OF_OWN_ADDRESS}`,
+        `the driver ${
+          printable(textOf(entry))
+        } is not supported, so a service has no address in the LAN; ${INSTEAD_OF_OWN_ADDRESS}`,
       );
     }
     if (option === "driver_opts") refuseProtections(entry);
-    notes.detail(      entry,
-      "it has no effect; services of a network reach each other by name",
-    );
+    notes.detail(entry, "it has no effect; services of a network reach each other by name");
   }
   if (given !== undefined) return networkNameOf(given, textOf(given));
   return networkNameOf(definition, externalName(definition, key) ?? own);

@@ -31,7 +31,10 @@ export async function inheritVolumes(
       if (entry.type !== "tmpfs") mounts.set(entry.target, { entry, owner: nameOf(key, other) });
     }
     if (entryOf(other, "volumes") === undefined && entryOf(other, "volumes_from") === undefined) {
-      throw invalid(item, `paths that only an image declares are not shared; list them in the volumes of ${printable(key)}`);
+      throw invalid(
+        item,
+        `paths that only an image declares are not shared; list them in the volumes of ${printable(key)}`,
+      );
     }
     known.set(key, mounts);
     return mounts;

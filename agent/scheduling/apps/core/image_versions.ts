@@ -5,11 +5,12 @@ import type { ImageVersion, Service } from "../../../../proto/gen/hypercore/v1/a
 /** What an application knows about one tag. */
 export type KnownVersion = Omit<ImageVersion, "$typeName">;
 
-/** Reports whether a deployment asks the registry about a service's tag. `policy` is the one that applies. */
+/** Reports whether a deployment asks the registry about a service's tag. `policy` is the one that applies; undefined if its image stays. */
 export function isPullDue(
   { pullRefreshSeconds }: Service,
-  { policy, known, nowMs }: { policy: string; known?: KnownVersion; nowMs: number },
+  { policy, known, nowMs }: { policy?: string; known?: KnownVersion; nowMs: number },
 ): boolean {
+  if (known?.isDue && policy !== undefined && policy !== "never") return true;
   if (policy !== "refresh") return policy === "always";
   return nowMs - Number(known?.pulledAtMs ?? 0) >= pullRefreshSeconds * 1000;
 }
@@ -33,7 +34,7 @@ export function pulledVersion(
   { imageRef, digest }: { imageRef: string; digest: string },
   { nowMs, isPending }: { nowMs: number; isPending: boolean },
 ): KnownVersion {
-  return { imageRef, digest, latestDigest: digest, pulledAtMs: BigInt(nowMs), isPending };
+  return { imageRef, digest, latestDigest: digest, pulledAtMs: BigInt(nowMs), isPending, isDue: false };
 }
 
 /** Returns the pending pulls that all services with their tag have taken, as no longer pending. */

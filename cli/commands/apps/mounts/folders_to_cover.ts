@@ -96,8 +96,12 @@ export function obstacleOf(
   const foreign = facts.foreign.find(({ path, isMovingIn }) =>
     isWithin(path, folder) && (!isMovingIn || folder === projectFolder)
   );
-  if (foreign !== undefined) return `${foreign.owner} uses ${foreign.path === folder ? "it too" : foreign.path}`;
-  const remote = facts.mounted.filter(({ path }) => isWithin(path, folder)).flatMap(({ services }) => services)
+  if (foreign !== undefined) {
+    return `${foreign.owner} uses ${foreign.path === folder ? "it too" : foreign.path}`;
+  }
+  const remote = facts.mounted.filter(({ path }) => isWithin(path, folder)).flatMap(({ services }) =>
+    services
+  )
     .find((name) => facts.remoteServices.includes(name));
   return remote === undefined ? facts.obstacles.get(folder) : `${remote} runs on other nodes`;
 }

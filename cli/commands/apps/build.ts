@@ -1,0 +1,64 @@
+import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
+import { connectApi } from "../../client/mod.ts";
+import type { ImageBuild, Reach } from "../../compose/types.ts";
+import { exitCode } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { Consent } from "./consent.ts";
+import { selectServices } from "./deploy.ts";
+import { NotePrinter } from "./notes.ts";
+import { build } from "./prepare.ts";
+import { readProject } from "./read_project.ts";
+
+/** What a build can reach outside its project. The rest needs consent only once a service runs. */
+const REACHED_BY_BUILDS: readonly Reach["kind"][] = ["file", "variable", "build", "application"];
+
+interface BuildOptions extends ClientOptions {
+  buildArg?: string[];
+  cache: boolean;
+  pull?: true;
+  quiet?: true;
+  withDependencies?: true;
+  yes?: true;
+}
+
+/** Runs `hypercore build [SERVICE…]`. Builds images on this machine and sends them to the cluster. Changes nothing that runs. */
+export async function buildServices(given: readonly string[], flags: BuildOptions, io: Io): Promise<number> {
+  const options = { ...flags, pull: undefined };
+  const project = await readProject({ ...options, services: given }, io);
+  const { application } = project;
+  const named = selectServices(application, given).map(({ name }) => name);
+  const names = flags.withDependencies ? withDependencies(application.services, named) : named;
+  const images = selectServices(application, names).map(({ template }) => template!.imageRef);
+  const builds = project.builds.filter(({ image }) => images.includes(image));
+  if (builds.length === 0) return exitCode.ok;
+  const api = connectApi(options, io);
+  const action = `Cannot build the images of "${application.name}"`;
+  const matters = ({ kind }: Reach) => REACHED_BY_BUILDS.includes(kind);
+  const reaching = {
+    ...project,
+    reaches: project.reaches.filter(matters),
+    ownIfNew: project.ownIfNew.filter(matters),
+  };
+  const consent = await Consent.of({ project: reaching, options, api, action, io });
+  if (consent.isNeeded && !options.yes) await consent.ask(action, io);
+  await consent.remember(io);
+  consent.checkLinks(action);
+  using interrupt = untilInterrupted(io);
+  const notes = new NotePrinter({ io });
+  const complete = builds.map((each) => withFlags(each, flags));
+  const isQuiet = flags.quiet ?? io.isQuiet;
+  await build(complete, { api, action, application, interrupt, notes, io: { ...io, isQuiet } });
+  return exitCode.ok;
+}
+
+/** Adds the flags after those of the Compose file, which they override, and before the context. */
+function withFlags(build: ImageBuild, { buildArg = [], cache, pull }: BuildOptions): ImageBuild {
+  const flags = [
+    ...buildArg.flatMap((each) => ["--build-arg", each]),
+    ...cache ? [] : ["--no-cache"],
+    ...pull ? ["--pull"] : [],
+  ];
+  return { ...build, arguments: build.arguments.toSpliced(-1, 0, ...flags) };
+}

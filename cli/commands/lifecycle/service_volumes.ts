@@ -1,0 +1,63 @@
+/** Deletes the volumes of services that have no replicas. While an application is removed, its controller does that. */
+
+import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { isSlotVolumeOf, serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
+import { UsageError } from "../../exit.ts";
+import { formatLines } from "../../output/mod.ts";
+import { outlineOfFiles } from "../project.ts";
+import type { Targets } from "./targets.ts";
+
+type Command = Pick<Targets, "api" | "options" | "io">;
+
+/** A service with what it mounts. */
+export interface MountingService {
+  application: string;
+  service: string;
+  mounts: readonly Mount[];
+}
+
+/** Deletes what `down --volumes` would have deleted of a project that is down already. */
+export async function deleteProjectVolumes(application: string, command: Command): Promise<void> {
+  const { options, io } = command;
+  if (await outlineOfFiles(command) === undefined) {
+    throw new UsageError(
+      `Cannot delete the volumes of "${application}": it is not deployed; run this in its folder, or use "hypercore volume remove"`,
+    );
+  }
+  const { readProject } = await import("../apps/read_project.ts");
+  const { services } = (await readProject({ ...options, services: [] }, io)).application;
+  const mounting = services.map(({ name, template }) => ({
+    application,
+    service: name,
+    mounts: template!.mounts,
+  }));
+  const external = services.flatMap(({ externalVolumes }) => externalVolumes);
+  const named = mounting.flatMap(({ mounts }) => mounts).map(({ source }) => source)
+    .filter((source) => source.startsWith(`${application}_`) && !external.includes(source));
+  await deleteVolumes(
+    (name) => named.includes(name) || mounting.some((each) => isAnonymousOf(each, name)),
+    command,
+  );
+}
+
+/** Reports whether a service has a volume for a path at which neither its file nor its image names one. */
+export function isAnonymousOf(service: MountingService, volume: string): boolean {
+  return isSlotVolumeOf(service, volume) ||
+    service.mounts.some(({ source, target }) =>
+      source === volume && source === serviceVolumeName(service, target)
+    );
+}
+
+/** Deletes the existing volumes whose names pass a test. Throws `CommandError` for one that is in use. */
+export async function deleteVolumes(
+  isWanted: (name: string) => boolean,
+  { api, io }: Command,
+): Promise<void> {
+  const client = api.client(VolumeService);
+  const { volumes } = await client.list({}).catch(api.failure("Cannot list the volumes to delete"));
+  for (const name of new Set(volumes.map(({ name }) => name).filter(isWanted))) {
+    await client.remove({ name }, { timeoutMs: 0 }).catch(api.failure(`Cannot delete volume "${name}"`));
+    await io.err(formatLines([`deleted volume ${name}`]));
+  }
+}

@@ -1,0 +1,132 @@
+/** A project as one Compose file that depends on no variable, other Compose file, env file or working directory. */
+
+import { resolve } from "node:path";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { serviceNameOf } from "../parse/values.ts";
+import { isUrl } from "./build.ts";
+import { readModel } from "./mod.ts";
+import { definedName } from "./service/external.ts";
+import { volumeEntry } from "./service/volume_entry.ts";
+import type { ComposeInput } from "./types.ts";
+import { entriesOf, entryOf, isNull, itemsOf, plain, textOf, textsOf, type Value } from "./value.ts";
+
+type Section = Record<string, unknown>;
+
+/** The content of a Compose file. Its texts are final: `$` must be doubled to write them. */
+export type ResolvedFile =
+  & { name: string; services: Record<string, Section> }
+  & Partial<Record<Kind, Record<string, Section>>>;
+
+const KINDS = ["networks", "volumes", "secrets", "configs"] as const;
+type Kind = typeof KINDS[number];
+
+/**
+ * Returns the file with these services, which were read from the same input, and with the definitions that they use. Also returns the
+ * profiles of all services.
+ */
+export function readResolvedFile(
+  input: ComposeInput,
+  services: readonly Service[],
+): { file: ResolvedFile; profiles: string[] } {
+  const { model, name, variables } = readModel(input);
+  const home = variables.setting("HOME") ?? "~";
+  const file: ResolvedFile = { name, services: {} };
+  const sections = entriesOf(entryOf(model, "services"));
+  for (const [key, section] of sections) {
+    const service = services.find(({ name }) => name === serviceNameOf(key));
+    if (service === undefined) continue;
+    file.services[key] = resolvedService(section, { service, home });
+    for (const kind of KINDS) {
+      for (const key of usedKeys(section, kind)) {
+        const definition = entryOf(entryOf(model, kind), key);
+        (file[kind] ??= {})[key] = resolvedDefinition(definition, { key, application: name, home });
+      }
+    }
+  }
+  const profiles = [...sections.values()].flatMap((each) => entryOf(each, "profiles") ?? []).flatMap(textsOf);
+  return { file, profiles: [...new Set(profiles)].sort() };
+}
+
+function resolvedService(section: Value, { service, home }: { service: Service; home: string }): Section {
+  const { env } = service.template!;
+  const build = entryOf(section, "build");
+  const volumes = entryOf(section, "volumes");
+  return {
+    ...sectionOf(section),
+    build: build && resolvedBuild(build),
+    depends_on: mapEntries(
+      entryOf(section, "depends_on"),
+      (options) => ({ condition: "service_started", ...sectionOf(options) }),
+    ),
+    env_file: undefined,
+    environment: env.length === 0 ? undefined : Object.fromEntries(env.map((entry) => entry.split(/=(.*)/s))),
+    volumes: volumes && itemsOf(volumes).map((item) => resolvedMount(item, home)),
+  };
+}
+
+function resolvedBuild(build: Value): Section {
+  const contextOf = (value: Value) =>
+    isUrl(textOf(value)) ? textOf(value) : resolve(value.source.folder, textOf(value));
+  const context = entryOf(build, "context");
+  return {
+    ...sectionOf(build),
+    context: context === undefined ? build.source.folder : contextOf(context),
+    additional_contexts: mapEntries(entryOf(build, "additional_contexts"), contextOf),
+  };
+}
+
+/** Returns an entry of `volumes` in its long form. */
+function resolvedMount(item: Value, home: string): Section {
+  const { type, source: given, target, isReadOnly, ignored, bind, volume } = volumeEntry(item);
+  const source = type === "bind" ? absolutePath(given!, { value: item, home }) : given;
+  if (item.kind === "mapping") return { ...sectionOf(item), source };
+  const selinux = ignored.find((option) => option.toLowerCase() === "z");
+  const options = type === "bind"
+    ? { create_host_path: true, propagation: bind.propagation || undefined, selinux }
+    : { nocopy: volume.noCopy };
+  return { type, source, target, read_only: isReadOnly || undefined, [type]: options };
+}
+
+function resolvedDefinition(
+  definition: Value | undefined,
+  { home, ...owner }: { key: string; application: string; home: string },
+): Section {
+  const file = entryOf(definition, "file");
+  const options = entryOf(definition, "driver_opts");
+  const device = entryOf(options, "device");
+  return {
+    ...sectionOf(definition),
+    name: definedName(definition, owner),
+    file: file && absolutePath(textOf(file), { value: file, home }),
+    ...device && /^[.~]/.test(textOf(device)) &&
+      {
+        driver_opts: { ...sectionOf(options), device: absolutePath(textOf(device), { value: device, home }) },
+      },
+  };
+}
+
+/** Returns the keys of the top-level definitions that a service uses. */
+function usedKeys(section: Value, kind: Kind): string[] {
+  const value = entryOf(section, kind);
+  if (kind === "networks") {
+    return value ?? entryOf(section, "network_mode") ? [...entriesOf(value).keys()] : ["default"];
+  }
+  if (kind === "volumes") {
+    return itemsOf(value).map(volumeEntry).flatMap(({ type, source }) => type === "volume" && source || []);
+  }
+  return [...itemsOf(value), ...itemsOf(entryOf(entryOf(section, "build"), kind))]
+    .map((item) => textOf(item.kind === "mapping" ? entryOf(item, "source")! : item));
+}
+
+function absolutePath(path: string, { value, home }: { value: Value; home: string }): string {
+  return resolve(value.source.folder, path.replace(/^~(?=\/|$)/, () => home));
+}
+
+/** Returns a mapping as plain data, without its empty keys. */
+function sectionOf(value: Value | undefined): Section {
+  return mapEntries(value, (entry) => isNull(entry) ? undefined : plain(entry)) ?? {};
+}
+
+function mapEntries(value: Value | undefined, convert: (entry: Value) => unknown): Section | undefined {
+  return value && Object.fromEntries(Array.from(entriesOf(value), ([key, entry]) => [key, convert(entry)]));
+}

@@ -1,0 +1,29 @@
+import { Option } from "@commander-js/extra-typings";
+import type { Io } from "../io.ts";
+import { onlyFlag } from "./settings.ts";
+
+/** `--ansi` of Docker Compose. */
+export function ansiOption() {
+  return onlyFlag(
+    new Option("--ansi <when>", "use colors, and redraw lines").choices(["auto", "never", "always"]),
+  );
+}
+
+/** `--progress` of Docker Compose. */
+export function progressOption() {
+  return onlyFlag(
+    new Option("--progress <type>", "how to show progress").choices(["auto", "tty", "plain", "quiet"]),
+  );
+}
+
+/** Returns what `--ansi`, `--progress` and `--no-color` change in the output of a command. */
+export function displayOf({ ansi, progress, color }: Record<string, unknown>): Partial<Io> {
+  const isPlain = ansi === "never" || progress === "plain" || progress === "quiet";
+  return {
+    ...ansi === "always" && { hasColors: true },
+    ...(ansi === "never" || color === false) && { hasColors: false },
+    ...progress === "tty" && { stderrIsTerminal: true },
+    ...isPlain && { stderrIsTerminal: false, status: undefined },
+    ...progress === "quiet" && { isQuiet: true },
+  };
+}
