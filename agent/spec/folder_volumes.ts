@@ -8,6 +8,7 @@ import {
   type VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderVolume, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { isOfCoveredFolder } from "../../runtime/volumes/generated_names.ts";
 import { isSystemPath, isWithin } from "../../runtime/volumes/names.ts";
 
 /** Maximum number of an application's folders that are covered or excluded. With more, the deployment is refused. */
@@ -49,6 +50,19 @@ export function withCoveredMounts(request: VmSpawnRequest, folders: Covered): Vm
   // The volume goes along to other nodes, so these need no copy there.
   const covered = binds.filter((each) => !mounts.includes(each)).map(({ target }) => target);
   return { ...request, mounts, files: request.files.filter(({ target }) => !covered.includes(target)) };
+}
+
+/**
+ * Returns a request whose paths in covered folders look like real paths, only to compare it with others. So covering does not change which
+ * replicas may run at once: one that only reads there, or writes elsewhere there, is in nobody's way.
+ */
+export function asRealPaths(request: VmSpawnRequest): VmSpawnRequest {
+  const mounts = request.mounts.map((mount) =>
+    mount.type === "volume" && isOfCoveredFolder(mount.source)
+      ? { ...mount, type: "bind", source: posix.join("/", mount.source, mount.subpath) }
+      : mount
+  );
+  return { ...request, mounts };
 }
 
 function volumeMount({ source, subpath, target, readOnly }: Mount): Mount {

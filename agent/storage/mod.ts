@@ -132,7 +132,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & PlacesOptions["apps"]
       & ShareImagesOptions["apps"]
       & ReadFoldersOptions["apps"]
-      & Pick<ClusterVolumesOptions, "convertedPaths">;
+      & Pick<ClusterVolumesOptions, "coveredFolders">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
   later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move" | "fitness"> & {
@@ -243,7 +243,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     network,
     locks,
     backups,
-    convertedPaths: () => apps.convertedPaths(),
+    coveredFolders: () => apps.coveredFolders(),
     sources: new NodeSources({ allowlist: new Allowlist(config), dataDir: config.dataDir }),
   }));
   // The state of a workload tells whether its volumes were restored.

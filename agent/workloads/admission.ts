@@ -1,6 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SignatureRule } from "../../runtime/image/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { isOfCoveredFolder } from "../../runtime/volumes/generated_names.ts";
 import type { NetworkRules } from "../../runtime/network/mod.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
@@ -152,7 +153,11 @@ export class AdmissionLedger {
       if (port !== undefined && !isShared) {
         return refuse("already-exists", `the host port "${port}" belongs to ${id}`);
       }
-      const volume = volumeNames(allocation.mounts).find((name) => volumeNames(other.mounts).includes(name));
+      const volume = volumeNames(allocation.mounts).find((name) =>
+        isShared && isOfCoveredFolder(name)
+          ? commonFolder(writtenIn(name, allocation), writtenIn(name, other)) !== undefined
+          : volumeNames(other.mounts).includes(name)
+      );
       if (
         volume !== undefined && !canShareData(allocation.replica, other.replica) &&
         !isJobBeside(allocation, other)
@@ -243,6 +248,13 @@ export class AdmissionLedger {
 export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
   if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
   return a.service === b.service || a.sharers.includes(b.service) || b.sharers.includes(a.service);
+}
+
+/** Returns the paths in a volume to which a workload can write. In a covered folder they conflict only as real paths would. */
+function writtenIn(volume: string, { mounts }: Allocation): string[] {
+  return mounts.flatMap((mount) =>
+    mount.type === "volume" && mount.name === volume && !mount.isReadOnly ? `/${mount.subpath ?? ""}` : []
+  );
 }
 
 /** Restrictions that the policies impose on an admitted workload. */

@@ -57,13 +57,12 @@ async function du(
   throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exits with ${code}`);
 }
 
-/** Yields a tar archive of a directory's files, or of those in its `subpath`. Throws if files change during the operation. */
+/** Yields a tar archive of a directory's files. Throws if files change during the operation. */
 export async function* packFiles(
   path: string,
   signal: AbortSignal,
-  { subpath = "" } = {},
 ): AsyncGenerator<Uint8Array> {
-  const args = ["--create", ...COMPLETE, "--directory", `${path}/${subpath}`, "."];
+  const args = ["--create", ...COMPLETE, "--directory", path, "."];
   await using process = new FileHelper("tar", args, { readable: [path], signal });
   yield* process.output;
   await process.end();

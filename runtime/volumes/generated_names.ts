@@ -90,6 +90,11 @@ export function nodeVolumeName(
   return fitted(`${application}.${pathParts(path)}`, `--node${count > 1 ? count : ""}`);
 }
 
+/** Reports whether a name is a {@linkcode nodeVolumeName}, or that of a copy, such as the data that a restore has replaced. */
+export function isOfCoveredFolder(name: string): boolean {
+  return /^[a-z0-9-]+\..+--node\d*($|[.-])/.test(name);
+}
+
 /** Returns the name of a file or service as a part of a volume's name: `__` stands for a dot, and `_XX` for any other byte of UTF-8. */
 export function namePart(text: string): string {
   return text.replace(ESCAPED, (character) => {

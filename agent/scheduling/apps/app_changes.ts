@@ -68,6 +68,7 @@ import {
   withDependencies,
 } from "./core/releases.ts";
 import { isSameBackups, joinProblem, withBackups } from "./core/service_groups.ts";
+import { mirroredProject } from "./core/covered_failover.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
@@ -578,6 +579,8 @@ export class AppChanges {
             key,
             value: revision,
             sourceNodes: sourceNodes(wanted.services, asked),
+            covered: asked.sources &&
+              mirroredProject(revision.services.map(({ service }) => service!), moved),
             left,
             ...options,
           },

@@ -501,9 +501,9 @@ export class AppStore
     );
   }
 
-  /** Returns the paths that all applications keep in volumes, as of their last changes. */
-  convertedPaths(): AppFolders["parts"] {
-    return [...this.allFolders().values()].flatMap(({ parts }) => parts);
+  /** Returns the covered folders of all applications, as of their last changes. */
+  coveredFolders(): AppFolders["volumes"] {
+    return [...this.allFolders().values()].flatMap(({ volumes }) => volumes);
   }
 
   /** Stores an application's folders if they have changed. */

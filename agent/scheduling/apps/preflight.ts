@@ -21,7 +21,9 @@ import { usageOf } from "../../workloads/admission.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
+import { withoutVolumes } from "../placement/volume_nodes.ts";
 import { refusal, specOf } from "./check_application.ts";
+import { type CoveredProject, failoverProblem, needsOfNode } from "./core/covered_failover.ts";
 import {
   planAtSources,
   planRollingRoom,
@@ -37,7 +39,7 @@ import type { LeftGroup } from "./left_volumes.ts";
 
 export interface PreflightOptions {
   nodeId: string;
-  store: Pick<AppStore, "rollout" | "revision" | "revisions">;
+  store: Pick<AppStore, "folders" | "rollout" | "revision" | "revisions">;
   core: Pick<ClusterCore, "nodes" | "replicas">;
   view: Pick<Situation, "absentHolder" | "isLive">;
   placer: Pick<Placer, "eligibility">;
@@ -53,6 +55,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   takeOver?: TakeOver;
   /** By service name, the name of the node whose folders are about to be copied into its volumes. */
   sourceNodes?: ReadonlyMap<string, string>;
+  /** Set if a mirrored, covered project is deployed or rolled back. */
+  covered?: CoveredProject;
   /** The volumes that move before the rollout. */
   left?: readonly LeftGroup[];
 }
@@ -97,6 +101,9 @@ export class Preflight {
         "precondition",
         `service "${idle.service!.name}": no schedulable node meets its constraints`,
       );
+    }
+    if (subject.covered !== undefined) {
+      await this.#requireFailover(application, { ...subject, covered: subject.covered });
     }
     const turnover = await this.#turnover(application, subject);
     if (turnover.starts.length === 0) {
@@ -168,6 +175,38 @@ export class Preflight {
       if (!(error instanceof RuntimeError)) throw error;
       return [`if the build changes the images: ${error.message}`];
     }
+  }
+
+  /** Throws `precondition` if a path or a device of this node would keep a covered project from failing over. */
+  async #requireFailover(
+    application: string,
+    { covered, key, value, action, signal }: Subject & { covered: CoveredProject },
+  ): Promise<void> {
+    const { store, core, nodeId } = this.#options;
+    const requests = covered.services.map((service) => {
+      const release = value.services.find((each) => each.service === service)!;
+      const request = replicaRequest({ id: "", slot: 1, release }, {
+        application,
+        revision: key,
+        services: value.services,
+      });
+      return withoutSecrets(withoutVolumes(request));
+    });
+    const others = covered.services.flatMap(needsOfNode).length === 0
+      ? []
+      : core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
+    const question = { requests, starts: [], replaced: [], ending: [], yielding: [], signal };
+    // A node that is not asked, or does not answer, may have all that it takes.
+    const refusals = await Promise.all(others.map(async (node, at) => {
+      const isAsked = at < MAX_ASKED && couldTake(node);
+      const answer = isAsked
+        ? await this.#ask(node.id, question).catch(() => signal?.throwIfAborted())
+        : undefined;
+      return requests.map((_, index) => answer?.verdicts[index].refusal ?? "");
+    }));
+    const isNew = !store.folders(application).volumes.some(({ volume }) => volume === covered.volume);
+    const problem = failoverProblem(covered, { refusals, isNew });
+    if (problem !== undefined) throw refusal(action, "precondition", problem);
   }
 
   async #turnover(application: string, { key, value, action, left, signal }: Subject): Promise<Turnover> {

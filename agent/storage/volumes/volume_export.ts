@@ -3,7 +3,6 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 import { packFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { adviseSnapshots } from "../../spec/advice.ts";
-import { isPartFolder } from "../../spec/volume_parts.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { VolumeSnapshots } from "./mirrored_volumes.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
@@ -24,18 +23,15 @@ export class VolumeExports {
   }
 
   /**
-   * Yields the archive of a volume, or of its folder `subpath`. It reads a snapshot if the volume is in use, or with `fromSnapshot`; otherwise the caller must keep
+   * Yields the archive of a volume. It reads a snapshot if the volume is in use, or with `fromSnapshot`; otherwise the caller must keep
    * workloads from starting. Throws `precondition`, also for a plain folder in use, and if the snapshot breaks.
    */
   async *archive(
     name: string,
-    { subpath = "", fromSnapshot, signal }: { subpath?: string; fromSnapshot: boolean; signal: AbortSignal },
+    { fromSnapshot, signal }: { fromSnapshot: boolean; signal: AbortSignal },
   ): AsyncGenerator<Uint8Array> {
     using stack = new DisposableStack();
     try {
-      if (subpath !== "" && !isPartFolder(subpath)) {
-        throw new Error("the subpath must be the name of a folder");
-      }
       const volume = (await this.#options.manager.volumes()).find((each) => each.name === name);
       if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
       if (this.#running.has(name)) throw new Error("another export of it is running");
@@ -44,12 +40,10 @@ export class VolumeExports {
       const needsSnapshot = fromSnapshot || volume.usedBy !== undefined ||
         (volume.isMirrored && paths.length > 0);
       if (needsSnapshot) await this.#requireSnapshots(volume);
-      const totalBytes = subpath === "" ? await volumeSize(volume.path, signal) : 0;
+      const totalBytes = await volumeSize(volume.path, signal);
       using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
       // An unused volume needs no snapshot, so it can be rescued from a full disk.
-      const archive = needsSnapshot
-        ? this.#packSnapshot(volume, { subpath, signal })
-        : packFiles(volume.path, signal, { subpath });
+      const archive = needsSnapshot ? this.#packSnapshot(volume, signal) : packFiles(volume.path, signal);
       yield* counted(archive, operation.report);
     } catch (cause) {
       const message = `Cannot export volume "${name.slice(0, 128)}": ${reasonOf(cause)}`;
@@ -66,14 +60,14 @@ export class VolumeExports {
 
   async *#packSnapshot(
     volume: NodeVolume,
-    { subpath, signal }: { subpath: string; signal: AbortSignal },
+    signal: AbortSignal,
   ): AsyncGenerator<Uint8Array> {
     const { name } = volume;
     await using snapshots = await this.#options.volumes.copies.mirrors!.prepareSnapshots([name], signal);
     await this.#take(volume, snapshots);
     const path = `${await snapshots.open(name)}/data`;
     try {
-      yield* packFiles(path, snapshots.broken, { subpath });
+      yield* packFiles(path, snapshots.broken);
     } finally {
       // tar can read a broken snapshot without an error, and its errors do not name the cause.
       if (!signal.aborted) await snapshots.verify();

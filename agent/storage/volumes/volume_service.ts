@@ -13,7 +13,7 @@ import {
   VolumeSchema,
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import type { ConvertedPath } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import type { FolderVolume } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
@@ -168,8 +168,8 @@ export interface ClusterVolumesOptions {
       holder: string,
     ): Promise<{ kind: "held"; holder: string } | { kind: "granted"; release(): Promise<void> }>;
   };
-  /** Returns the paths that all applications keep in volumes. */
-  convertedPaths(): ConvertedPath[];
+  /** Returns those of all applications. */
+  coveredFolders(): FolderVolume[];
   /** `list` returns the backups of one volume or of all, by volume id. */
   backups: { list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>> };
 }
@@ -237,8 +237,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
         create(VolumeSchema, { id, name, backups: messagesOf(left), problem: "only backups exist" }),
       );
     }
-    const paths = Map.groupBy(options.convertedPaths(), ({ volume }) => volume);
-    for (const volume of response.volumes) volume.paths = paths.get(volume.name) ?? [];
+    const folders = new Map(options.coveredFolders().map(({ volume, path }) => [volume, path]));
+    for (const volume of response.volumes) volume.folder = folders.get(volume.name) ?? "";
     response.volumes.sort((a, b) => a.name < b.name || (a.name === b.name && a.node < b.node) ? -1 : 1);
     return response;
   };
@@ -358,9 +358,9 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
   const slots = new Slots("volume archives", MAX_ARCHIVES);
   const exports = new VolumeExports({ manager, volumes });
   return {
-    async *export({ name, subpath, fromSnapshot }, context) {
+    async *export({ name, fromSnapshot }, context) {
       using _slot = slots.take(slotHolder(context));
-      for await (const data of exports.archive(name, { subpath, fromSnapshot, signal: context.signal })) {
+      for await (const data of exports.archive(name, { fromSnapshot, signal: context.signal })) {
         yield { data: data as Uint8Array<ArrayBuffer> };
       }
     },

@@ -43,7 +43,7 @@ function scene(nodes: number) {
   const volumes = clusterVolumes(
     {} as never,
     fake<ClusterVolumesOptions>({
-      convertedPaths: () => [],
+      coveredFolders: () => [],
       core,
       network: {
         client: fakeClients(VolumeService, (id) => ({
@@ -97,7 +97,7 @@ Deno.test("a volume is listed although a node takes it over after its answer", a
   const volumes = clusterVolumes(
     {} as never,
     fake<ClusterVolumesOptions>({
-      convertedPaths: () => [],
+      coveredFolders: () => [],
       core: { nodes: () => [{ id: "mirror", life: "live", kind: "hypercore" }] },
       network: { client: fakeClients(VolumeService, () => ({ list })) },
       volumeRecords: { get() {}, holders: () => [{ id: "v", nodeId, createdAtMs: 0, restoredAtMs: 0 }] },

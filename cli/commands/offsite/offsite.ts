@@ -16,7 +16,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTime, printable } from "../../output/mod.ts";
-import { wholeVolume } from "../volumes/paths.ts";
+import { findVolume } from "../volumes/paths.ts";
 
 type Options = ClientOptions & { json?: true };
 
@@ -106,7 +106,7 @@ export async function offsiteRestore(
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["restore"] });
-  const volume = await wholeVolume(given, { verb: "restore", options, io });
+  const volume = await findVolume(given, { options, io });
   const request = { volume, atMs: BigInt(options.at ?? 0), newName: options.as };
   const { volume: name, node, atMs } = await api.client(OffsiteService).restore(
     request,

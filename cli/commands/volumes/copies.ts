@@ -6,7 +6,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, printable } from "../../output/mod.ts";
-import { findPart, wholeVolume } from "./paths.ts";
+import { findVolume } from "./paths.ts";
 
 type Options = ClientOptions & { copies?: number; json?: true };
 
@@ -16,7 +16,7 @@ export async function volumeSet(
   options: Options & { minCopies?: number; size?: bigint; snapshots?: boolean },
   io: Io,
 ): Promise<number> {
-  const name = await wholeVolume(given, { verb: "change", options, io });
+  const name = await findVolume(given, { options, io });
   const { copies, minCopies, size: sizeBytes, snapshots } = options;
   if ((copies ?? minCopies ?? sizeBytes ?? snapshots) === undefined) {
     throw new UsageError("set what? Give --copies, --min-copies, --snapshots or --size");
@@ -34,7 +34,7 @@ export async function volumeSet(
 
 /** Runs `hypercore volume compare NAME`. Fails if a copy differs. */
 export async function volumeCompare(given: string, options: Options, io: Io): Promise<number> {
-  const { volume: name } = await findPart(given, { options, io });
+  const name = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, volume: name });

@@ -58,7 +58,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeAcknowledge(name, options, io));
     });
   clientCommand(volume, "remove").description("delete volumes and their data")
-    .argument("<name...>", "volume names, or their paths")
+    .argument("<name...>", "volume names, or covered folders")
     .option("--node <node>", "its node, if several have a volume with this name")
     .option("--lost", "forget a volume whose data is missing on its node, to free its name")
     .option("--backups", "delete its backups, and not the volume")

@@ -29,7 +29,7 @@ import {
   withoutSubject,
 } from "../../../runtime/lib/wording/repeats.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
-import { findPart, wholeVolume } from "./paths.ts";
+import { findVolume } from "./paths.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
 const CHUNK_BYTES = 262_144;
@@ -47,7 +47,7 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
     const shown = volumes.toSorted((a, b) => compareTexts(a.name, b.name));
     await io.out(volumeTable(shown, terminalWidth(io)));
     await io.out(
-      formatLines([...shown.flatMap(pathLines), ...copyLines(shown), ...operationLines(operations)]),
+      formatLines([...copyLines(shown), ...operationLines(operations)]),
     );
   }
   return isComplete ? exitCode.ok : exitCode.failed;
@@ -55,7 +55,7 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
 
 /** Runs `hypercore volume inspect NAME`. Prints all data about a volume, including its size, as JSON. */
 export async function volumeInspect(given: string, options: ClientOptions, io: Io): Promise<number> {
-  const { volume: name } = await findPart(given, { options, io });
+  const name = await findVolume(given, { options, io });
   const { volumes, operations, isComplete } = await read(connectApi(options, io), { name, sizes: true }, io);
   if (volumes.length === 0) throw new CommandError(`Cannot find volume "${printable(name)}": no node has it`);
   await io.out(
@@ -73,7 +73,7 @@ export async function volumeRemove(
   const { node, lost, backups } = options;
   const verb = backups ? "delete the backups of" : "remove";
   const names = new Set<string>();
-  for (const each of given) names.add(await wholeVolume(each, { verb, options, io }));
+  for (const each of given) names.add(await findVolume(each, { options, io }));
   const api = connectApi(options, io);
   let code: number = exitCode.ok;
   for (const name of names) {
@@ -99,7 +99,7 @@ export async function volumeAcknowledge(
   options: ClientOptions & { json?: true },
   io: Io,
 ): Promise<number> {
-  const name = await wholeVolume(given, { verb: "acknowledge", options, io });
+  const name = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   await api.client(VolumeService).acknowledge({ name })
     .catch(api.failure(`Cannot acknowledge the restore of volume "${printable(name)}"`));
@@ -113,7 +113,7 @@ export async function volumeBackup(
   options: ClientOptions & { node?: string; json?: true },
   io: Io,
 ): Promise<number> {
-  const volume = await wholeVolume(given, { verb: "back up", options, io });
+  const volume = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: BACKING_UP });
@@ -136,7 +136,7 @@ export async function volumeRestore(
   options: ClientOptions & { at?: number; as?: string; node?: string; json?: true },
   io: Io,
 ): Promise<number> {
-  const volume = await wholeVolume(given, { verb: "restore", options, io });
+  const volume = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["restore"] });
@@ -156,14 +156,14 @@ export async function volumeExport(
   options: ClientOptions & { node?: string },
   io: Io,
 ): Promise<number> {
-  const { volume: name, subpath } = await findPart(given, { options, io });
+  const name = await findVolume(given, { options, io });
   if (io.stdoutIsTerminal) {
     throw new UsageError("cannot write an archive to a terminal: redirect standard output to a file");
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, volume: name, kinds: ["export"] });
-  const request = { name, subpath, node: options.node };
+  const request = { name, node: options.node };
   try {
     await writeArchive(api.client(VolumeService).export(request, interrupt.callOptions), io);
   } catch (error) {
@@ -235,7 +235,7 @@ function volumeTable(volumes: readonly Volume[], width: number | undefined): str
       volume.name,
       volume.node,
       volume.workload,
-      volume.paths.length > 1 ? "" : volume.target,
+      volume.folder || volume.target,
       volume.backups.length === 0 ? "" : formatAge(Date.now() - Number(volume.backups.at(-1)!.atMs)),
       ...hasCopies ? [inSync(volume)] : [],
       statusOf(volume),
@@ -250,12 +250,6 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
   if (node === "") return `${problem}, id ${id}`;
   const status = problem || (usedBy === "" ? "free" : "in use");
   return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
-}
-
-/** Returns the line with the paths that share a volume. Any other volume is named after its path. */
-function pathLines({ name, paths }: Volume): string[] {
-  const shared = paths.filter(({ path, subpath }) => path !== "" && subpath !== "").map(({ path }) => path);
-  return shared.length === 0 ? [] : [`${name} holds ${shared.join(", ")}`];
 }
 
 /** Returns the lines about copies, snapshots, data paths and warnings. What is true of many volumes is said once. */
@@ -317,7 +311,7 @@ function volumeJson(
     target: rest.target || undefined,
     usedBy: rest.usedBy || undefined,
     path: rest.path || undefined,
-    paths: rest.paths.length > 0 ? rest.paths.map(({ path, subpath }) => ({ path, subpath })) : undefined,
+    folder: rest.folder || undefined,
     sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
     problem: rest.problem || undefined,
     restoredAt: restoreTime(rest),

@@ -124,7 +124,7 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
   );
 }
 
-/** Returns the paths whose place a volume has taken, or else its name. */
-function titleOf({ name, paths }: Volume): string {
-  return paths.flatMap(({ path }) => path || []).join(", ") || name;
+/** Returns the path of a volume's covered folder, or else its name. */
+function titleOf({ name, folder }: Volume): string {
+  return folder || name;
 }

@@ -23,7 +23,7 @@ import { applicationAddresses } from "../check_application.ts";
 import { failureOf, isReady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
-import { shareData } from "./start_plan.ts";
+import { shareData, shareFiles } from "./start_plan.ts";
 
 /** Returns the new replicas that run with data, or did when their node was last heard of. */
 export function keptReplicas(situation: Situation): DesiredReplica[] {
@@ -176,7 +176,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
       if (!before.has(service) && isIntact(service)) names.add(service);
     }
     const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
-    const sharesData = (other?: Service) => other !== undefined && shareData(own.template!, other.template!);
+    const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
       // An old version must not return to data that it has handed over, or that may be half migrated.
       const losesData = sharesData(old) &&

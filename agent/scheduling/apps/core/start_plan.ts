@@ -18,6 +18,7 @@ import {
   pinnedFolders,
   writtenFolders,
 } from "../../../spec/folders.ts";
+import { asRealPaths } from "../../../spec/folder_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
@@ -440,8 +441,8 @@ export function inTheWay(
       sourceRequest?.replica?.service === service!.name;
     // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
-      [sourceRequest, theirs!].some(hasData);
-    return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
+      [sourceRequest, theirs!].map(asRealPaths).some(hasData);
+    return isReplaced || isPredecessor || (theirs !== undefined && shareFiles(service!.template!, theirs));
   });
 }
 
@@ -449,4 +450,9 @@ export function inTheWay(
 export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
   return requestedVolumes(a).some((volume) => requestedVolumes(b).includes(volume)) ||
     commonFolder(writtenFolders(a), writtenFolders(b)) !== undefined;
+}
+
+/** Like {@linkcode shareData}, but of a covered folder only the paths count to which both can write. */
+export function shareFiles(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
+  return shareData(asRealPaths(a), asRealPaths(b));
 }

@@ -305,11 +305,11 @@ async function change(verb: "stop" | "remove", { project, graceMs, api }: Writin
 }
 
 async function* archiveOf(
-  { volume: name, subpath }: Destination,
+  { volume: name }: Destination,
   { api, signal }: Writing,
 ): AsyncGenerator<Uint8Array> {
   for await (
-    const { data } of api.client(VolumeService).export({ name, subpath }, { signal, timeoutMs: 0 })
+    const { data } of api.client(VolumeService).export({ name }, { signal, timeoutMs: 0 })
   ) yield data;
 }
 

@@ -1,0 +1,69 @@
+/** Tells what would keep a covered project from failing over. One service is enough for that, since all share its volume. Without I/O. */
+
+import { posix } from "node:path";
+import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { pinnedFolders, unpinnedPaths } from "../../../spec/folders.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { groupWith } from "../../../spec/service_groups.ts";
+
+/** The services that fail over with a project's mirrored folder. */
+export interface CoveredProject {
+  folder: string;
+  volume: string;
+  services: readonly Service[];
+}
+
+/** Returns undefined unless the project's whole folder is covered, and has copies. */
+export function mirroredProject(
+  services: readonly Service[],
+  { home, volumes }: AppFolders,
+): CoveredProject | undefined {
+  const whole = volumes.find(({ path }) => path === home?.folder);
+  if (whole === undefined) return undefined;
+  const active = services.filter(({ isDisabled }) => !isDisabled);
+  const { members } = groupWith([whole.volume], active, ({ template }) => requestedVolumes(template!));
+  const isMirrored = members.some(({ template }) => template!.volumeCopies > 1);
+  return isMirrored ? { folder: whole.path, volume: whole.volume, services: members } : undefined;
+}
+
+/** Returns the paths and devices that a service needs on any node to which it goes. */
+export function needsOfNode({ template }: Service): string[] {
+  return [...unpinnedPaths(template!), ...template!.devices.map((each) => each.split(":")[0])];
+}
+
+/**
+ * Returns why a project could not fail over, with the ways out; undefined if it could. `refusals` has a row for each other node,
+ * with its verdict on each service. `isNew` means that the folder is not covered yet.
+ */
+export function failoverProblem(
+  { folder, volume, services }: CoveredProject,
+  { refusals, isNew }: { refusals: readonly (readonly string[])[]; isNew: boolean },
+): string | undefined {
+  const problem = ({ name, template }: Service, { need, remedy }: { need: string; remedy: string }) => {
+    const flags = template!.mounts.filter(({ source }) => source === volume)
+      .map(({ subpath }) => `--exclude-folder ${posix.join(folder, subpath)}`);
+    const otherwise = isNew && flags.length > 0
+      ? `leave ${name} on this node and mirror the other folders, with ${flags.join(" ")}`
+      : `move ${name} to a project of its own, or do without mirrors, with --copies 1`;
+    return `${name} needs ${need} of this node, which would keep all of ${folder} from failing over; ${remedy}; or ${otherwise}`;
+  };
+  for (const service of services) {
+    const [need] = pinnedFolders(service.template!);
+    if (need === undefined) continue;
+    const remedy = "move that into the project, cover its folder with --include-folder, " +
+      "or list it in x-hypercore.shared_folders if every node has it";
+    return problem(service, { need, remedy });
+  }
+  // Other refusals, such as a lack of room, pass with time, and `check` reports them.
+  const lacks = refusals.map((row) =>
+    services.flatMap((service, at) =>
+      needsOfNode(service).filter((need) => row[at].includes(need)).map((need) => ({ service, need }))
+    )
+  );
+  if (lacks.length === 0 || lacks.some(({ length }) => length === 0)) return undefined;
+  const [[{ service, need }]] = lacks;
+  return problem(service, {
+    need,
+    remedy: 'provide that on another node, and allow it there with "hypercore node allow"',
+  });
+}
