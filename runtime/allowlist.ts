@@ -21,7 +21,7 @@ export interface AllowlistOptions {
 }
 
 /** Name of the file with the entries, in the data directory. */
-export const ALLOWLIST_FILE = "allowed";
+const ALLOWLIST_FILE = "allowed";
 
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";

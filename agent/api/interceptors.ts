@@ -3,14 +3,15 @@ import { Code, ConnectError, createContextKey, type Interceptor } from "@connect
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
-import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import { callName, type ClientApi, type MethodRule } from "../rpc/access.ts";
 import { seeEach } from "../rpc/first_message.ts";
-import { CLIENT, hasRole } from "../rpc/principal.ts";
+import { CLIENT, isAdmin, isRoot, type Principal } from "../rpc/principal.ts";
 import { allMessages, denied, type FieldRules, limitRequest } from "../rpc/scope.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
 import { checkHostRole } from "../spec/host_privileges.ts";
+import { checkEntry, checkSpawn } from "../scheduling/apps/token_mounts.ts";
+import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
 
 /** Rules of all methods that the API serves, by `callName`. */
@@ -49,17 +50,21 @@ export function limitToScopes(table: AccessTable): Interceptor {
   };
 }
 
-/** Returns an interceptor that lets only administrators ask for workloads with host privileges, or enter them. */
-export function guardHostPrivileges(table: AccessTable, view: Pick<ClusterView, "find">): Interceptor {
+/** Returns an interceptor that lets only administrators ask for workloads with host privileges, or enter them, and no token mount a project. */
+export function guardHostPrivileges(table: AccessTable, view: ScopeView): Interceptor {
   return (next) => (request) => {
     const client = request.contextValues.get(CLIENT)?.principal;
-    if (client === undefined || hasRole(client, "admin")) return next(request);
+    if (isRoot(client)) return next(request);
     const { entersWorkload } = table.get(callName(request.method))!;
     const check = (whole: Message) => {
       for (const message of allMessages(whole, request.method.input)) {
-        if (isMessage(message, VmSpawnRequestSchema)) checkHostRole(message, client);
-        if (!entersWorkload || !("id" in message)) continue;
-        message.id = unprivilegedWorkload(view, String(message.id));
+        if (isMessage(message, VmSpawnRequestSchema)) {
+          checkHostRole(message, client);
+          // What an application may mount depends on its record, which is read under its lock.
+          if (request.service !== AppService) checkSpawn(message, { store: view.apps, client });
+        }
+        if (!entersWorkload || isAdmin(client) || !("id" in message)) continue;
+        message.id = unprivilegedWorkload(String(message.id), { view, client });
       }
     };
     if (!request.stream) check(request.message);
@@ -71,8 +76,12 @@ export function guardHostPrivileges(table: AccessTable, view: Pick<ClusterView, 
  * Returns the id of a workload that a client without the role `admin` may enter. The call must use that, because a name could belong to
  * another workload by then. Throws `denied` or `not-found`.
  */
-export function unprivilegedWorkload(view: Pick<ClusterView, "find">, idOrName: string): string {
-  const { id, hasHostPrivileges } = view.find(idOrName).workload;
+export function unprivilegedWorkload(
+  idOrName: string,
+  { view, client }: { view: ScopeView; client?: Principal },
+): string {
+  const { id, hasHostPrivileges, sourceRequest } = view.find(idOrName).workload;
+  if (sourceRequest !== undefined) checkEntry(sourceRequest, { store: view.apps, client });
   if (!hasHostPrivileges) return id;
   throw denied(
     "enter workload",

@@ -20,7 +20,7 @@ const LIKE_ID = /^[0-9a-f]+$/;
 
 /** What a scope looks up in the cluster. */
 export interface ScopeView extends Pick<ClusterView, "find"> {
-  apps: Pick<AppStore, "names" | "releases">;
+  apps: Pick<AppStore, "names" | "releases" | "folders" | "allFolders">;
 }
 
 /** Returns the scope of a client's token; undefined if the client may use all workloads. */

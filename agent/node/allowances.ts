@@ -3,7 +3,6 @@
 import {
   allowedPath,
   Allowlist,
-  ALLOWLIST_FILE,
   entryFor,
   parseAllowance,
   pathEntry,
@@ -60,11 +59,6 @@ export async function disallow(dataDir: string, entries: readonly string[]): Pro
     ...allowlist.list(),
     notes: [...warnings, "note: existing workloads can keep what they have until they are removed"],
   };
-}
-
-/** Returns the file of the allowlist with which a new node begins. */
-export function firstAllowlist(dataDir: string): { path: string; text: string } {
-  return { path: `${dataDir}/${ALLOWLIST_FILE}`, text: "/srv\n" };
 }
 
 function withdraws(given: string, entry: string): boolean {

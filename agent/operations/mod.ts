@@ -88,6 +88,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   const { backupRecords, restorer } = backups;
   stack.add(
     serveBackupFiles({
+      apps: apps.store,
       view: cluster.view,
       volumeRecords: registers.records,
       backupRecords,

@@ -37,9 +37,17 @@ export function hasRole({ role }: Principal, needed: Role): boolean {
   return ROLES.indexOf(role) >= ROLES.indexOf(needed);
 }
 
-/** Reports whether a client is root on this node: nobody else can read the token in the data directory, and no other node accepts it. */
-export function isRoot(client: Principal): boolean {
-  return client === LOCAL || client === ANYONE;
+/**
+ * Reports whether a client is root on this node: nobody else can read the token in the data directory, and no other node accepts it.
+ * Without a client, a member acts, which may do as much.
+ */
+export function isRoot(client: Principal | undefined): boolean {
+  return client === undefined || client === LOCAL || client === ANYONE;
+}
+
+/** Reports whether a client has the role `admin`, or a member acts. */
+export function isAdmin(client: Principal | undefined): boolean {
+  return client === undefined || hasRole(client, "admin");
 }
 
 /** Client of a call. */
@@ -57,6 +65,11 @@ export const CLIENT = createContextKey<ApiClient | undefined>(undefined, { descr
 /** Returns the name of a call's client. It is sent with forwarded calls, for the audit logs of other nodes. */
 export function clientName(context: Pick<HandlerContext, "values">): string | undefined {
   return context.values.get(CLIENT)?.principal.name;
+}
+
+/** Returns a call's client; undefined if another node calls. */
+export function principalOf(context: Pick<HandlerContext, "values">): Principal | undefined {
+  return context.values.get(CLIENT)?.principal;
 }
 
 /** Returns the scope of a call's client; undefined if the client may use all workloads. */

@@ -11,6 +11,7 @@ import { DeployRequestSchema, UpdateImageRequestSchema } from "../../proto/gen/h
 import { ListVolumesRequestSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ExecRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { fake } from "../support/fake.ts";
 import { startNodes } from "./nodes.ts";
 
 /** Services that nodes offer only to each other. */
@@ -129,7 +130,7 @@ function scopeOf(name: string): Scope {
   };
   return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {
     find,
-    apps: { names: new Set<string>(), releases: () => [] },
+    apps: fake({ names: new Set<string>(), releases: () => [] }),
   })!;
 }
 

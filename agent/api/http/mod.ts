@@ -27,6 +27,7 @@ import { type Audit, STARTED } from "../../rpc/audit_entry.ts";
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { limitRequest, type Scope } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
+import { checkSpawn } from "../../scheduling/apps/token_mounts.ts";
 import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
@@ -123,13 +124,14 @@ const ROUTES: Readonly<Record<string, Route>> = {
     access: { role: "operate", scope: "request", recorded: { fields: ["name"] } },
     request: VmSpawnRequestSchema,
     response: VmSpawnResponseSchema,
-    async handle(c, { api }) {
+    async handle(c, { api, view }) {
       const request = await readSpawn(c);
       const { scope } = c.var;
       if (scope !== undefined) {
         limitRequest(request, { schema: VmSpawnRequestSchema, fields: SPAWN_FIELDS, scope });
       }
       checkHostRole(request, c.var.client);
+      checkSpawn(request, { store: view.apps, client: c.var.client });
       const response = await api.spawn(request, { signal: c.var.signal, by: c.var.client?.name });
       c.set("object", `${request.name} ${response.id}`.trim());
       return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));
@@ -284,7 +286,9 @@ async function transferFile(c: AppContext, { files, view, log }: HttpAppOptions)
   const describe = (id = "") => c.set("object", `${isPut ? "put" : "get"} ${id} ${path}`);
   try {
     describe(c.req.query(ID.name));
-    const id = hasRole(client!, "admin") ? workloadOf(c) : unprivilegedWorkload(view, workloadOf(c));
+    const id = hasRole(client!, "admin")
+      ? workloadOf(c)
+      : unprivilegedWorkload(workloadOf(c), { view, client });
     describe(id);
     const call = { id, path, signal, by: client!.name };
     if (isPut) return await upload(files, { call, request: c.req.raw });

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { DescService } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
+import { fake } from "../../../tests/support/fake.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { type ClientApi, READ } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
@@ -28,7 +29,7 @@ export function testHandler(
     audit: NO_AUDIT,
     view: {
       find: () => assert.fail("no client has a scope"),
-      apps: { names: new Set<string>(), releases: () => [] },
+      apps: fake({ names: new Set<string>(), releases: () => [] }),
     },
     core: { hasMajority: true, hasBadLink: false, hasWorseLink: false, headcount: { alive: 1, known: 1 } },
     ballast: { makeRoom: done, requireRoom: done },

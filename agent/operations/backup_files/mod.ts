@@ -15,10 +15,15 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
+import { ownerByName } from "../../../runtime/volumes/names.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { checkMountRole } from "../../scheduling/apps/token_mounts.ts";
+import { nearest } from "../../spec/folder_volumes.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { type AccessRule, clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { slotHolder } from "../../rpc/principal.ts";
+import { type Principal, principalOf, slotHolder } from "../../rpc/principal.ts";
+import { checkVolumeRole } from "../../storage/volumes/covered_access.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
 import type { Restorer } from "../../storage/backups/restorer.ts";
@@ -33,6 +38,7 @@ import { findVolumePath, type Sources } from "./volume_path.ts";
 const FILES_PER_MESSAGE = 500;
 
 export interface BackupFilesOptions {
+  apps: Pick<AppStore, "folders" | "allFolders">;
   view: Pick<ClusterView, "find">;
   volumeRecords: Pick<VolumeRecords, "get" | "registers">;
   backupRecords: Pick<BackupRecords, "hasKey">;
@@ -62,6 +68,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       const { volume, path } = findVolumePath(request, sources);
       const { signal } = context;
       const snapshot = await selectBackup({ volume, request, signal }, options);
+      checkPath({ volume: snapshot.volume, path }, { ...options, client: principalOf(context) });
       const backup = backupMessage(snapshot);
       const files: BackupFile[] = [];
       try {
@@ -84,6 +91,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
         throw new RuntimeError("precondition", `Cannot read "${placeOf(request)}" from a backup: ${reason}`);
       }
       const snapshot = await selectBackup({ volume, request, signal }, options);
+      checkPath({ volume: snapshot.volume, path }, { ...options, client: principalOf(context) });
       const name = posix.basename(posix.resolve("/", request.name || request.path)) || ".";
       try {
         const { isFolder, sizeBytes: totalBytes, archive } = await openArchive(
@@ -98,6 +106,18 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       }
     },
   };
+}
+
+/** Throws `denied` if a client that is no administrator reads more of a covered folder than it could in the services. */
+function checkPath(
+  { volume, path }: { volume: string; path: string },
+  { apps: store, client }: BackupFilesOptions & { client?: Principal },
+): void {
+  const folders = store.folders(ownerByName(volume));
+  const mounts = folders.rootMounts.map(({ mount }) => mount!).filter(({ source }) => source === volume);
+  const mount = nearest(path, mounts.map((each) => ({ ...each, path: posix.resolve("/", each.subpath) })));
+  if (mount === undefined) checkVolumeRole(volume, { verb: "read that path of", client });
+  else checkMountRole({ mounts: [mount] }, { store, folders, client });
 }
 
 /** Finds a backup of a volume: an offsite one on request, or if the volume has none on nodes. Throws `not-found`. */

@@ -1,4 +1,6 @@
 import type { SavedVolume, SetOffsiteRequest } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import type { Principal } from "../../rpc/principal.ts";
+import { checkNewVolumeName, checkVolumeRole } from "../../storage/volumes/covered_access.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
@@ -147,12 +149,14 @@ export class Offsite {
    */
   async restore(
     nameOrId: string,
-    { newName, atMs: wantedMs, signal }: BackupChoice & { newName?: string },
+    { newName, atMs: wantedMs, client, signal }: BackupChoice & { newName?: string; client?: Principal },
   ): Promise<{ name: string; atMs: number }> {
     const { volumes, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
     const snapshots = await repository.list();
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
+    checkVolumeRole(volume.name, { verb: "restore", client });
+    checkNewVolumeName(newName ?? "", client);
     const { content, atMs, isImage } = await this.#openBackup(volume, {
       repository,
       snapshots,

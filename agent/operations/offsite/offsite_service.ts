@@ -8,7 +8,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { forwarded } from "../../rpc/principal.ts";
+import { forwarded, principalOf } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import type { Coordinator } from "./coordinator.ts";
 import type { Offsite } from "./offsite.ts";
@@ -96,9 +96,10 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       return await network.client(OffsiteNodeService, other).coordinate(request, forwarded(context))
         .finally(() => recordSync.catchUpAll(other));
     },
-    async restore({ volume, atMs, newName }, { signal }) {
+    async restore({ volume, atMs, newName }, context) {
+      const { signal } = context;
       const options = { atMs: Number(atMs) || undefined, newName: newName || undefined, signal };
-      const restored = await offsite.restore(volume, options);
+      const restored = await offsite.restore(volume, { ...options, client: principalOf(context) });
       return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
     },
     async *recover({ target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly }, { signal }) {

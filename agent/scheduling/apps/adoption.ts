@@ -21,6 +21,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { contentKeyAfter } from "./app_changes.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
+import { checkEntry } from "./token_mounts.ts";
 import { applicationAddresses, checkApplication } from "./check_application.ts";
 import { usesDefaultHostname } from "./core/host_names.ts";
 
@@ -70,6 +71,7 @@ export class Adoption {
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
     if (request === undefined) throw refuse("its node does not answer");
     checkHostRole(request, client);
+    checkEntry(request, { store, client });
     const reason = this.#refusal(id, request);
     if (reason !== undefined) throw refuse(reason);
     const { name } = request;

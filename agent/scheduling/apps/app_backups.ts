@@ -4,7 +4,8 @@ import type { InPlaceRestores } from "../../storage/backups/in_place_restores.ts
 import { type RestorePoint, restorePointsOf } from "../../storage/backups/catalog.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { OnBehalf } from "../../rpc/principal.ts";
+import type { OnBehalf, Principal } from "../../rpc/principal.ts";
+import { checkVolumeRole } from "../../storage/volumes/covered_access.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { writtenFolders } from "../../spec/folders.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -100,7 +101,7 @@ export class AppBackups {
    */
   async restore(
     name: string,
-    { atMs = Infinity, ...options }: OnBehalf & { atMs?: number; signal: AbortSignal },
+    { atMs = Infinity, ...options }: OnBehalf & { atMs?: number; client?: Principal; signal: AbortSignal },
   ): Promise<AppRestore> {
     const { store, locks, inPlace } = this.#options;
     const { signal } = options;
@@ -108,6 +109,7 @@ export class AppBackups {
     const lock = await locks.take(name, { action, ...options });
     try {
       const all = this.#reachable(name, action);
+      for (const each of all) checkVolumeRole(each.name, { verb: "restore", client: options.client });
       const [record, rollout] = [store.record(name)!, store.rollout(name)?.value];
       if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") {

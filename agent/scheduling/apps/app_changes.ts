@@ -27,7 +27,7 @@ import { isPartial, numberOf, revisionKey } from "../../cluster/state/core/revis
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
-import { hasRole, type OnBehalf, type Principal } from "../../rpc/principal.ts";
+import { isAdmin, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
@@ -73,6 +73,7 @@ import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
+import { updatedImages, withPresentImages } from "./core/updated_images.ts";
 import { dataNotes } from "./origins/data_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
@@ -81,6 +82,7 @@ import type { LeftVolumes } from "./left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { Preflight } from "./preflight.ts";
 import { ProjectGuard, requireRoot } from "./project_guard.ts";
+import { checkEntry } from "./token_mounts.ts";
 
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
@@ -153,8 +155,6 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "ke
   deployed?: Application;
   /** Name of the service whose image `update` sets. */
   updated?: string;
-  /** The revision to which a rollback returns. */
-  restored?: AppRevision;
   /** Set for a deployment and a rollback, which can give mounts other sources. */
   sources?: MountSources;
   /** Reports whether they change a service; all by default. */
@@ -288,7 +288,6 @@ export class AppChanges {
       return {
         services: kept.services,
         sources: create(MountSourcesSchema, { choices }),
-        restored: earlier,
         project: earlier.project,
         cause: `rollback to ${earlier.number}`,
       };
@@ -315,12 +314,12 @@ export class AppChanges {
       const releases = folders.sent.length > 0 ? this.#options.store.releases(name) : [];
       const { store, nodeId, nodeName } = this.#options;
       const isDeployed = store.record(name)?.isRemoving === false;
+      const present = isDeployed ? servicesOf(this.#current(name, `deploy "${name}"`)!) : [];
       return create(GetFoldersResponseSchema, {
         node: nodeName,
         nodeId,
         isDeployed,
-        updatedImages: isDeployed ? baseOf(this.#current(name, `deploy "${name}"`))!.updatedImages : {},
-        folders,
+        folders: { ...folders, updatedImages: withPresentImages(folders.updatedImages, present) },
         files: releases.flatMap(({ service }) =>
           service!.template!.files.map((file) => ({ service: service!.name, file }))
         ),
@@ -524,7 +523,15 @@ export class AppChanges {
       }
       const asked = next(current);
       const before = current === undefined ? [] : servicesOf(current);
-      const { services, folders: moved, warnings: dataWarnings } = await this.#guard(name, asked, options);
+      const { services, folders: guarded, warnings: dataWarnings } = await this.#guard(name, asked, options);
+      const moved = {
+        ...guarded,
+        updatedImages: updatedImages(guarded.updatedImages, {
+          ...asked,
+          before,
+          isDeployed: asked.deployed && asked.isChosen,
+        }),
+      };
       const wanted = { ...asked, services };
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
       const inherited = { ...this.#inheritedNames(name), ...options.takeOver?.hostnames };
@@ -555,8 +562,7 @@ export class AppChanges {
         );
       }
       if (!isNew) {
-        const isAdmin = options.client === undefined || hasRole(options.client, "admin");
-        if (!options.isDryRun && project !== undefined && isAdmin) {
+        if (!options.isDryRun && project !== undefined && isAdmin(options.client)) {
           await this.#keepProject(name, { key, project }, options);
         }
         if (!options.isDryRun) await store.putFolders(name, moved);
@@ -696,7 +702,7 @@ export class AppChanges {
     next: Next & { current: Current | undefined; inherited: InheritedNames },
     { by, client, isDryRun, takeOver }: ChangeOptions,
   ) {
-    const { core, newId, nowMs } = this.#options;
+    const { store, core, newId, nowMs } = this.#options;
     const { current, cause, isRenewed, followsNodes, keepsDependents, inherited } = next;
     const contentKey = contentKeyAfter(current?.revision);
     const { services: named, contents } = withKeyedNames(
@@ -738,7 +744,7 @@ export class AppChanges {
       const isStarted = startsReplicas(release, earlier);
       if (isStarted || changesTemplate(release, earlier)) {
         checkHostRole(template, client);
-        this.#projects.checkRole(template, { folders: this.#options.store.folders(name), client });
+        checkEntry(template, { store, application: name, client });
       }
       // The placer would refuse it too, but only after the rollout has stopped other replicas.
       if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
@@ -761,7 +767,6 @@ export class AppChanges {
       contentKey,
       project: project ? `content/${name}/${project.digest}` : earlierProject,
       followsNodes,
-      updatedImages: updatedImages(baseOf(current), next),
       isWithheld: takeOver !== undefined,
       opensWith: takeOver?.opensWith,
       previous: current?.key ?? "",
@@ -832,18 +837,6 @@ export class AppChanges {
       : "no earlier revision with other settings has received requests";
     throw refusal(action, "precondition", reason);
   }
-}
-
-/** Returns `AppRevision.updated_images` after a change. */
-function updatedImages(before: AppRevision | undefined, next: Next): Record<string, string> {
-  const images = next.services.map(({ name, template }) => [name, template!.imageRef]);
-  return Object.fromEntries(images.filter(([name, image]) => {
-    if (next.deployed !== undefined && next.isChosen!(name)) return false;
-    const previous = before?.services.find(({ service }) => service!.name === name)?.service?.template
-      ?.imageRef;
-    return (name === next.updated && image !== previous) ||
-      (next.restored ?? before)?.updatedImages[name] === image;
-  }));
 }
 
 /** Returns the pull policy for a command that asks for the newest image. */

@@ -8,6 +8,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { type AppChanges, type ChangeOptions, findService } from "./app_changes.ts";
 import type { AppLocks } from "./app_locks.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
+import { checkEntry } from "./token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
 import type { DesiredReplica } from "./core/situation.ts";
 import { observe, type Observed, troublesOf } from "./core/troubles.ts";
@@ -88,6 +89,7 @@ export class Restarts {
     const steps = restartSteps(releases, { ...observed, services, otherMembers });
     for (const { replica } of steps.filter((step) => step.kind !== "rerun")) {
       checkHostRole(replica.release.service!.template!, run.client);
+      checkEntry(replica.release.service!.template!, { ...run, store });
       const absence = absenceOf(observed.instances.get(replica.id));
       if (absence === undefined) continue;
       const advice = "wait until it is back, or name the other services or replicas";

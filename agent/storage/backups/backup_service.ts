@@ -4,7 +4,8 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import { forwarded } from "../../rpc/principal.ts";
+import { forwarded, principalOf } from "../../rpc/principal.ts";
+import { checkNewVolumeName, checkVolumeRole } from "../volumes/covered_access.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
@@ -47,7 +48,7 @@ export function localBackups(
 
 export interface ClusterBackupsOptions {
   local: ServiceImpl<typeof BackupService>;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders">;
   nodeId: string;
   view: Pick<ClusterView, "nodeId">;
   network: Pick<PeerNetwork, "client">;
@@ -57,6 +58,7 @@ export interface ClusterBackupsOptions {
 export function clusterBackups(
   { local, nodeId: selfId, volumeRecords, view, network }: ClusterBackupsOptions,
 ): ServiceImpl<typeof BackupService> {
+  const nameOf = (nameOrId: string) => volumeRecords.get(nameOrId)?.name ?? nameOrId;
   return {
     async create(request, context) {
       const { volume, node } = request;
@@ -75,11 +77,20 @@ export function clusterBackups(
       return await network.client(BackupService, nodeId).create(request, forwarded(context));
     },
     async restore(request, context) {
+      const client = principalOf(context);
+      checkVolumeRole(nameOf(request.volume), { verb: "restore", client });
+      checkNewVolumeName(request.newName, client);
       const nodeId = request.node === "" ? selfId : view.nodeId(request.node);
       if (nodeId === selfId) return await local.restore(request, context);
       return await network.client(BackupService, nodeId).restore(request, forwarded(context));
     },
-    removeAll: local.removeAll,
+    removeAll(request, context) {
+      checkVolumeRole(nameOf(request.volume), {
+        verb: "delete the backups of",
+        client: principalOf(context),
+      });
+      return local.removeAll(request, context);
+    },
   };
 }
 

@@ -23,7 +23,8 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
-import { forwarded, slotHolder } from "../../rpc/principal.ts";
+import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
+import { checkNewVolumeName, checkVolumeRole } from "./covered_access.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
 import {
   capacityOf,
@@ -254,6 +255,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const nodes = volumes.map(({ node }) => node).join(" and ");
       throw refusal(action, name, `${nodes} each have a volume with this name; choose with --node`);
     }
+    checkVolumeRole(volumes[0].name, { verb: action, client: principalOf(context) });
     const [{ node, nodeId, usedBy }] = volumes;
     return {
       node,
@@ -421,6 +423,7 @@ function clusterArchives(
     },
     async import(requests, context) {
       const { start, rest } = await takeStart(requests);
+      checkNewVolumeName(start.name, principalOf(context));
       const node = start.node === "" ? undefined : view.node(start.node);
       const sent = withFirst(
         create(ImportVolumeRequestSchema, { request: { case: "start", value: start } }),

@@ -51,7 +51,6 @@ import { SETTINGS_PATH } from "../../options/settings.ts";
 import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
 import { placesObstacle } from "../../../agent/storage/places/whole_node.ts";
-import { firstAllowlist } from "../../../agent/node/allowances.ts";
 import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
 
 const NO_CHANGE = "nothing to change\n";
@@ -114,10 +113,6 @@ export async function install(
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: agent });
   const files = [...installedFiles(options, flags), ...await networkManagerFiles(machine)];
-  // An upgrade must not allow more than before.
-  if (!existsSync(machine.root + executablePath(options)) || settings === undefined) {
-    files.push({ ...firstAllowlist(agent.dataDir), isSettings: true });
-  }
   const steps = planInstall(files, options, {
     read,
     executable: isCurrent ? undefined : binary,

@@ -528,11 +528,8 @@ Deno.test("systemd is told when the agent is ready, also at an abstract address"
   }
 });
 
-Deno.test("a first installation allows /srv, and a later one allows nothing", async () => {
+Deno.test("an installation opens no folder to workloads", async () => {
   using machine = new FakeMachine();
-  const binary = machine.build("1.0.0"), file = "/var/lib/hypercore/allowed";
-  await machine.run(install, { binary });
-  assert.equal(machine.read(file), "/srv\n");
-  Deno.removeSync(machine.root + file);
-  assert.equal(await machine.run(install, { binary, dryRun: true as const }), "nothing to change\n");
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  assert.throws(() => Deno.statSync(`${machine.root}/var/lib/hypercore/allowed`), Deno.errors.NotFound);
 });

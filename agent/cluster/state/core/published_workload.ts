@@ -6,6 +6,8 @@ import {
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isPinned } from "../../../spec/folders.ts";
+import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { withoutRoutes } from "../../../spec/routing.ts";
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
@@ -71,6 +73,7 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
   const { imageRef, imageDigest, ports, name, cores, memory, milliCpus, requestId, restart } = source;
   const { domains, responseTimeoutMs, idleTimeoutMs, stopGraceMs, mounts, job, backup, networks } = source;
   const { replica, ownPorts, aliases, files, secretEnv, sleepAfterMs } = source;
+  const volumes = mounts.filter(({ type }) => type === "volume");
   return {
     imageRef,
     imageDigest,
@@ -110,8 +113,12 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     // Included, so that every node can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
-    // One volume and one pinned folder are enough to keep the workload on the node with its data.
-    mounts: [mounts.find(({ type }) => type === "volume"), mounts.find(isPinned)]
+    // One volume and one pinned folder are enough to keep the workload on the node with its data. A covered folder or any
+    // path of the node tells that tokens may not enter it.
+    mounts: [
+      volumes.find(({ source }) => isOfCoveredFolder(source)) ?? volumes.at(0),
+      mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),
+    ]
       .filter((mount) => mount !== undefined).map((mount) => ({ ...mount, target: "" })),
   };
 }

@@ -1,0 +1,41 @@
+/** Remembers which images `update` has set, so that `up` can ask before it reverts one. */
+
+import { create } from "@bufbuild/protobuf";
+import {
+  type Service,
+  type UpdatedImage,
+  UpdatedImageSchema,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+
+/** A change of an application's services. */
+interface ImageChange {
+  before: readonly Service[];
+  services: readonly Service[];
+  /** Name of the service whose image `update` sets. */
+  updated?: string;
+  /** Reports whether a service gets the image of its Compose file. */
+  isDeployed?: (service: string) => boolean;
+}
+
+/** Returns `AppFolders.updated_images` after a change. */
+export function updatedImages(
+  known: readonly UpdatedImage[],
+  { before, services, updated, isDeployed }: ImageChange,
+): UpdatedImage[] {
+  const added = before.filter(({ name }) =>
+    name === updated && !known.some(({ service }) => service === name)
+  )
+    .map(({ name, template }) => create(UpdatedImageSchema, { service: name, deployed: template!.imageRef }));
+  return withPresentImages([...known, ...added].filter(({ service }) => !isDeployed?.(service)), services);
+}
+
+/** Returns the entries with the images of these services, which differ after a failed update or a rollback. */
+export function withPresentImages(
+  known: readonly UpdatedImage[],
+  services: readonly Service[],
+): UpdatedImage[] {
+  return known.map((each) => ({
+    ...each,
+    present: services.find(({ name }) => name === each.service)?.template?.imageRef ?? each.present,
+  }));
+}
